@@ -24,7 +24,7 @@ pub enum PeerMessage {
     Raft(Message),
     /// A write that a follower forwards to the leader.
     Forward {
-        /// The follower's ID for the request, which the response repeats.
+        /// The follower's ID for the forwarded write, which the leader's response repeats.
         id: u64,
         /// The encoded command, not yet stamped with cluster time.
         command: Bytes,
@@ -40,7 +40,7 @@ pub enum PeerMessage {
     ReadIndex {
         /// The follower's ID for the batch of reads.
         id: u64,
-        /// The term in which the follower recognizes this leader. Older builds send 0.
+        /// The term in which the follower recognizes the receiver as its leader. Older builds send 0.
         term: Term,
     },
     /// The response to a ReadIndex request.
@@ -53,9 +53,9 @@ pub enum PeerMessage {
     },
     /// An administrative request that a follower forwards to the leader.
     Admin {
-        /// The follower's ID for the request, which the response repeats.
+        /// The follower's ID for the administrative request, which the leader's response repeats.
         id: u64,
-        /// The requested change.
+        /// The requested membership change or leadership transfer.
         request: AdminRequest,
     },
     /// The first message on each connection: the sender's address, build and disk state. Without the address, a node
@@ -65,32 +65,32 @@ pub enum PeerMessage {
         peer_address: String,
         /// The sender's version and feature level.
         build: Build,
-        /// Whether the sender's disk is nearly full. The message is sent again when this changes.
+        /// Whether the sender's disk is nearly full. The sender repeats its introduction when this flag changes.
         is_low_on_disk: bool,
-        /// The free space on the sender's disk, or 0 if not measured. The message is sent again periodically to update
-        /// this.
+        /// The free space on the sender's disk, or 0 if not measured. The sender repeats its introduction periodically
+        /// to update this value.
         free_bytes: u64,
-        /// The sender's faults. The message is sent again when they change. Older builds neither send nor read this
-        /// field.
+        /// The sender's report of its own faults. The sender repeats its introduction when the faults change. Older
+        /// builds neither send nor read this field.
         report: SelfReport,
     },
     /// The leader's periodic broadcast of each member's progress and health.
     Standing {
-        /// One element for each member, including the leader.
+        /// The progress and health of each member, including the leader.
         members: Vec<MemberProgress>,
     },
     /// The leader's response to a forwarded administrative request.
     AdminReply {
         /// The ID of the forwarded request.
         id: u64,
-        /// The request's outcome.
+        /// The administrative request's outcome.
         result: AdminResult,
     },
 }
 
 impl PeerMessage {
-    /// Returns whether this is a forwarded write or its response. Those can be large and numerous, so the transport
-    /// queues them separately.
+    /// Returns whether this message is a forwarded write or the response to one. Such messages can be large and
+    /// numerous, so the transport queues them separately.
     pub fn is_request(&self) -> bool {
         matches!(self, PeerMessage::Forward { .. } | PeerMessage::ForwardReply { .. })
     }
@@ -114,9 +114,9 @@ pub static BUILD: LazyLock<Build> =
 pub struct MemberProgress {
     /// The member's node ID.
     pub id: NodeId,
-    /// The highest index that the member is known to have stored durably.
+    /// The highest log index that the member is known to have stored durably.
     pub matched: Index,
-    /// Whether the member has responded recently and has no disabling impairment.
+    /// Whether the member has responded recently and has no fault that excludes it from a quorum.
     pub alive: bool,
     /// The member's fault, if it is responsive and has one. Older builds neither send nor read this field.
     pub impairment: Option<Impairment>,
@@ -127,12 +127,12 @@ pub struct MemberProgress {
 pub enum ForwardResult {
     /// The write was applied, with this reply.
     Applied(Reply),
-    /// Not applied, and safe to retry: the receiver is not the leader, the feature level is still too low, or the entry
-    /// was overwritten.
+    /// The write was not applied, and is safe to retry: the receiver is not the leader, the feature level is still too
+    /// low, or the entry was overwritten.
     Refused,
-    /// Not applied, because the leader is overloaded.
+    /// The write was not applied, because the leader is overloaded.
     Overloaded,
-    /// Not applied, because the cluster lacks disk space. The string gives the details.
+    /// The write was not applied, because the cluster lacks disk space. The string gives the details.
     StorageFull(String),
     /// The write may or may not have been applied.
     Unknown,
@@ -141,7 +141,7 @@ pub enum ForwardResult {
 /// The outcome of a forwarded administrative request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum AdminResult {
-    /// The change was made.
+    /// The requested membership change or leadership transfer was made.
     Done(AdminReply),
     /// The receiver is not the leader.
     NotLeader,
@@ -151,7 +151,7 @@ pub enum AdminResult {
     NoSuchMember(NodeId),
     /// Another membership change is in progress.
     Busy,
-    /// The change may or may not have been made.
+    /// The requested membership change or leadership transfer may or may not have been made.
     Unknown,
 }
 
@@ -166,12 +166,12 @@ pub enum MessageError {
     UnknownKind,
 }
 
-/// Encodes a message.
+/// Encodes a peer message as protobuf.
 pub fn encode(message: &PeerMessage) -> Bytes {
     wire::Frame { kind: Some(to_wire(message)) }.encode_to_vec().into()
 }
 
-/// Decodes a message. Its payloads point into `bytes` without copying.
+/// Decodes a peer message. Its payloads point into `bytes` without copying.
 pub fn decode(bytes: Bytes) -> Result<PeerMessage, MessageError> {
     from_wire(wire::Frame::decode(bytes)?.kind.ok_or(MessageError::UnknownKind)?)
 }

@@ -32,11 +32,12 @@ pub(super) struct Reads<T: Tickets> {
     asked: ForwardedRequests<Batch<T>>,
     /// Confirmed reads, keyed by the index that the store must apply before they are released.
     confirmed: BTreeMap<Index, Vec<Read<T>>>,
-    /// ReadIndex requests from followers, by local read ID: the follower and its own request ID.
+    /// Followers' pending ReadIndex requests. Maps the leader's local read ID to the follower and the follower's
+    /// request ID.
     of_peers: BTreeMap<u64, (NodeId, u64)>,
     /// The ID and start time of the leader's pending check that it still leads.
     freshness: Option<(u64, u64)>,
-    /// The total number of reads in `arrived`, `asked` and `confirmed`.
+    /// The total number of pending reads in all states (`arrived`, `asked` and `confirmed`).
     count: usize,
 }
 
@@ -76,7 +77,7 @@ impl<T: Tickets> Engine<T> {
         }
         let id = self.reads.asked.take_id();
         let leader = match link {
-            // If the core rejects the read now, it is retried after the next batch of events.
+            // If the Raft core rejects the read now, the read is retried after the next batch of events.
             LeaderRoute::Here if self.raft.read(ReadId(id)).is_ok() => self.config.id,
             LeaderRoute::Here | LeaderRoute::None => return,
             LeaderRoute::Peer(leader) => {
@@ -124,8 +125,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Completes a ReadIndex request that the core has confirmed: a leadership check, a follower's request or a local
-    /// batch.
+    /// Completes a ReadIndex request that the Raft core has confirmed: a leadership check, a follower's request or a
+    /// batch of local reads.
     pub(super) fn read_confirmed(&mut self, confirmed: ReadConfirmed) {
         if let Some((_, asked_ms)) = self.reads.freshness.take_if(|(id, _)| *id == confirmed.id.0) {
             if confirmed.index <= self.applied {
@@ -139,7 +140,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Handles a ReadIndex request that the core has dropped, so that its reads are retried.
+    /// Handles a ReadIndex request that the Raft core has dropped, so that its reads are retried.
     pub(super) fn read_dropped(&mut self, id: ReadId) {
         if self.reads.freshness.take_if(|(asked, _)| *asked == id.0).is_some() {
             return;
@@ -152,7 +153,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Releases reads now, or once the store has applied `index`.
+    /// Lets reads proceed once the store has applied `index`, or immediately if it already has.
     fn release_reads(&mut self, reads: Vec<Read<T>>, index: Index) {
         if index <= self.applied {
             self.reads.count -= reads.len();
@@ -162,7 +163,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Releases confirmed reads once the store has applied their index.
+    /// Lets the confirmed reads whose index the store has applied proceed.
     pub(super) fn release_applied_reads(&mut self) {
         while let Some(first) = self.reads.confirmed.first_entry() {
             if *first.key() > self.applied {

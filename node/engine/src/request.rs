@@ -10,7 +10,7 @@ pub enum AdminRequest {
     AddMember {
         /// The new node's ID, which it generated and stored on its disk.
         id: NodeId,
-        /// The slot to take, or `None` for the lowest free one.
+        /// The member slot for the new node, or `None` for the lowest free slot.
         slot: Option<u32>,
         /// The new node's address for peers.
         peer_address: String,
@@ -37,7 +37,7 @@ pub enum AdminRequest {
 /// The response to a successful [`AdminRequest`].
 #[derive(Clone, PartialEq, Debug)]
 pub struct AdminReply {
-    /// The members after the change.
+    /// The cluster's members after the administrative request was carried out.
     pub members: Vec<MemberSummary>,
     /// The cluster's ID.
     pub cluster: ClusterId,
@@ -48,7 +48,7 @@ pub struct AdminReply {
 pub struct MemberSummary {
     /// The member's node ID.
     pub id: NodeId,
-    /// The member's slot.
+    /// The member's slot: a stable number that its replacement takes over.
     pub slot: u32,
     /// The member's address for peers.
     pub peer_address: String,
@@ -64,7 +64,7 @@ pub enum Unavailable {
     /// No leader was found before the deadline.
     #[error("no leader")]
     NoLeader,
-    /// A queue is full.
+    /// The request was rejected because a queue is full.
     #[error("overloaded: {what}")]
     Overloaded {
         /// The name of the limit that was reached.
@@ -94,7 +94,7 @@ pub enum WriteError {
         needed: u32,
         /// The cluster's current feature level.
         level: u32,
-        /// A description of the members that prevent the level from being raised.
+        /// A description of the members that prevent the cluster's feature level from being raised.
         held_by: String,
     },
     /// The write needs disk space that the cluster lacks, so it was not applied.
@@ -137,13 +137,13 @@ pub enum AdminError {
     /// The cluster has no member with this ID.
     #[error("no member {0}")]
     NoSuchMember(NodeId),
-    /// Another membership change is in progress. The request can be retried.
+    /// Another membership change is in progress. The rejected request can be retried.
     #[error("another membership change is in progress")]
     Busy,
-    /// The change may or may not have been made.
+    /// The requested membership change or leadership transfer may or may not have been made.
     #[error("the outcome is unknown: {why}")]
     Unknown {
-        /// The failure that left the change's outcome unknown.
+        /// The failure that left the administrative request's outcome unknown.
         why: &'static str,
     },
 }

@@ -15,20 +15,20 @@ use std::collections::BTreeSet;
 /// The reason why a membership change is unsafe.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnsafeChange {
-    /// No voter would be left.
+    /// The membership change would leave no voter.
     #[error("the last voter cannot be removed")]
     LastVoter,
-    /// Too few of the resulting voters are responsive and caught up to form a quorum.
+    /// After the membership change, too few voters would be responsive and caught up to form a quorum.
     #[error(
         "the cluster would lose its quorum: of the {voters} voters after this change, only {fit} answer and are up to \
          date, but {quorum} are needed; bring voters back or remove silent ones first"
     )]
     NoQuorum {
-        /// The number of voters after the change.
+        /// The number of voters after the membership change.
         voters: usize,
-        /// The number of those voters that are responsive and caught up.
+        /// The number of voters after the membership change that are responsive and caught up.
         fit: usize,
-        /// The quorum size after the change.
+        /// The quorum size after the membership change.
         quorum: usize,
     },
     /// The learner is unresponsive or has not caught up.
@@ -36,12 +36,12 @@ pub enum UnsafeChange {
         "{0} does not answer, or has not caught up: it becomes a voter automatically once it has caught up"
     )]
     NotFit(NodeId),
-    /// The learner would take over the slot of a member that is still alive.
+    /// The promoted learner would take over the member slot of a node that is still alive.
     #[error("{new} cannot take the slot of {old}, which was heard from recently")]
     ReplacesLiving {
         /// The learner to be promoted.
         new: NodeId,
-        /// The member that holds the slot.
+        /// The live member that the learner would replace.
         old: NodeId,
     },
 }
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn removals() {
         let no_quorum = |voters, fit, quorum| Err(UnsafeChange::NoQuorum { voters, fit, quorum });
-        // Columns: voters, fit voters, the member to remove, expected result.
+        // Test table columns: voters, responsive and caught-up voters, the member to remove, expected result.
         let table: [Row<u64>; 9] = [
             (&[1], &[1], 1, Err(UnsafeChange::LastVoter)),
             (&[1, 2], &[1], 2, Ok(())),
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn promotions() {
         let silent = |id: NodeId| id == NodeId(3);
-        // Columns: voters, fit members, the slot's current holder, expected result.
+        // Test table columns: voters, responsive and caught-up members, the member to replace, expected result.
         let table: [Row<Option<u64>>; 8] = [
             (&[1], &[1, 9], None, Ok(())),
             (&[1], &[1], None, Err(UnsafeChange::NotFit(NodeId(9)))),

@@ -20,12 +20,12 @@ use bytes::Bytes;
 use prost::Message;
 use std::sync::Arc;
 
-/// A sender's offer of a snapshot. The sender repeats it to learn the receiver's position.
+/// A sender's offer of a snapshot. The sender repeats the offer to learn which chunk the receiver needs next.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Offer {
-    /// The transfer ID. A sender never reuses it for a different sequence of chunks.
+    /// The snapshot transfer's ID. A sender never reuses an ID for a different sequence of chunks.
     pub id: u64,
-    /// The sequence number of this offer within the transfer, which the response repeats.
+    /// The sequence number of this offer within the snapshot transfer, which the receiver's response repeats.
     pub ask: u32,
     /// The snapshot's index, term and membership.
     pub meta: SnapshotMeta,
@@ -36,44 +36,44 @@ pub struct Offer {
 pub enum SnapshotFrame {
     /// Offers a snapshot, and requests the number of the next chunk that the receiver needs.
     Ask {
-        /// The sender's term.
+        /// The snapshot sender's Raft term.
         term: Term,
         /// The transfer ID and the snapshot's metadata.
         offer: Offer,
     },
     /// A piece of the snapshot's data.
     Chunk {
-        /// The transfer ID.
+        /// The ID of the snapshot transfer that the chunk belongs to.
         id: u64,
         /// The chunk's sequence number, starting at 0.
         sequence: u32,
-        /// The chunk as encoded by the store, including its checksum.
+        /// The snapshot chunk as encoded by the store, including its checksum.
         data: Bytes,
     },
-    /// The receiver's response.
+    /// The snapshot receiver's response to an offer or a chunk.
     Answer(Answer),
 }
 
 /// A snapshot receiver's response to an offer or a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Requests the chunks from `sequence` onwards.
+    /// Requests the snapshot's chunks from number `sequence` onwards.
     Wanted {
-        /// The transfer ID.
+        /// The snapshot transfer's ID.
         id: u64,
-        /// The sequence number of the newest offer that the receiver has seen.
+        /// The sequence number of the newest snapshot offer that the receiver has seen.
         ask: u32,
         /// The number of the next chunk that the receiver needs, starting at 0.
         sequence: u32,
     },
     /// The receiver has installed the snapshot, or already has a later state.
     Installed {
-        /// The transfer ID.
+        /// The ID of the completed snapshot transfer.
         id: u64,
     },
     /// The receiver does not want the snapshot, or cannot store it.
     Refused {
-        /// The transfer ID.
+        /// The ID of the rejected snapshot transfer.
         id: u64,
     },
 }
@@ -84,7 +84,7 @@ pub enum Answer {
 pub struct FrameError(String);
 
 impl SnapshotFrame {
-    /// Encodes the frame.
+    /// Encodes the snapshot frame as protobuf.
     pub fn encode(&self) -> Bytes {
         let kind = match self {
             SnapshotFrame::Ask { term, offer } => wire::Kind::Ask(wire::Ask {
@@ -105,7 +105,7 @@ impl SnapshotFrame {
         wire::Frame { kind: Some(kind) }.encode_to_vec().into()
     }
 
-    /// Decodes a frame. A chunk's data points into `bytes` without copying.
+    /// Decodes a snapshot frame. A chunk's data points into `bytes` without copying.
     pub fn decode(bytes: Bytes) -> Result<SnapshotFrame, FrameError> {
         let frame = wire::Frame::decode(bytes).map_err(|error| FrameError(error.to_string()))?;
         match frame.kind {
@@ -130,7 +130,7 @@ impl SnapshotFrame {
     }
 }
 
-/// Encodes snapshot metadata for the record that an installation leaves in the data directory.
+/// Encodes snapshot metadata for the record that a snapshot installation leaves in the data directory.
 pub fn encode_meta(meta: &SnapshotMeta) -> Bytes {
     to_wire(&super::log_start(meta)).encode_to_vec().into()
 }
@@ -155,7 +155,8 @@ fn from_wire(start: wire::Start) -> LogStart {
     LogStart { index: Index(start.index), term: Term(start.term), membership: start.membership }
 }
 
-/// The protobuf encoding. Frame tags 1 and 2 belonged to an older, non-resumable protocol, and must not be reused.
+/// The protobuf encoding of snapshot frames. Frame tags 1 and 2 belonged to an older, non-resumable protocol, and must
+/// not be reused.
 mod wire {
     use bytes::Bytes;
 

@@ -25,7 +25,7 @@ struct Transfer {
     ask: u32,
     meta: SnapshotMeta,
     sink: SnapshotSink,
-    /// Whether the sender has been told which chunk is needed, and that chunk has not arrived yet.
+    /// Whether the sender has been told which snapshot chunk is needed, and that chunk has not arrived yet.
     told: bool,
 }
 
@@ -33,16 +33,18 @@ struct Transfer {
 pub enum ChunkOutcome {
     /// The chunk was added to the staged snapshot.
     Added,
-    /// The chunk was ignored as a duplicate, or because an earlier chunk has already been requested.
+    /// The snapshot chunk was ignored, because it is a duplicate or the receiver is waiting for an earlier chunk to be
+    /// resent.
     Ignored,
-    /// The chunk was rejected. Holds the response for the sender, and the reason.
+    /// The snapshot chunk was rejected. Holds the response for the sender, and the reason.
     Rejected(Answer, String),
     /// The chunk completed the snapshot. The caller must install it and respond with [`Answer::Installed`].
     Complete(StagedSnapshot, SnapshotMeta),
 }
 
 impl IncomingSnapshot {
-    /// Starts or resumes the transfer for an offer that the core has accepted. Returns the response for the sender.
+    /// Starts or resumes receiving a snapshot whose offer the Raft core has accepted. Returns the response for the
+    /// sender.
     pub fn begin(&mut self, store: &Store, from: NodeId, offer: Offer) -> Result<Answer, StoreError> {
         let Offer { id, ask, meta } = offer;
         match &mut self.transfer {
@@ -52,7 +54,8 @@ impl IncomingSnapshot {
                 Ok(transfer.wanted())
             }
             _ => {
-                self.transfer = None; // dropping the old transfer deletes its staged data, so do that first
+                // Drop the old snapshot transfer first, because dropping it deletes its staged data.
+                self.transfer = None;
                 let sink = store.begin_install()?;
                 let transfer = Transfer { from, id, ask, meta, sink, told: true };
                 let wanted = transfer.wanted();
@@ -67,19 +70,19 @@ impl IncomingSnapshot {
         self.transfer.is_some()
     }
 
-    /// Abandons the transfer, and deletes its staged data, if the store has already applied the snapshot's index from
-    /// the log.
+    /// Abandons the snapshot transfer, and deletes its staged data, if the store has already applied the snapshot's
+    /// index from the log.
     pub fn handle_applied(&mut self, index: Index) {
         self.transfer.take_if(|transfer| transfer.meta.index <= index);
     }
 
-    /// Abandons the transfer, and deletes its staged data. Returns the rejection for the sender.
+    /// Abandons the snapshot transfer, and deletes its staged data. Returns the rejection for the sender.
     pub fn refuse(&mut self, id: u64) -> Answer {
         self.transfer = None;
         Answer::Refused { id }
     }
 
-    /// Handles a received chunk.
+    /// Handles a received snapshot chunk.
     pub fn take(&mut self, from: NodeId, id: u64, sequence: u32, data: &Bytes) -> ChunkOutcome {
         let Some(transfer) = self.transfer.as_mut().filter(|t| (t.from, t.id) == (from, id)) else {
             return ChunkOutcome::Rejected(
@@ -89,7 +92,7 @@ impl IncomingSnapshot {
         };
         let wanted = transfer.sink.wanted_sequence();
         if sequence < wanted || (sequence > wanted && transfer.told) {
-            return ChunkOutcome::Ignored; // a duplicate, or sent before the sender was told to rewind
+            return ChunkOutcome::Ignored; // the chunk is a duplicate, or was sent before the sender was told to rewind
         }
         if sequence > wanted {
             transfer.told = true;
@@ -116,7 +119,8 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Abandons the transfer after a store error such as a full disk. The node keeps running without the snapshot.
+    /// Abandons the snapshot transfer after a store error such as a full disk. The node keeps running without the
+    /// snapshot.
     fn give_up(&mut self, id: u64, error: &StoreError) -> ChunkOutcome {
         ChunkOutcome::Rejected(self.refuse(id), error.to_string())
     }
@@ -170,7 +174,7 @@ mod tests {
         outgoing
     }
 
-    /// Delivers an offer to the receiver, and its response to the sender.
+    /// Delivers a snapshot offer to the receiver, and the receiver's response to the sender.
     fn ask(
         outgoing: &mut OutgoingSnapshot,
         incoming: &mut IncomingSnapshot,
@@ -218,7 +222,7 @@ mod tests {
         let (mut outgoing, mut incoming) = (outgoing(1, &sender, 1), IncomingSnapshot::default());
         for _ in 0..50 {
             assert!(matches!(ask(&mut outgoing, &mut incoming, &receiver), SendOutcome::Continue { .. }));
-            chunk(&mut outgoing).unwrap(); // this chunk is lost with the connection
+            chunk(&mut outgoing).unwrap(); // simulate a chunk that is lost when the connection breaks
             outgoing.broken();
         }
     }
@@ -240,7 +244,7 @@ mod tests {
             let (id, sequence, data) = chunk(&mut outgoing).unwrap();
             assert!(matches!(incoming.take(SENDER, id, sequence, &data), ChunkOutcome::Added));
         }
-        // Two more chunks are lost with the connection.
+        // Two more snapshot chunks are lost when the connection breaks.
         chunk(&mut outgoing).unwrap();
         chunk(&mut outgoing).unwrap();
         outgoing.broken();
@@ -251,8 +255,8 @@ mod tests {
         assert!(!incoming.is_under_way());
     }
 
-    /// Offers are repeated on a timer. If responses take longer than that, none of them matches the newest offer, so
-    /// older ones must count.
+    /// Snapshot offers are repeated on a timer. If responses take longer than the timer's interval, no response matches
+    /// the newest offer, so responses to older offers must count.
     #[test]
     fn response_to_an_older_offer_is_accepted() {
         let (sender, mut receiver) = (store(KEYS), store(0));
@@ -301,7 +305,7 @@ mod tests {
         let ChunkOutcome::Rejected(answer, _) = incoming.take(SENDER, id, sequence, &damaged.into()) else {
             panic!("a damaged chunk is taken")
         };
-        // Chunks that were already in flight behind the corrupt one are ignored.
+        // The receiver ignores snapshot chunks that were already in flight behind the corrupt chunk.
         let (_, next, behind) = chunk(&mut outgoing).unwrap();
         assert!(matches!(incoming.take(SENDER, id, next, &behind), ChunkOutcome::Ignored));
         assert_eq!(outgoing.handle(answer).unwrap(), SendOutcome::Continue { resumed: false });
@@ -354,7 +358,7 @@ mod tests {
         ask(&mut outgoing, &mut incoming, &receiver);
         let (id, sequence, data) = chunk(&mut outgoing).unwrap();
         assert!(matches!(incoming.take(SENDER, id, sequence, &data), ChunkOutcome::Added));
-        let mut incoming = IncomingSnapshot::default(); // the receiver restarted
+        let mut incoming = IncomingSnapshot::default(); // simulate a restart of the snapshot receiver
         outgoing.broken();
         assert_eq!(ask(&mut outgoing, &mut incoming, &receiver), SendOutcome::Continue { resumed: false });
         bring(&mut outgoing, &mut incoming, &mut receiver);

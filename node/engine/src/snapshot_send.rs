@@ -14,11 +14,11 @@ use balsa_raft::{Index, Term};
 use balsa_store::{SnapshotSource, StoreError};
 use std::time::Duration;
 
-/// The number of consecutive repeated requests for one chunk at which the transfer fails.
+/// A snapshot transfer fails once the receiver has repeated its request for the same chunk this many times in a row.
 const SAME_CHUNK_MAX: u32 = 8;
-/// How long to wait for a response before repeating the offer.
+/// How long to wait for the receiver's response before repeating a snapshot offer.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between offers while the receiver is not connected.
+/// The interval between snapshot offers while the receiver is not connected.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A snapshot that is being sent.
@@ -28,38 +28,38 @@ pub struct OutgoingSnapshot {
     term: Term,
     meta: Option<SnapshotMeta>,
     ask: u32,
-    /// The sequence number of the oldest offer whose response is still valid. Several offers may be outstanding, so
-    /// that a response which takes longer than the offer interval still counts.
+    /// The sequence number of the oldest snapshot offer whose response is still valid. Several offers may be
+    /// outstanding, so that a response which takes longer than the offer interval still counts.
     open_from: u32,
     phase: Phase,
-    /// The chunk that the receiver requested last.
+    /// The snapshot chunk that the receiver requested last.
     wanted: Option<u32>,
-    /// The number of consecutive repeated requests for that chunk on an unbroken connection.
+    /// How many times in a row the receiver has repeated its request for the same chunk on an unbroken connection.
     again: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// The sender is waiting for the receiver to report its position.
+    /// The sender is waiting for the receiver to report which snapshot chunk it needs next.
     Asking,
     Streaming,
-    /// All chunks have been sent.
+    /// All chunks of the snapshot have been sent.
     Sent,
 }
 
 /// The effect of a receiver's response on an outgoing snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendOutcome {
-    /// The transfer continues with the chunk that the receiver requested.
+    /// The snapshot transfer continues with the chunk that the receiver requested.
     Continue {
-        /// Whether an interrupted transfer resumes with chunks that the receiver kept.
+        /// Whether an interrupted snapshot transfer resumes after the chunks that the receiver kept.
         resumed: bool,
     },
-    /// The response was stale or belonged to another transfer.
+    /// The receiver's response was ignored, because it was stale or belonged to another snapshot transfer.
     Nothing,
     /// The receiver has installed the snapshot.
     Installed,
-    /// The transfer failed for the given reason.
+    /// The snapshot transfer failed for the given reason.
     Failed(&'static str),
 }
 
@@ -84,7 +84,7 @@ impl OutgoingSnapshot {
         Index(self.source.index())
     }
 
-    /// Starts or restarts the transfer in `term`, beginning with an offer.
+    /// Starts or restarts the snapshot transfer in `term`, beginning with an offer to the receiver.
     pub fn start(&mut self, term: Term, meta: SnapshotMeta) {
         assert_eq!(meta.index, self.index(), "the metadata does not match the snapshot");
         self.term = term;
@@ -92,14 +92,14 @@ impl OutgoingSnapshot {
         self.broken();
     }
 
-    /// Returns the next frame to send: a chunk of about `bytes_max` bytes, or an offer. Returns `None` before
-    /// [`OutgoingSnapshot::start`].
+    /// Returns the next frame to send: a snapshot chunk of about `bytes_max` bytes, or a snapshot offer. Returns `None`
+    /// before [`OutgoingSnapshot::start`].
     pub fn next_frame(&mut self, bytes_max: usize) -> Result<Option<SnapshotFrame>, StoreError> {
         Ok(self.next_chunk(bytes_max)?.or_else(|| self.ask()))
     }
 
     /// Records whether the connection accepted the last frame. Returns how long to wait for a response before sending
-    /// the next one.
+    /// the next frame.
     pub fn sent(&mut self, was_taken: bool) -> Duration {
         match (was_taken, self.phase) {
             (true, Phase::Streaming) => Duration::ZERO,
@@ -112,13 +112,15 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Pauses the transfer until the receiver reports its position again, because frames may have been lost.
+    /// Pauses the snapshot transfer until the receiver reports again which chunk it needs, because frames may have been
+    /// lost.
     pub(super) fn broken(&mut self) {
         self.phase = Phase::Asking;
         self.open_from = self.ask + 1;
     }
 
-    /// Returns a new offer, which requests the receiver's position. Returns `None` before [`OutgoingSnapshot::start`].
+    /// Returns a new snapshot offer, which asks the receiver which chunk it needs next. Returns `None` before
+    /// [`OutgoingSnapshot::start`].
     pub(super) fn ask(&mut self) -> Option<SnapshotFrame> {
         let meta = self.meta.clone()?;
         self.ask += 1;
@@ -139,7 +141,7 @@ impl OutgoingSnapshot {
         Ok(Some(SnapshotFrame::Chunk { id: self.id, sequence, data }))
     }
 
-    /// Handles a response from the receiver.
+    /// Handles a response from the snapshot's receiver.
     pub fn handle(&mut self, answer: Answer) -> Result<SendOutcome, StoreError> {
         match answer {
             Answer::Wanted { id, ask, sequence }
@@ -149,7 +151,7 @@ impl OutgoingSnapshot {
                     return Ok(SendOutcome::Failed("the receiver requested a chunk that does not exist"));
                 }
                 let asked = self.phase == Phase::Asking;
-                // A chunk that was lost with a connection does not count as corrupt.
+                // A snapshot chunk that was lost when a connection broke does not count as corrupt.
                 self.again = if asked || self.wanted != Some(sequence) { 0 } else { self.again + 1 };
                 self.wanted = Some(sequence);
                 if self.again >= SAME_CHUNK_MAX {

@@ -18,17 +18,18 @@ use std::collections::BTreeMap;
 /// Once the log reaches half of its retention limit, writes are throttled to the rate that would fill the remainder in
 /// this many seconds. The rate falls as the remainder shrinks.
 const REMAINING_LOG_FILL_S: usize = 30;
-/// The throttled write rate never falls below the rate that fills the whole retention limit in this many seconds,
-/// because writes ultimately have priority over a lagging peer.
+/// Writes are never throttled below the rate that fills the log's whole retention limit in this many seconds, because
+/// writes ultimately have priority over a lagging peer.
 const WHOLE_LOG_FILL_MAX_S: usize = 1_024;
-/// The burst that writes may use above the throttled rate, in microseconds' worth of that rate.
+/// The burst allowance of the write throttle, expressed as microseconds of writing at the throttled rate.
 const BURST_US: u64 = 100_000;
 
 /// The outgoing snapshots, by peer. Empty unless this node is the leader.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingSnapshots {
     by_peer: BTreeMap<NodeId, SnapshotState>,
-    /// The time until which the accepted writes have used up the throttled rate, in microseconds.
+    /// The write throttle's clock, in microseconds: the time at which the writes accepted so far would finish at the
+    /// throttled rate.
     paced_until_us: u64,
 }
 
@@ -36,7 +37,8 @@ pub(super) struct OutgoingSnapshots {
 struct SnapshotState {
     /// The snapshot's index, known once the store has opened it. The peer will need the entries after this index.
     index: Option<Index>,
-    /// Whether the transfer is complete. The peer may still be confirming the snapshot or catching up from the log.
+    /// Whether the snapshot transfer is complete. The peer may still be confirming the snapshot or catching up from the
+    /// log.
     arrived: bool,
 }
 
@@ -47,8 +49,8 @@ impl OutgoingSnapshots {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Starts a snapshot that the core has requested for a peer. If too many are in progress, the request fails, and
-    /// the core repeats it when it next hears from the peer.
+    /// Starts a snapshot that the Raft core has requested for a peer. If too many snapshots are in progress, the
+    /// request fails, and the core repeats it when it next hears from the peer.
     pub(super) fn begin_snapshot(&mut self, to: NodeId) {
         if self.snapshots_out.under_way() >= self.config.max_snapshots {
             self.raft.handle_snapshot_sent(to, SnapshotOutcome::Failed);
@@ -74,7 +76,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Reports a finished snapshot transfer to the core. `index` is `None` if the transfer failed.
+    /// Reports a finished snapshot transfer to the Raft core. `index` is `None` if the transfer failed.
     pub(super) fn handle_snapshot_sent(&mut self, to: NodeId, index: Option<Index>) {
         match index {
             Some(index) => {
@@ -90,8 +92,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Cancels the snapshots for removed peers, and forgets all snapshots if this node is no longer the leader. In that
-    /// case, a receiver continues its transfer until the next leader offers a snapshot.
+    /// Cancels the snapshots for removed peers. If this node is no longer the leader, forgets all outgoing snapshots; a
+    /// receiver then continues its transfer until the next leader offers a snapshot.
     pub(super) fn cancel_unneeded_snapshots(&mut self) {
         if !self.raft.is_leader() {
             self.snapshots_out.by_peer.clear();
@@ -103,8 +105,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the highest index up to which the log can be released without forcing a live peer to fetch a snapshot,
-    /// or `None` if the peers impose no limit.
+    /// Returns the highest index up to which the log can be released (compacted) without forcing a live peer to fetch a
+    /// snapshot, or `None` if the peers impose no limit.
     pub(super) fn log_release_limit(&self) -> Option<Index> {
         if self.log_bytes() > self.config.log_hold_bytes || !self.raft.is_leader() {
             return None;
@@ -133,7 +135,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     /// Returns whether a write of `bytes` bytes must be rejected for now (backpressure), so that the log is not
-    /// released before a snapshot's receiver has caught up.
+    /// compacted before a snapshot's receiver has caught up.
     pub(super) fn is_throttled_for_snapshots(&mut self, bytes: usize) -> bool {
         let hold = self.config.log_hold_bytes;
         let left = hold.saturating_sub(self.log_bytes());
@@ -150,7 +152,7 @@ impl<T: Tickets> Engine<T> {
         false
     }
 
-    /// Lets the core decide on a snapshot that a peer offers.
+    /// Lets the Raft core decide whether to accept a snapshot that a peer offers.
     pub(super) fn handle_snapshot_offered(&mut self, from: NodeId, term: Term, offer: Offer) {
         self.leader_commit = self.leader_commit.max(offer.meta.index);
         let decision = match self.raft.offer_snapshot(from, term, &offer.meta) {
@@ -165,7 +167,8 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_snapshot_installed(&mut self, meta: SnapshotMeta, time_ms: u64, hints: LeaderHints) {
         let index = meta.index;
         if self.raft.install_snapshot(meta) {
-            // This node will never see the timestamps of the entries that the snapshot covers.
+            // Reset the cluster clock from the snapshot, because this node will never see the timestamps of the entries
+            // that the snapshot covers.
             self.clock.reset_to_snapshot(self.now_ms, index, time_ms);
             self.applied = self.applied.max(index);
             self.note_hints(hints);

@@ -49,7 +49,7 @@ pub enum Role {
     Learner,
 }
 
-/// A member's directory entry, combined with this node's observations of it.
+/// A member's entry in the member directory, combined with this node's observations of that member.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MemberStatus {
     /// The member's node ID.
@@ -58,16 +58,17 @@ pub struct MemberStatus {
     pub slot: u32,
     /// The member's address for peers, `host:port`.
     pub peer_address: String,
-    /// The member's address for clients, `host:port`. Only a hint, since a client's network may differ.
+    /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a different
+    /// network.
     pub client_address: String,
     /// Whether the member is a voter rather than a learner.
     pub voter: bool,
     /// Whether the leader will promote this learner once it has caught up.
     pub promote: bool,
-    /// The highest index that the member has stored durably, according to the leader. `None` without a recent report
-    /// from a leader.
+    /// The highest log index that the member has stored durably, according to the leader. `None` without a recent
+    /// report from a leader.
     pub match_index: Option<Index>,
-    /// Whether the member responds to the leader and has no disabling impairment, or `None` if that is unknown.
+    /// Whether the member responds to the leader and has no fault that excludes it from a quorum, or `None` if unknown.
     pub active: Option<bool>,
     /// The member's fault, if it has one and is not known to be unresponsive.
     pub impairment: Option<Impairment>,
@@ -91,7 +92,7 @@ pub struct Status {
     pub cluster: Option<ClusterId>,
     /// This node's ID, or `None` before it has bootstrapped or joined a cluster.
     pub node: Option<NodeId>,
-    /// This node's slot.
+    /// This node's member slot: a stable number that its replacement takes over.
     pub slot: u32,
     /// This node's lifecycle phase.
     pub phase: Phase,
@@ -117,11 +118,11 @@ pub struct Status {
     pub feature_level: u32,
     /// The cluster time in ms: exact on the leader, and estimated on other nodes.
     pub cluster_time_ms: u64,
-    /// The reason why writes that need disk space are being rejected, if they are.
+    /// The reason why writes that need disk space are being rejected, or `None` if such writes are accepted.
     pub storage_full: Option<String>,
     /// The size of this node's store on disk, or `None` if it has not been measured yet.
     pub store_bytes: Option<u64>,
-    /// The members, sorted by slot.
+    /// The cluster's members, sorted by member slot number.
     pub members: Vec<MemberStatus>,
     /// The number of leader changes that this node has seen since startup.
     pub leader_changes: u64,
@@ -176,9 +177,10 @@ pub enum Impairment {
     DiskStalled,
     /// The member has not acknowledged entries that the leader appended several seconds ago.
     Behind,
-    /// The member reaches the leader but not another voter, so those two cannot elect a leader together.
+    /// The member reaches the leader but not some other voter, so the member and that voter cannot elect a leader
+    /// together.
     Partitioned,
-    /// The member's disk syncs are slow, but it can still be part of a quorum.
+    /// The member's disk syncs are slow, but the member can still be part of a quorum.
     DiskSlow,
 }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::event::Space;
 
-/// The limit on remembered disk reports, beyond which only those of members are added.
+/// The limit on stored disk space reports. Beyond this limit, only reports from cluster members are added.
 const NON_MEMBERS_MAX: usize = 64;
 
 /// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block, however
@@ -27,7 +27,7 @@ const LOG_FILES_TO_ENTRIES: u64 = 8;
 const EMERGENCY_COMPACTION_DELAY_MS: u64 = 10_000;
 /// The interval at which a node reports its free disk space, in ms.
 const REPORT_INTERVAL_MS: u64 = 10_000;
-/// How long a compaction has to free disk space before the leader compacts more history, in ms.
+/// How long the leader waits for a compaction to free disk space before it compacts more MVCC history, in ms.
 const EMERGENCY_COMPACTION_INTERVAL_MS: u64 = 60_000;
 
 /// This node's view of disk usage across the cluster.
@@ -37,12 +37,13 @@ pub(super) struct Storage {
     log_bytes: u64,
     /// The free space on this node's disk, or `None` if it has not been measured yet.
     own_free_bytes: Option<u64>,
-    /// The free space that other nodes reported. Holds the members and at most [`NON_MEMBERS_MAX`] other nodes.
+    /// The free disk space that other nodes reported. Covers the members and at most [`NON_MEMBERS_MAX`] non-members.
     free_bytes: BTreeMap<NodeId, u64>,
     reported_ms: u64,
     /// Whether this node's disk is low on space.
     is_low: bool,
-    /// The other nodes that reported a low disk. Holds members and at most [`NON_MEMBERS_MAX`] other nodes.
+    /// The other nodes that reported being low on disk space. Covers members and at most [`NON_MEMBERS_MAX`]
+    /// non-members.
     low: BTreeSet<NodeId>,
     /// The reason for rejecting writes that need disk space, if there is one.
     full: Option<String>,
@@ -51,7 +52,7 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// Drops the disk reports of all nodes except `others`.
+    /// Drops the disk space reports of all nodes that are not in `others`.
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.low.retain(|id| others.contains(id));
         self.free_bytes.retain(|id, _| others.contains(id));
@@ -62,8 +63,8 @@ impl<T: Tickets> Engine<T> {
     /// Handles a new measurement of this node's disk usage.
     pub(super) fn handle_space(&mut self, space: Space) {
         let headroom = self.config.disk_headroom_bytes;
-        // Hysteresis: a low disk needs extra free space to recover, so that the state does not flap with each log
-        // segment.
+        // Hysteresis: a disk that is low on space needs extra free space to count as recovered, so that its state does
+        // not flap with each log segment.
         let enough = if self.storage.is_low { headroom.saturating_add(headroom / 8) } else { headroom };
         let is_low = space.free_bytes < enough || space.is_store_full;
         self.storage.store_bytes = space.store_bytes;
@@ -105,7 +106,8 @@ impl<T: Tickets> Engine<T> {
     /// it. Even if the older half freed little space, the newer half may free a lot.
     fn maybe_compact_for_space(&mut self) {
         let bytes = self.storage.store_bytes;
-        // If the store is this small, something else is filling the disk, and compacting the history would not help.
+        // If the store is small compared with the disk headroom, something else is filling the disk, and compacting the
+        // store's history would not help.
         let may_help = self.meets_quota() || bytes >= self.config.disk_headroom_bytes / 8;
         if self.storage.full.is_some()
             && self.now_ms >= self.storage.compaction_due_ms
@@ -118,7 +120,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Delays the next compaction for disk space on a new leader, because the previous leader may just have run one.
+    /// Delays a new leader's next compaction for disk space, because the previous leader may just have compacted.
     pub(super) fn postpone_emergency_compaction(&mut self) {
         self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_INTERVAL_MS;
     }
@@ -212,7 +214,8 @@ impl<T: Tickets> Engine<T> {
         ))
     }
 
-    /// As leader with a low disk, transfers leadership to the most up-to-date voter that has enough space.
+    /// If this node is the leader and is low on disk space, transfers leadership to the most up-to-date voter that has
+    /// enough space.
     pub(super) fn maybe_transfer_for_disk_space(&mut self) {
         let leads = self.raft.is_leader() && self.stopping.is_none() && !self.raft.is_transferring();
         if !leads || !self.storage.is_low || self.storage.full.is_some() {

@@ -65,7 +65,7 @@ fn config() -> EngineConfig {
     }
 }
 
-/// Returns the store's hints after applying `committed`.
+/// Returns the hints that the store would report to the leader after applying the `committed` entries.
 fn after(before: LeaderHints, committed: &[Committed<Numbers>]) -> LeaderHints {
     let commands = committed.iter().filter_map(|committed| command::decode(&committed.entry.data).ok());
     let raised = commands.filter_map(|(_, command)| match command.operation {
@@ -158,7 +158,8 @@ fn a_write_that_never_left_was_not_applied() {
     assert_eq!(at_deadline(&mut engine), [WriteError::Unavailable(Unavailable::NoLeader)]);
 }
 
-/// The election timeout is a thousand ticks here, so only the broken connection can trigger the election.
+/// The election timeout is a thousand ticks in this test, so only the broken connection to the leader can trigger the
+/// election.
 #[test]
 fn a_follower_asks_for_votes_as_soon_as_its_connection_to_the_leader_breaks() {
     let mut engine = connected();
@@ -180,13 +181,13 @@ fn retried_write_keeps_its_unknown_outcome() {
         (engine, id)
     };
 
-    // The connection breaks, and no leader is reached before the deadline.
+    // The connection breaks after the write was forwarded, and no leader is reached before the write's deadline.
     let (mut engine, _) = forwarding();
     engine.handle(1, Event::Disconnected(LEADER));
     assert!(answers(engine.finish()).is_empty());
     assert!(matches!(at_deadline(&mut engine)[..], [WriteError::Unknown { .. }]));
 
-    // The leader reports an unknown outcome, and then rejects the retry.
+    // The leader reports that the forwarded write's outcome is unknown, and then rejects the retry.
     let reply =
         |id, result| Event::Message { from: LEADER, message: PeerMessage::ForwardReply { id, result } };
     for refused in [ForwardResult::Overloaded, ForwardResult::StorageFull("full".into())] {
@@ -269,8 +270,8 @@ fn follower_connects_to_a_leader_missing_from_its_membership() {
     assert_eq!(peers.len(), 3);
 }
 
-/// A member's recorded address is stale if it restarted elsewhere, or if this node's membership is old. A leader cannot
-/// record the new address until it can reach the member.
+/// A member's recorded address is stale if the member restarted elsewhere, or if this node's membership is old. A
+/// leader cannot record the new address until it can reach the member.
 #[test]
 fn member_is_dialled_at_its_self_reported_address() {
     let mut engine = follower();
@@ -312,8 +313,8 @@ fn member_is_dialled_at_its_self_reported_address() {
     assert_eq!(peer_of(introduce(&mut engine, "moved:3300"), LEADER), None, "that is known");
 }
 
-/// If the cluster has lost its leader and this node's membership is old, an election may need this node's vote for an
-/// unlisted candidate.
+/// If the cluster has lost its leader and this node's membership is old, an election may need this node's vote for a
+/// candidate that is missing from that membership.
 #[test]
 fn voter_connects_to_a_candidate_missing_from_its_membership() {
     let mut engine = follower();
@@ -342,7 +343,7 @@ fn voter_connects_to_a_candidate_missing_from_its_membership() {
     };
     assert_eq!(is_peer(asks(2, &mut engine)), Some(true));
     assert_eq!(is_peer(asks(3, &mut engine)), None, "it is one");
-    // The node stops counting as a candidate once its vote requests stop.
+    // A peer stops counting as a candidate once its vote requests stop.
     let mut ends = (4..30_000).step_by(100).filter_map(|now_ms| {
         engine.handle(now_ms, Event::Tick);
         is_peer(engine.finish())
@@ -407,11 +408,12 @@ fn leader_is_fresh_only_after_a_quorum_confirms() {
     assert_eq!(engine.fresh_ms(), 10);
 }
 
-/// A sole voter with a learner. The harness completes its log writes and applies its entries immediately.
+/// A test harness for a leader that is the sole voter and has one learner. Log writes complete and entries are applied
+/// immediately.
 struct Leading {
     engine: Engine<Numbers>,
     now_ms: u64,
-    /// The hints that the simulated store reports after each apply.
+    /// The hints for the leader that the simulated store reports each time it applies entries.
     hints: LeaderHints,
     /// The newest timestamp in the log.
     stamp_ms: u64,
@@ -440,7 +442,7 @@ impl Leading {
         self.give(Event::Tick)
     }
 
-    /// Handles an event, and executes the resulting log and apply effects. Returns the other effects.
+    /// Passes an event to the engine, and executes the resulting log writes and applies. Returns the remaining effects.
     fn give(&mut self, event: Event<Numbers>) -> Vec<Effect<Numbers>> {
         self.engine.handle(self.now_ms, event);
         let mut left = Vec::new();
@@ -487,7 +489,7 @@ impl Leading {
         self.hears(from, Body::AppendAccepted { match_index })
     }
 
-    /// Flushes twice, because the log is released one flush late. Returns the log's new first index.
+    /// Flushes the store twice, because log compaction lags one flush behind. Returns the log's new first index.
     fn flush(&mut self) -> Index {
         for _ in 0..2 {
             self.give(Event::Flushed(self.engine.raft().applied_index()));
@@ -495,7 +497,7 @@ impl Leading {
         self.engine.raft().first_index()
     }
 
-    /// Delivers a response from a peer whose entries have been released, so that it needs a snapshot.
+    /// Delivers a response from a peer whose missing entries have been compacted, so that the peer needs a snapshot.
     fn needs_snapshot(&mut self, peer: NodeId) -> Vec<Effect<Numbers>> {
         let mut all = Vec::new();
         for _ in 0..20 {
@@ -536,7 +538,7 @@ fn the_log_is_kept_for_followers_up_to_a_bound() {
     let mut leading = Leading::new();
     let got = leading.write(1);
     leading.accepts(OTHER, got);
-    let last = leading.write(100); // exceeds `log_hold_bytes`
+    let last = leading.write(100); // these writes exceed the log retention limit, `log_hold_bytes`
     assert!(leading.engine.raft().log_bytes() > config().log_hold_bytes);
     assert_eq!(leading.flush(), last.next());
 }
@@ -572,7 +574,8 @@ fn log_after_a_snapshot_is_retained_for_its_receiver() {
     assert_eq!(leading.flush(), last.next());
 }
 
-/// Without write throttling, a peer of a large store would need one snapshot after another under sustained load.
+/// Under sustained load without write throttling, a peer catching up on a large store would need one snapshot after
+/// another.
 #[test]
 fn writes_are_throttled_while_a_peer_catches_up_from_a_snapshot() {
     let mut leading = Leading::new();
@@ -633,7 +636,8 @@ fn snapshot_that_fails_to_start_frees_its_capacity() {
     assert_eq!(begins(&leading.needs_snapshot(LEADER)), [LEADER]);
 }
 
-/// A leader that was paused for a minute stamps that minute on its next entries, and is then deposed.
+/// A leader that was paused for a minute advances the timestamps of its next entries by that minute, and is then
+/// deposed.
 #[test]
 fn overwritten_timestamps_do_not_expire_leases_early() {
     let mut engine = follower();
@@ -682,7 +686,8 @@ fn idle_leader_logs_time_only_while_something_can_expire() {
     assert!((25..=31).contains(&entries), "{entries} entries in 30 s");
 }
 
-/// The clock keeps one timestamp for each millisecond with a write, so it must drop the committed ones.
+/// The cluster clock keeps one timestamp for each millisecond with a write, so it must drop committed timestamps to
+/// bound its memory.
 #[test]
 fn the_clock_forgets_the_stamps_of_what_is_committed() {
     let mut leading = Leading::new();

@@ -14,7 +14,8 @@ pub(super) struct ForwardedRequests<Q> {
 }
 
 impl<Q> ForwardedRequests<Q> {
-    /// Creates an empty table that allocates IDs above `last_id`. No peer may still remember a higher ID from this node.
+    /// Creates an empty table that allocates request IDs above `last_id`. No peer may still remember a higher request
+    /// ID from this node.
     pub(super) fn new(last_id: u64) -> ForwardedRequests<Q> {
         ForwardedRequests { open: BTreeMap::new(), last_id }
     }
@@ -59,7 +60,7 @@ impl<Q> ForwardedRequests<Q> {
     }
 }
 
-/// Callers that are waiting for entries, which this node appended as leader, to commit.
+/// Callers that are waiting for the commit of entries which this node appended as leader.
 pub(super) struct PendingEntries<W>(BTreeMap<(Index, Term), W>);
 
 /// The final outcome of a proposed entry.
@@ -83,8 +84,8 @@ impl<W> PendingEntries<W> {
         self.0.insert((index, term), waiter);
     }
 
-    /// Removes and returns the next caller whose outcome is decided by the commit of `committed`. Call until it returns
-    /// `None`.
+    /// Removes and returns the next waiting caller whose outcome is decided by the commit of the entry `committed`.
+    /// Call this method until it returns `None`.
     pub(super) fn take_settled(&mut self, committed: &Entry) -> Option<(EntryOutcome, W)> {
         let first = self.0.first_entry().filter(|first| first.key().0 <= committed.index)?;
         let (index, term) = *first.key();
@@ -98,12 +99,12 @@ impl<W> PendingEntries<W> {
         Some((fate, first.remove()))
     }
 
-    /// Removes and returns the callers for which `is_over` is true.
+    /// Removes and returns the waiting callers for which `is_over` is true.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(&W) -> bool) -> Vec<W> {
         self.0.extract_if(.., |_, waiter| is_over(waiter)).map(|(_, waiter)| waiter).collect()
     }
 
-    /// Returns the number of waiting callers.
+    /// Returns the number of callers that are waiting for an entry to commit.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }

@@ -21,13 +21,14 @@ pub(super) struct PendingWrite<T: Tickets> {
     pub(super) command: Bytes,
     repeatable: bool,
     deadline_ms: u64,
-    /// Whether an earlier attempt may have been applied. If so, any later failure is reported as an unknown outcome.
+    /// Whether an earlier attempt at this write may have been applied. If so, any later failure is reported as an
+    /// unknown outcome.
     maybe_applied: bool,
 }
 
 impl<T: Tickets> PendingWrite<T> {
-    /// Returns the error to report for the last attempt's `error`: an unknown outcome if an earlier attempt may have
-    /// been applied.
+    /// Returns the error to report when the write's last attempt failed with `error`: an unknown outcome if an earlier
+    /// attempt may have been applied.
     pub(super) fn failure(&self, error: WriteError) -> WriteError {
         if self.maybe_applied {
             WriteError::Unknown { why: "an earlier attempt may have been applied" }
@@ -41,7 +42,7 @@ impl<T: Tickets> PendingWrite<T> {
 struct Proposed<T: Tickets> {
     origin: Origin<T>,
     deadline_ms: u64,
-    /// Whether an earlier attempt, forwarded to a previous leader, may have been applied.
+    /// Whether an earlier attempt at this write, forwarded to a previous leader, may have been applied.
     maybe_applied: bool,
 }
 
@@ -148,7 +149,8 @@ impl<T: Tickets> Engine<T> {
         self.raft.propose(command::stamp(command, stamp))
     }
 
-    /// Proposes a maintenance operation that has no client. Returns the entry's index if the core accepted it.
+    /// Proposes a maintenance operation that has no client. Returns the entry's index if the Raft core accepted the
+    /// proposal.
     pub(super) fn propose_own(&mut self, operation: Operation) -> Option<Index> {
         let command = Command::of(operation);
         self.propose_stamped(command::encode(&command)).ok().map(|(_, index)| index)
@@ -233,7 +235,8 @@ impl<T: Tickets> Engine<T> {
         while let Some((fate, proposed)) = self.writes.proposed.take_settled(entry) {
             match fate {
                 EntryOutcome::Committed => origin = Some(proposed.origin),
-                // This attempt was overwritten, but an earlier attempt may have been applied.
+                // The write's latest log entry was overwritten, but an earlier attempt at the write may have been
+                // applied.
                 EntryOutcome::Overwritten if proposed.maybe_applied => {
                     self.refuse(proposed.origin, EntryOutcome::Unseen)
                 }
@@ -291,7 +294,8 @@ impl<T: Tickets> Engine<T> {
             self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
         for proposed in self.writes.proposed.take_if(|proposed| proposed.deadline_ms <= now) {
-            // A forwarded write needs no response: the follower enforces its own deadline.
+            // A timed-out write that a follower forwarded needs no response, because the follower enforces its own
+            // deadline.
             if let Origin::Local(ticket) = proposed.origin {
                 let error = WriteError::Unknown { why: "no quorum acknowledged the write in time" };
                 self.effects.push(Effect::ReplyWrite(ticket, Err(error)));

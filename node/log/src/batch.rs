@@ -20,7 +20,7 @@ use crate::files::BLOCK_BYTES;
 use crate::record::MARKER;
 use crate::segment::{u32_at, u64_at};
 
-/// The size of a batch header, in bytes.
+/// The size of a log batch's header, in bytes.
 pub(crate) const HEADER_BYTES: usize = 64;
 /// The alignment at which recovery looks for batches, in bytes.
 pub(crate) const ALIGN_BYTES: u64 = 512;

@@ -13,7 +13,7 @@ pub enum LogError {
     Io {
         /// The operation that failed, such as "write" or "sync".
         operation: &'static str,
-        /// The file or directory that the operation was applied to.
+        /// The file or directory on which the disk operation failed.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -36,9 +36,9 @@ pub enum LogError {
     /// A payload exceeds `max_record_bytes`. The log is unchanged and remains usable.
     #[error("a payload of {bytes} bytes is larger than max_record_bytes {max}")]
     TooLarge {
-        /// The size of the payload, in bytes.
+        /// The size of the rejected payload, in bytes.
         bytes: usize,
-        /// The size limit, in bytes.
+        /// The payload size limit, in bytes.
         max: usize,
     },
     /// The log's configuration is invalid.

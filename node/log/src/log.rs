@@ -14,7 +14,7 @@ use crate::writer::{BATCH_OVERHEAD_BYTES, LAST_BATCH_OVERHEAD_BYTES, Writer};
 use balsa_raft::{Entry, HardState, Index};
 use std::collections::VecDeque;
 
-/// The space that must remain in existing segments to write a marker without creating a segment, in bytes.
+/// The space that must remain in existing segments to write a durability marker without creating a segment, in bytes.
 const MARKER_BYTES_MAX: u64 = batch::ALIGN_BYTES;
 
 /// The changes that the Raft core persists in one write. The fields are applied in order, and empty fields are skipped.
@@ -34,8 +34,8 @@ pub struct LogWrite<'a> {
 /// Writes perform blocking I/O. Dropping the log does not flush it: unsynced writes may be lost, as in a crash.
 pub struct Log {
     writer: Writer,
-    /// The sequence number of the batch after the last marker. While that is the next batch, the log needs no new
-    /// marker.
+    /// The sequence number of the batch that follows the last durability marker. Until that batch is written, the log
+    /// needs no new marker.
     marked_until: Option<u64>,
     /// Whether to check for obsolete segments after the next sync.
     retire_wanted: bool,
@@ -71,7 +71,8 @@ impl Log {
         let active = segments.plan(1, len_bytes, Purpose::Entries).make()?;
         let writer = Writer::new(segments, state, active, segment::HEADER_BYTES, 1);
         let mut log = Log { writer, marked_until: None, retire_wanted: false };
-        // Write everything into one segment under a temporary name, so that a crash cannot leave a partial log.
+        // Write all initial entries into one segment under a temporary name, so that a crash cannot leave a partial
+        // log.
         for entry in entries {
             log.writer.push(&Record::Entry(EntryRef::of(entry)))?;
         }
@@ -105,8 +106,8 @@ impl Log {
         let marked_until = opened.marked.then(|| writer.next_batch());
         let mut log = Log { writer, marked_until, retire_wanted: false };
         log.writer.retire()?;
-        // A full disk must not prevent the node from starting. Until the reserve segment exists again, the log rejects
-        // entries but accepts other records.
+        // A full disk must not prevent the node from starting. Until the segment reserved for a full disk exists again,
+        // the log rejects entries but accepts other records, such as votes.
         match log.writer.segments.make_reserve() {
             Ok(()) => log.mark()?,
             Err(LogError::Full { .. }) if log.ready_bytes() >= MARKER_BYTES_MAX => log.mark()?,
@@ -267,7 +268,7 @@ fn check_sizes(config: &LogConfig, entries: &[Entry], start: Option<&LogStart>) 
     }
 }
 
-/// Checks that a segment of the configured size can hold this log's base record plus a record of the maximum size.
+/// Checks that a segment of the configured size can hold its first (base) record plus a record of the maximum size.
 fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
     let needed = segment::HEADER_BYTES
         + (state.base().encoded_bytes() + config.max_record_bytes + 2 * LAST_BATCH_OVERHEAD_BYTES) as u64;

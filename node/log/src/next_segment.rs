@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct NextSegment(Arc<Mutex<Preparation>>);
 
 struct Preparation {
-    /// The plan for the segment, until a thread starts to create it.
+    /// The parameters for creating the next log segment, held until a thread starts to create it.
     plan: Option<Plan>,
-    /// The created segment or the error, until the log takes it.
+    /// The result of creating the next segment, held until the log collects it.
     made: Option<Result<Segment, LogError>>,
 }
 
@@ -25,8 +25,8 @@ impl NextSegment {
         NextSegment(Arc::new(Mutex::new(Preparation { plan: Some(plan), made: None })))
     }
 
-    /// Creates the segment, unless it has already been created. Returns only fatal errors, not a full disk. The log
-    /// reports the same error when it collects the segment.
+    /// Creates the next log segment, unless it has already been created. Returns only fatal errors, not a full disk.
+    /// The log reports the same error when it collects the segment.
     pub fn make(&self) -> Result<(), String> {
         let mut preparation = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         preparation.make();
@@ -36,14 +36,15 @@ impl NextSegment {
         }
     }
 
-    /// Takes the result. Creates the segment first if no thread has started to, or waits for the thread that has.
+    /// Takes the new segment or its creation error. Creates the segment first if no thread has started to, or waits for
+    /// the thread that is creating it.
     pub(crate) fn finish(&self) -> Option<Result<Segment, LogError>> {
         let mut preparation = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         preparation.make();
         preparation.made.take()
     }
 
-    /// Takes the result if it is ready, without blocking.
+    /// Takes the new segment or its creation error without blocking, if creation has finished.
     pub(crate) fn take_made(&self) -> Option<Result<Segment, LogError>> {
         self.0.try_lock().ok()?.made.take()
     }

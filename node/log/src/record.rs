@@ -13,11 +13,12 @@ pub(crate) enum Record<'a> {
     HardState(HardState),
     /// Appends the next Raft entry.
     Entry(EntryRef<'a>),
-    /// Removes all entries after this index.
+    /// Removes all log entries after the given index.
     Truncate(Index),
-    /// Removes all entries and restarts the log after this position. Written when a snapshot is installed.
+    /// Removes all entries and restarts the log after the given position. This record is written when a snapshot is
+    /// installed.
     Reset(StartRef<'a>),
-    /// Compacts the log: the entries up to this position are no longer needed.
+    /// Compacts the log: the entries up to the given position are no longer needed.
     Release(StartRef<'a>),
     /// A record without content, used to pad a batch to a block boundary. A batch of only markers exists for its
     /// header, which records how far the log is durable.
@@ -42,7 +43,7 @@ impl<'a> EntryRef<'a> {
     }
 }
 
-/// A [`crate::LogStart`] with a borrowed membership.
+/// The log's start position ([`crate::LogStart`]), with a borrowed membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StartRef<'a> {
     pub(crate) index: Index,
@@ -134,8 +135,8 @@ fn put_start(out: &mut Vec<u8>, start: StartRef<'_>) {
     put_bytes(out, start.membership);
 }
 
-/// An iterator over the records in a batch's payload. It yields a run of markers as a single record, because the
-/// padding of a typical batch consists of thousands of them.
+/// An iterator over the records in a batch's payload. It yields a run of padding markers as a single record, because a
+/// typical batch is padded with thousands of them.
 pub(crate) struct Records<'a> {
     rest: &'a [u8],
 }

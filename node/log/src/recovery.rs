@@ -30,7 +30,7 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The position after which the log starts.
     pub start: LogStart,
-    /// The consecutive entries that follow `start`.
+    /// The consecutive entries that follow the log's start position.
     pub entries: Vec<Entry>,
     /// The size of the torn tail that recovery discarded, in bytes. It is 0 after a clean shutdown.
     pub torn_tail_bytes: u64,
@@ -66,11 +66,11 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     };
     replay.finish().map_err(|why| damaged(&live[0], segment::HEADER_BYTES, why))?;
     let torn = scan.find_torn_tail(&live, active, end)?;
-    // The log has passed all corruption checks, so it is now safe to modify it.
+    // The log has passed all corruption checks, so recovery can now safely modify its files.
     let torn_tail_bytes = torn.iter().map(|torn| torn.end - torn.begin).sum();
     for torn in torn {
-        // A torn tail that starts in the middle of a block shares that block with durable data, so zeroing it is
-        // unsafe. In that case, writing continues in the next segment (see `batch`), and the tail stays invalid.
+        // A torn tail that starts in the middle of a block shares that block with durable data, so zeroing the tail is
+        // unsafe. In that case, writing continues in the next segment, and the tail stays invalid.
         if torn.begin.is_multiple_of(BLOCK_BYTES as u64) {
             zero(&live[torn.at], torn.begin, torn.end)?;
         }
@@ -82,7 +82,8 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     segments.prepared = live.split_off(active + 1).into();
     clear_leftovers(&mut segments, &listing)?;
     let Some(active) = live.pop() else { unreachable!("{} of {} segments", active, listing.live.len()) };
-    // Data after the last batch's synced end may have been read from the page cache without being durable.
+    // Data past the position that the last batch recorded as synced may have been read from the page cache without
+    // being durable.
     let unsynced = if synced.segment == active.header.sequence { synced.offset } else { 0 };
     rewrite_and_sync(&active, unsynced.max(segment::HEADER_BYTES), end)?;
     segments::sync_dir(&segments.dir)?;
@@ -164,12 +165,12 @@ fn clear_leftovers(segments: &mut Segments, listing: &Listing) -> Result<(), Log
 
 /// The state of a sequential scan through the log's batches.
 struct Scan {
-    /// The replayed contents, or `None` until the first batch has been read.
+    /// The log contents replayed so far, or `None` until the first batch has been read.
     replay: Option<Replay>,
     /// The sequence number that the next batch must have.
     next_batch: u64,
     marked: bool,
-    /// The synced end in the last replayed batch: how far the log was durable when that batch was written.
+    /// How far the log was durable when the last replayed batch was written (that batch's synced end).
     synced: Position,
     /// The contents of the segment being read.
     image: Vec<u8>,
@@ -277,7 +278,7 @@ impl Scan {
     }
 }
 
-/// The part of a torn tail that lies in one segment.
+/// The part of a torn tail (the incomplete writes left by a crash) that lies in one log segment.
 struct Torn {
     /// The segment's index in the list of live segments.
     at: usize,

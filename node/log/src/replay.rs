@@ -13,14 +13,16 @@ use std::collections::VecDeque;
 
 pub(crate) struct Replay {
     pub(crate) state: State,
-    /// The live entries read so far. They are consecutive, and start after both `missing` and the log's start.
+    /// The live entries replayed so far. They are consecutive, and start after both the log's start and the entries in
+    /// deleted segments (`missing`).
     pub(crate) entries: VecDeque<Entry>,
     /// The last index of the entries that were in deleted segments and could not be read, or 0 if there are none.
     missing: Index,
 }
 
 impl Replay {
-    /// Starts replay from the first record of the oldest segment, which must be a base record.
+    /// Starts replay from the first record of the oldest segment, which must be a base record (a summary of all earlier
+    /// records).
     pub(crate) fn begin(first: &Record<'_>) -> Result<Replay, String> {
         let Record::Base(hard_state, start, last) = *first else {
             return Err(format!("the log begins with {first:?} instead of a base record"));

@@ -43,7 +43,7 @@ impl SegmentHeader {
         SegmentHeader { version: VERSION, identity, sequence, len_bytes, salt }
     }
 
-    /// Encodes the header, padded to `HEADER_BYTES`.
+    /// Encodes the segment header, padded to `HEADER_BYTES`.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES as usize);
         out.extend_from_slice(&MAGIC);
@@ -89,7 +89,7 @@ pub(crate) fn new_name(sequence: u64) -> String {
     format!("{sequence:016x}.new")
 }
 
-/// Returns the file name of a retired segment that is kept for reuse.
+/// Returns the file name of an obsolete log segment that is kept for reuse.
 pub(crate) fn spare_name(sequence: u64) -> String {
     format!("{sequence:016x}.spare")
 }

@@ -19,12 +19,14 @@ use std::path::{Path, PathBuf};
 /// only if the release record itself can be written (hazard 43).
 const RESERVE_SEGMENTS: usize = 1;
 
-/// The kind of record that a new segment is needed for, which decides whether it may use the reserve.
+/// The kind of record that a new segment is needed for, which decides whether the segment reserved for a full disk may
+/// be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Raft entries, which must not use the reserve segment.
+    /// The new segment is for Raft entries, which must not use the segment reserved for a full disk.
     Entries,
-    /// A vote, release, reset or marker, which may use the reserve segment.
+    /// The new segment is for a vote, release, reset or marker record, which may use the segment reserved for a full
+    /// disk.
     Control,
 }
 
@@ -75,7 +77,7 @@ pub(crate) struct Segments {
     pub(crate) dir: DiskDir,
     pub(crate) config: LogConfig,
     pub(crate) identity: LogIdentity,
-    /// Empty segments that were published in advance, in sequence order.
+    /// Empty segments that were added to the log in advance, in sequence order.
     pub(crate) prepared: VecDeque<Segment>,
     /// The sequence numbers of retired segments that have the configured length and can be recycled.
     pub(crate) spares: Vec<u64>,
@@ -86,8 +88,8 @@ impl Segments {
         self.dir.path.join(name)
     }
 
-    /// Plans a new segment, recycling a spare if one is available. Only control records may take the last spare, which
-    /// is the reserve for a full disk.
+    /// Plans a new log segment, recycling a spare file if one is available. Only control records, such as votes, may
+    /// take the last spare, which is reserved for a full disk.
     pub(crate) fn plan(&mut self, sequence: u64, len_bytes: u64, purpose: Purpose) -> Plan {
         let kept = match purpose {
             Purpose::Entries => RESERVE_SEGMENTS,
@@ -99,13 +101,15 @@ impl Segments {
         Plan { dir: self.dir.clone(), header, spare }
     }
 
-    /// Creates the reserve segment if there is no spare. A failure leaves the log's contents unchanged.
+    /// Creates the segment reserved for a full disk, if there is no spare segment. A failure leaves the log's contents
+    /// unchanged.
     pub(crate) fn make_reserve(&mut self) -> Result<(), LogError> {
         if self.spares.len() < RESERVE_SEGMENTS {
-            // Sequence numbers start at 1, so no retired segment can collide with this name.
+            // Segment sequence numbers start at 1, so the file name for number 0 cannot collide with a retired
+            // segment's.
             let path = self.path(&segment::spare_name(0));
             let file = allocate(&self.dir, &path, self.config.segment_bytes)?;
-            // Sync the reserve, or a power loss could remove it and leave no space to recreate it.
+            // Sync the reserve segment, or a power loss could remove it and leave no space to recreate it.
             file.sync_data().context("sync", &path)?;
             sync_dir(&self.dir)?;
             self.spares.push(0);
@@ -113,8 +117,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Removes the oldest segment from the log, and keeps it as a spare if one is needed. A failure is fatal to the
-    /// log.
+    /// Removes the oldest segment from the log, and keeps its file for reuse if a spare is needed. A failure is fatal
+    /// to the log.
     pub(crate) fn retire(&mut self, sequence: u64, len_bytes: u64) -> Result<(), LogError> {
         let live = self.path(&segment::live_name(sequence));
         if len_bytes == self.config.segment_bytes && self.spares.len() < self.spares_max() {
@@ -129,7 +133,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Returns the maximum number of spare segments to keep, including the reserve.
+    /// Returns the maximum number of spare segments to keep, including the one reserved for a full disk.
     pub(crate) fn spares_max(&self) -> usize {
         self.config.recycle_segments + RESERVE_SEGMENTS
     }
@@ -155,7 +159,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Creates the segment without publishing it. A failure leaves the log unchanged.
+    /// Creates the segment file without making it part of the log. A failure leaves the log unchanged.
     pub(crate) fn make(self) -> Result<Segment, LogError> {
         let Plan { dir, header, spare } = self;
         let name = spare.map_or_else(|| segment::new_name(header.sequence), segment::spare_name);
@@ -198,8 +202,8 @@ fn allocate(dir: &DiskDir, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFi
     let file = disk.create(path).map_err(|source| full_or_failed("create", path, source))?;
     if let Err(source) = file.allocate_zeroed(len_bytes) {
         drop(file);
-        // Delete the partial file to free its space. If that fails, the next startup cleans it up, because it is not
-        // part of the log.
+        // Delete the partial segment file to free its space. If deletion fails, the next startup removes the file,
+        // because it is not part of the log.
         let _ = disk.remove(path);
         return Err(full_or_failed("allocate", path, source));
     }

@@ -19,7 +19,7 @@ pub struct LogStart {
     pub index: Index,
     /// The term of the last compacted entry.
     pub term: Term,
-    /// The encoded membership at `index`. The log treats it as opaque bytes.
+    /// The encoded cluster membership as of the last compacted entry. The log treats it as opaque bytes.
     pub membership: Bytes,
 }
 
@@ -59,7 +59,7 @@ impl State {
         State { hard_state, last: start.index, start, extents: VecDeque::new() }
     }
 
-    /// Returns the base record that starts a new segment.
+    /// Returns the base record, which starts a new segment and summarizes all earlier records.
     pub(crate) fn base(&self) -> Record<'_> {
         Record::Base(self.hard_state, self.start.borrow(), self.last)
     }
@@ -75,7 +75,7 @@ impl State {
         (self.extents.len() > 1 && front.highest <= self.start.index).then_some(*front)
     }
 
-    /// Applies a record to the metadata. Returns an error if the record is inconsistent with the earlier ones.
+    /// Applies a record to the log's metadata. Returns an error if the record is inconsistent with the earlier records.
     pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
         match *record {
             Record::HardState(next) => {

@@ -35,7 +35,7 @@ pub(crate) struct Writer {
     /// The batch being built: either empty, or space for the header followed by encoded records.
     buffer: Vec<u8>,
     next_batch: u64,
-    /// The segment that follows the prepared ones, while another thread may be creating it.
+    /// The handle for the next segment after those already prepared, which another thread may be creating.
     next: Option<NextSegment>,
     /// The error that poisoned the log. Once it is set, all writes are rejected.
     failure: Option<String>,
@@ -177,13 +177,13 @@ impl Writer {
         self.poison_on_error(published)
     }
 
-    /// Syncs the active segment and switches to the next one. Recovery relies on that order.
+    /// Syncs the active segment and then switches to the next segment. Recovery relies on the sync coming first.
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync_active()?;
         if self.segments.prepared.is_empty() {
-            // Entries always have a prepared segment (see `reserve_space`), and other records use the reserve. If the
-            // reserve is gone too, part of a write may already be buffered. Report a fatal I/O error, because `Full`
-            // promises that the log is unchanged.
+            // Entries always have a prepared segment (see `reserve_space`), and other records use the segment reserved
+            // for a full disk. If that reserve is gone too, part of a write may already be buffered. Report a fatal I/O
+            // error, because `Full` promises that the log is unchanged.
             let prepared = self.prepare(Purpose::Control).map_err(|error| match error {
                 LogError::Full { path, source } => LogError::Io { operation: "allocate", path, source },
                 error => error,
@@ -239,11 +239,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds one prepared segment, using the one created in the background if it was requested.
+    /// Adds one empty segment to the log in advance, using the segment created in the background if one was requested.
     fn prepare(&mut self, purpose: Purpose) -> Result<(), LogError> {
         let made = match self.next.take().and_then(|next| next.finish()) {
-            // If background creation found the disk full, try again: space may have been freed, and control records can
-            // use the reserve.
+            // If background segment creation found the disk full, try again: space may have been freed, and control
+            // records such as votes can use the reserve segment.
             None | Some(Err(LogError::Full { .. })) => self.plan(purpose).make_live(),
             Some(made) => made,
         };

@@ -1,5 +1,5 @@
-//! The two streaming HTTP bodies of a peer stream: the request body carries a [`Lane`]'s frames, and the response body
-//! carries keepalives.
+//! The two streaming HTTP bodies of a peer stream: the request body carries the frames from a send queue ([`Lane`]),
+//! and the response body carries keepalives.
 
 use super::frame::FrameBatch;
 use super::lane::Lane;
@@ -22,7 +22,7 @@ fn keepalive_interval(period: Duration) -> Interval {
 }
 
 /// The request body of an outbound stream. It sends nothing until the receiver has accepted the stream, because unread
-/// data could cause a TCP reset that discards the receiver's rejection. After that, it sends the queued frames in
+/// data could cause a TCP reset that discards the receiver's rejection. Once accepted, it sends the queued frames in
 /// batches, and keepalives when idle.
 pub(super) struct LaneBody {
     lane: Arc<Lane>,

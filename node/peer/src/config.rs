@@ -16,26 +16,28 @@ pub struct PeerConfig {
     /// The maximum delay before redialling a peer, in milliseconds.
     pub backoff_max_ms: u64,
     /// The delay before redialling a peer that rejected the handshake (wrong cluster, node or protocol), in
-    /// milliseconds. It is jittered.
+    /// milliseconds. Random jitter is applied to the delay.
     pub refused_backoff_ms: u64,
     /// The capacity of each peer's message queue, in bytes. Messages that do not fit are dropped.
     pub message_queue_bytes_max: usize,
     /// The capacity of each peer's queue of forwarded writes and their responses, in bytes. Frames that do not fit are
-    /// dropped. It should hold all writes that a node admits at once, or large responses to them.
+    /// dropped. The queue should hold all writes that a node admits at once, or large responses to those writes.
     pub request_queue_bytes_max: usize,
-    /// The capacity of each peer's bulk queue, in bytes. Senders wait while it is full.
+    /// The capacity of each peer's queue for bulk data such as snapshots, in bytes. Senders wait while the queue is
+    /// full.
     pub bulk_queue_bytes_max: usize,
-    /// The maximum payload size of a frame, in bytes. It is checked before memory is allocated.
+    /// The maximum payload size of a frame, in bytes. The limit is checked before memory is allocated for the frame.
     pub frame_bytes_max: usize,
-    /// The maximum number of inbound connections. At the limit, a new connection evicts the oldest unverified one, or
-    /// is closed if there is none.
+    /// The maximum number of inbound connections. At the limit, a new connection evicts the oldest connection that has
+    /// not passed the cluster key check, or is closed if there is none.
     pub inbound_connections_max: usize,
     /// The interval between keepalives in each direction of an idle stream, in milliseconds.
     pub keepalive_interval_ms: u64,
     /// How long a stream may be silent before it is closed, in milliseconds. Must be at least three keepalive
     /// intervals, because a healthy stream can be silent for almost two.
     pub dead_peer_timeout_ms: u64,
-    /// The timeout for an inbound connection to send its request headers, or a control call's body, in milliseconds.
+    /// The timeout for an inbound connection to send its request headers, or the body of a control call (a bootstrap or
+    /// join request), in milliseconds.
     pub request_timeout_ms: u64,
     /// The mTLS configuration, or `None` if this node has no cluster key and uses plain HTTP.
     pub tls: Option<PeerTls>,
@@ -75,9 +77,9 @@ const DAY_MS: u64 = 86_400_000;
 pub struct ConfigError {
     /// The name of the invalid field.
     pub setting: &'static str,
-    /// The configured value.
+    /// The invalid setting's configured value.
     pub value: u64,
-    /// A description of the allowed range.
+    /// A description of the setting's allowed range.
     pub must: String,
 }
 

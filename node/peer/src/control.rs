@@ -14,10 +14,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 pub(super) const PATH: &str = "/peer/v1/control";
-/// The maximum size of a control call's response, in bytes.
+/// The maximum size of the response to a control call (a bootstrap or join request), in bytes.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// An error from a control call.
+/// An error from a control call (a bootstrap or join request to another node).
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// The address could not be resolved or connected to, so the request was not delivered.
@@ -36,14 +36,14 @@ pub enum CallError {
         /// The underlying connection error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The node responded with an HTTP error.
+    /// The called node responded with an HTTP error.
     #[error("{address} refused with {status}: {text}")]
     Refused {
         /// The address that was called.
         address: String,
         /// The HTTP status code.
         status: u16,
-        /// The first 512 bytes of the response body.
+        /// The first 512 bytes of the error response's body.
         text: String,
     },
     /// The call timed out. The request may have been delivered.
@@ -51,13 +51,13 @@ pub enum CallError {
     TimedOut {
         /// The address that was called.
         address: String,
-        /// The timeout, in milliseconds.
+        /// The timeout that the call exceeded, in milliseconds.
         timeout_ms: u128,
     },
 }
 
-/// Sends a control call to the node at `address` (`host:port`), and waits up to `timeout` for the response. Tries each
-/// IP address of the host in turn. `tls` is the value of [`crate::PeerConfig::tls`].
+/// Sends a control call (a bootstrap or join request) to the node at `address` (`host:port`), and waits up to `timeout`
+/// for the response. Tries each IP address of the host in turn. `tls` is the value of [`crate::PeerConfig::tls`].
 pub async fn call_control(
     address: &str,
     tls: Option<&PeerTls>,
@@ -113,13 +113,13 @@ async fn call(
     tokio::select! {
         biased;
         result = &mut exchange => result,
-        // If the connection ends first, the exchange reports the result or the error.
+        // If the connection ends first, the pending HTTP request still yields its response or an error.
         _ = connection => exchange.await,
     }
 }
 
 /// Connects to the first reachable IP address of a host. Each address gets an equal share of the timeout, so that a
-/// dead one cannot use it all.
+/// dead address cannot use up the whole timeout.
 async fn connect(address: &str, tls: Option<&PeerTls>, limit: Duration) -> io::Result<Stream> {
     let found: Vec<SocketAddr> = crate::resolve::resolve(address).await?;
     let share = limit / u32::try_from(found.len()).unwrap_or(u32::MAX).max(1);

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// The maximum size of a rejection's response body, in bytes.
+/// The maximum size of the response body of a rejected handshake, in bytes.
 const REFUSAL_TEXT_BYTES_MAX: usize = 4 << 10;
 
 type Lookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
@@ -65,7 +65,7 @@ impl fmt::Debug for Resolver {
     }
 }
 
-/// The last socket address that accepted a stream, with the name that resolved to it.
+/// The last socket address at which a peer accepted a stream, with the host name that resolved to that address.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastGoodAddress(Arc<Mutex<Option<(String, SocketAddr)>>>);
 
@@ -90,7 +90,7 @@ pub(super) struct Dialer<I> {
     pub(super) last_good_address: LastGoodAddress,
 }
 
-/// The name and socket address of a stream, set once it is open.
+/// The host name and socket address that a dial reached, set once the stream is open.
 type Reached = OnceLock<(String, SocketAddr)>;
 
 /// The way in which a dial attempt ended.
@@ -100,11 +100,11 @@ enum DialOutcome {
     Failed(String),
     /// The receiver rejected the handshake.
     Refused(HandshakeRejection, String),
-    /// The stream opened, and broke later.
+    /// The stream to the peer opened successfully, and broke later.
     Broke { open_for: Duration, why: String },
 }
 
-/// A guard that closes the lane when the stream ends, even if its task is aborted.
+/// A guard that closes the peer's send queue (lane) when the stream ends, even if the stream's task is aborted.
 struct CloseOnDrop<'a>(&'a Lane);
 
 impl Drop for CloseOnDrop<'_> {
@@ -114,7 +114,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 impl<I: Inbox> Dialer<I> {
-    /// Keeps redialling the peer until the sender of `address` is dropped.
+    /// Keeps redialling the peer until the sending half of the `address` channel is dropped.
     pub(super) async fn run(
         self,
         mut address: watch::Receiver<String>,
@@ -126,11 +126,12 @@ impl<I: Inbox> Dialer<I> {
         loop {
             let name = address.borrow_and_update().clone();
             let Arrival { count, from } = *arrivals.borrow_and_update();
-            // Try an inbound stream's source address only once, because the peer may have moved again by the next dial.
+            // Dial the source address of the peer's inbound stream only once, because the peer may have moved again by
+            // the next dial.
             let came_from = from.filter(|_| count > followed);
             followed = count;
             let reached = Reached::new();
-            // Leaving this block drops the dial, which closes any open stream and its lane.
+            // Leaving this block drops the dial future, which closes any open stream and its send queue (lane).
             let end = {
                 let mut dial = pin!(self.dial(&name, came_from, &reached));
                 loop {
@@ -199,7 +200,7 @@ impl<I: Inbox> Dialer<I> {
             DialOutcome::Broke { open_for, why } => {
                 info!(%peer, lane, name, why, stood_for_ms = open_for.as_millis() as u64, "peer stream broke");
             }
-            // Expected while the peer is starting or joining.
+            // A "not ready" rejection is expected while the peer is starting or joining.
             DialOutcome::Refused(HandshakeRejection::NotReady, text) if first => {
                 info!(%peer, lane, name, text, "peer is not ready for the stream");
             }
@@ -213,14 +214,16 @@ impl<I: Inbox> Dialer<I> {
         }
     }
 
-    /// Tries the comma-separated `names` in order, and runs the first stream that opens until it breaks. Sets `reached`
-    /// when a stream opens.
+    /// Dials the comma-separated addresses in `names` in order, and runs the first stream that opens until it breaks.
+    /// Sets `reached` when a stream opens.
     async fn dial(&self, names: &str, came_from: Option<IpAddr>, reached: &Reached) -> DialOutcome {
         for name in names.split(',') {
             if let Some(address) = came_from.and_then(|ip| Some(SocketAddr::new(ip, port(name)?)))
                 && let end @ DialOutcome::Broke { .. } = self.carry(name, address, reached).await
             {
-                return end; // if no stream opened there, fall back to resolving the names
+                // If no stream opens at the IP address that the peer dialled from, fall back to resolving the peer's
+                // host names.
+                return end;
             }
         }
         let (mut failed, mut refused) = (None, None);
@@ -236,7 +239,8 @@ impl<I: Inbox> Dialer<I> {
                     DialOutcome::Refused(refusal, text) => {
                         self.lane.counters.refused.count(refusal);
                         if refusal == HandshakeRejection::Removed {
-                            // Removal is final, so other addresses do not matter.
+                            // This node's removal from the cluster is final, so there is no point in trying the peer's
+                            // remaining addresses.
                             return DialOutcome::Refused(refusal, text);
                         }
                         refused = Some(DialOutcome::Refused(refusal, text));
@@ -247,11 +251,12 @@ impl<I: Inbox> Dialer<I> {
         if failed.is_some() {
             self.lane.counters.failed_dials.fetch_add(1, Relaxed);
         }
-        // A rejection causes a long backoff, so report it only if no other address might still work.
+        // A rejected handshake causes a long backoff, so report the rejection only if none of the peer's other
+        // addresses might still work.
         failed.or(refused).unwrap_or_else(|| DialOutcome::Failed(format!("{names} has no addresses")))
     }
 
-    /// Resolves a name, falling back to the last address that accepted a stream if the lookup fails.
+    /// Resolves a peer's host name, falling back to the last address that accepted a stream if the lookup fails.
     async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         let limit_ms = self.config.connect_timeout_ms;
         let found = match timeout(Duration::from_millis(limit_ms), (self.resolver.0)(name.to_owned())).await {
@@ -290,7 +295,8 @@ impl<I: Inbox> Dialer<I> {
             end = &mut talk => return end,
             _ = connection => (),
         }
-        // The connection has ended, but `talk` can still read what arrived before that, such as a rejection.
+        // The connection has ended, but the stream's future (`talk`) can still read data that arrived earlier, such as
+        // a rejection.
         self.lane.close();
         talk.await
     }
@@ -327,7 +333,8 @@ impl<I: Inbox> Dialer<I> {
     }
 
     fn request(&self, name: &str) -> Request<LaneBody> {
-        // Stream numbers only need to increase within a process. The incarnation orders streams across restarts.
+        // Stream numbers only need to increase within a process. The incarnation (a count of process starts) orders
+        // streams across restarts.
         static STREAMS: AtomicU64 = AtomicU64::new(0);
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
         let mut request = Request::new(LaneBody::new(self.lane.clone(), keepalive));
@@ -376,7 +383,8 @@ async fn refusal(response: Response<Incoming>, cluster: u64, limit: Duration) ->
     let status = response.status();
     let named =
         response.headers().get(REFUSED).and_then(|name| HandshakeRejection::from_name(name.as_bytes()));
-    // Acting on a removal is irreversible, so accept that rejection only from a node of this cluster.
+    // Acting on this node's removal is irreversible, so trust a "removed" rejection only if it comes from a node of
+    // this cluster.
     let of_cluster = response.headers().get(CLUSTER).is_some_and(|of| *of == hex(cluster));
     let named = named.filter(|refusal| *refusal != HandshakeRejection::Removed || of_cluster);
     let body = Limited::new(response.into_body(), REFUSAL_TEXT_BYTES_MAX).collect();
@@ -387,8 +395,8 @@ async fn refusal(response: Response<Incoming>, cluster: u64, limit: Duration) ->
     DialOutcome::Refused(named.unwrap_or(HandshakeRejection::Foreign), format!("{status}: {text}"))
 }
 
-/// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that the other `select!`
-/// branches decide.
+/// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that another branch of the
+/// caller's `select!` completes instead.
 async fn changed_or_never(arrivals: &mut watch::Receiver<Arrival>) {
     if arrivals.changed().await.is_err() {
         std::future::pending().await

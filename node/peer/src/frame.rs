@@ -17,7 +17,7 @@ use std::io::IoSlice;
 pub const HEADER_BYTES: usize = 12;
 /// The version of the frame layout.
 pub const FRAME_VERSION: u8 = 1;
-/// The most that the decoder allocates beyond the data received so far, in bytes.
+/// The most that the frame decoder allocates beyond the data received so far, in bytes.
 pub const GROW_BYTES: usize = 1 << 20;
 
 /// Outgoing payloads up to this size are copied next to their header, for one contiguous write. Larger ones are not
@@ -36,13 +36,13 @@ fn kind_of(lane: LaneKind) -> u8 {
     }
 }
 
-/// An error from decoding frames. The connection must be closed.
+/// An error from decoding frames, after which the connection must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The payload length exceeds the limit.
+    /// The frame's payload length exceeds the limit.
     #[error("a frame of {length} bytes, above the limit of {max}")]
     TooLarge {
-        /// The payload length from the header, in bytes.
+        /// The payload length from the frame's header, in bytes.
         length: usize,
         /// The maximum payload length, in bytes.
         max: usize,
@@ -50,12 +50,13 @@ pub enum FrameError {
     /// The frame's checksum does not match its contents.
     #[error("a frame with a wrong checksum")]
     Checksum,
-    /// The header has an unknown version, the wrong kind for this lane, or a nonzero reserved field.
+    /// The frame's header has an unknown version, the wrong kind for its stream (message or bulk), or a nonzero
+    /// reserved field.
     #[error("a frame of kind {kind}, version {version}, which this stream does not carry")]
     Unknown {
-        /// The header's kind byte.
+        /// The kind byte from the frame's header.
         kind: u8,
-        /// The header's version byte.
+        /// The version byte from the frame's header.
         version: u8,
     },
 }
@@ -162,7 +163,7 @@ struct Header {
 }
 
 impl Decoder {
-    /// Creates a decoder for one lane's stream that accepts payloads of up to `frame_bytes_max` bytes.
+    /// Creates a decoder for a message or bulk stream, which accepts payloads of up to `frame_bytes_max` bytes.
     pub fn new(lane: LaneKind, frame_bytes_max: usize) -> Decoder {
         Decoder { kind: kind_of(lane), frame_bytes_max, partial: BytesMut::new(), failed: None }
     }
@@ -214,7 +215,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Extends the incomplete frame with bytes from `piece`. Returns whether that completed the frame.
+    /// Extends the incomplete frame with bytes from `piece`. Returns whether the frame is now complete.
     fn complete_partial(&mut self, piece: &mut Bytes, payloads: &mut Vec<Bytes>) -> Result<bool, FrameError> {
         self.append(piece, HEADER_BYTES);
         if self.partial.len() < HEADER_BYTES {
@@ -238,7 +239,7 @@ impl Decoder {
     fn append(&mut self, piece: &mut Bytes, end: usize) {
         let missing = end.saturating_sub(self.partial.len());
         let take = missing.min(piece.len());
-        // Reserve the rest of the frame, but no more than `GROW_BYTES` beyond the data received.
+        // Reserve memory for the rest of the frame, but no more than `GROW_BYTES` beyond the data received.
         self.partial.reserve(missing.min(take + GROW_BYTES));
         self.partial.put_slice(&piece.split_to(take));
     }

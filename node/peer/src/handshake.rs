@@ -24,7 +24,8 @@ pub(super) const FROM: HeaderName = HeaderName::from_static("balsa-from");
 pub(super) const TO: HeaderName = HeaderName::from_static("balsa-to");
 pub(super) const INCARNATION: HeaderName = HeaderName::from_static("balsa-incarnation");
 pub(super) const STREAM: HeaderName = HeaderName::from_static("balsa-stream");
-/// The header with the sender's peer address. A receiver that has lost its data directory uses it to find its cluster.
+/// The header with the sender's peer address. A receiver that has lost its data directory uses the address to find its
+/// cluster.
 pub(super) const ADDRESS: HeaderName = HeaderName::from_static("balsa-address");
 pub(super) const REFUSED: HeaderName = HeaderName::from_static("balsa-refused");
 
@@ -44,9 +45,9 @@ pub struct LocalIdentity {
 pub enum HandshakeRejection {
     /// A handshake header is missing or is not a number.
     Malformed,
-    /// The two nodes use different protocol versions.
+    /// The sender and the receiver use different protocol versions.
     Protocol,
-    /// The two nodes belong to different clusters.
+    /// The sender and the receiver belong to different clusters.
     Cluster,
     /// The stream is addressed to a different node: the dialled address is stale or has been reused.
     Receiver,
@@ -54,7 +55,7 @@ pub enum HandshakeRejection {
     Itself,
     /// The sender has been removed from the cluster. The removal is committed and final.
     Removed,
-    /// The sender already has a newer stream open.
+    /// The sender already has a newer stream open to this receiver.
     Superseded,
     /// The receiver has not bootstrapped or joined a cluster yet. The sender should retry soon.
     NotReady,
@@ -65,7 +66,7 @@ pub enum HandshakeRejection {
 }
 
 impl HandshakeRejection {
-    /// All rejection reasons, in declaration order.
+    /// All reasons for rejecting a handshake, in declaration order.
     pub const ALL: [HandshakeRejection; 10] = [
         HandshakeRejection::Malformed,
         HandshakeRejection::Protocol,
@@ -79,7 +80,7 @@ impl HandshakeRejection {
         HandshakeRejection::Key,
     ];
 
-    /// Returns the reason's name in problem codes, logs and metric labels.
+    /// Returns the rejection reason's name, as used in error codes, logs and metric labels.
     pub fn name(self) -> &'static str {
         match self {
             HandshakeRejection::Malformed => "malformed",
@@ -103,7 +104,7 @@ impl HandshakeRejection {
         self as usize
     }
 
-    /// Returns whether the same dial may succeed shortly afterwards.
+    /// Returns whether the handshake rejection is temporary, so that redialling may succeed shortly afterwards.
     pub(super) fn is_transient(self) -> bool {
         matches!(self, HandshakeRejection::NotReady | HandshakeRejection::Superseded)
     }

@@ -14,16 +14,16 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A bulk frame could not be queued: the peer is unknown or disconnected, the connection broke while the frame was
-/// waiting, or the frame is too large.
+/// A frame of bulk data, such as a snapshot chunk, could not be queued: the peer is unknown or disconnected, the
+/// connection broke while the frame was waiting, or the frame is too large.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("no bulk stream to the peer")]
 pub struct Closed;
 
-/// Maintains a message stream and a bulk stream to each peer, and redials them when they break. Dropping the hub closes
-/// all streams.
+/// Maintains a message stream and a bulk data stream to each peer, and redials them when they break. Dropping the
+/// `PeerHub` closes all streams.
 pub struct PeerHub {
-    /// The lanes of each peer, sorted by node ID. Senders read them without locking.
+    /// The send queues (lanes) of each peer, sorted by node ID. Senders read this list without locking.
     routes: ArcSwap<Vec<Route>>,
     /// The peers and their dialer tasks. A std `Mutex` suffices because it is never held across an await.
     peers: Mutex<Peers>,
@@ -33,14 +33,14 @@ pub struct PeerHub {
     spawn: Box<dyn Fn(Target) -> [DialerTask; 2] + Send + Sync>,
 }
 
-/// The task that runs the dialer of one lane.
+/// The task that keeps redialling one stream (message or bulk) to a peer.
 type DialerTask = JoinHandle<()>;
 
 #[derive(Default)]
 struct Peers {
     current: BTreeMap<NodeId, Peer>,
-    /// The unfinished dialers of former peers. If such a peer is added again, its new dialers wait for these, so that
-    /// the old stream's disconnection is reported before the new stream's connection.
+    /// The unfinished dialer tasks of former peers. If such a peer is added again, its new dialers wait for the old
+    /// ones, so that the old stream's disconnection is reported before the new stream's connection.
     leaving: BTreeMap<NodeId, [DialerTask; 2]>,
 }
 
@@ -53,7 +53,8 @@ struct Route {
 
 struct Peer {
     route: Route,
-    /// The peer's address. Dropping this sender makes the peer's dialers report the disconnection and exit.
+    /// The channel that publishes the peer's address. Dropping it makes the peer's dialers report the disconnection and
+    /// exit.
     address: watch::Sender<String>,
     tasks: [DialerTask; 2],
 }
@@ -65,8 +66,8 @@ struct Target {
 }
 
 impl PeerHub {
-    /// Creates a hub with no peers. `inbound` must be shared with [`super::serve_peers`], and `config` must have passed
-    /// [`PeerConfig::validate`].
+    /// Creates the sending side of the peer transport, with no peers. `inbound` must be shared with
+    /// [`super::serve_peers`], and `config` must have passed [`PeerConfig::validate`].
     pub fn start(
         config: PeerConfig,
         local: LocalIdentity,
@@ -77,7 +78,8 @@ impl PeerHub {
         PeerHub::start_with_resolver(config, local, inbox, inbound, runtime, Resolver::system())
     }
 
-    /// Creates a hub like [`PeerHub::start`], with a custom name resolver.
+    /// Creates the sending side of the peer transport, with no peers and a custom name resolver. The other arguments
+    /// have the same requirements as in [`PeerHub::start`].
     pub fn start_with_resolver(
         config: PeerConfig,
         local: LocalIdentity,
@@ -107,7 +109,7 @@ impl PeerHub {
                     let (address, arrivals) = (target.address.clone(), inbound.arrivals(node));
                     runtime.spawn(async move {
                         if let Some(before) = before {
-                            // Only the old dialer's exit matters, not its result.
+                            // Wait for the peer's previous dialer task to exit, and ignore its result.
                             let _ = before.await;
                         }
                         dialer.run(address, arrivals).await;
@@ -159,7 +161,8 @@ impl PeerHub {
             };
             arriving.push((route, address));
         }
-        // Publish the routes before starting the dialers, so that a peer reported as connected can always be sent to.
+        // Publish the peers' send queues before starting the dialers, so that a peer reported as connected can always
+        // be sent to.
         let staying = current.values().map(|peer| &peer.route);
         let mut routes: Vec<Route> =
             staying.chain(arriving.iter().map(|(route, _)| route)).cloned().collect();
@@ -173,8 +176,8 @@ impl PeerHub {
         }
     }
 
-    /// Sets the nodes that have been removed from the cluster, whose new streams are rejected with that reason. Their
-    /// open streams continue for as long as they remain peers.
+    /// Sets the nodes that have been removed from the cluster. Their new streams are rejected as removed, but their
+    /// open streams continue for as long as the nodes remain peers.
     pub fn set_removed(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inbound.set_removed(nodes.into_iter().collect());
     }
@@ -190,16 +193,16 @@ impl PeerHub {
         routes[at].message.push(frames).is_ok()
     }
 
-    /// Queues forwarded writes or their responses for a peer, in order, at a lower priority than messages. Returns how
-    /// many frames were accepted before the queue filled up; the rest are dropped.
+    /// Queues forwarded writes or their responses for a peer, in order, at a lower priority than Raft messages. Returns
+    /// how many frames were accepted before the queue filled up; the rest are dropped.
     pub fn send_requests(&self, to: NodeId, frames: Vec<Bytes>) -> usize {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return 0 };
         routes[at].message.push_requests(frames)
     }
 
-    /// Queues a bulk frame for a peer, waiting while the queue is full. `Ok` means that the frame was queued, not that
-    /// it arrived.
+    /// Queues a frame of bulk data for a peer, waiting while the queue is full. `Ok` means that the frame was queued,
+    /// not that it arrived.
     pub fn send_bulk(
         &self,
         to: NodeId,
@@ -216,8 +219,8 @@ impl PeerHub {
         }
     }
 
-    /// Queues a bulk frame for a peer without waiting. Can be called from any thread. Returns `false` if the frame was
-    /// dropped, for the same reasons as in [`PeerHub::send`].
+    /// Queues a frame of bulk data for a peer without waiting. Can be called from any thread. Returns `false`, and
+    /// drops the frame, if the peer is unknown or disconnected, its queue is full, or the frame is too large.
     pub fn offer_bulk(&self, to: NodeId, frame: Bytes) -> bool {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return false };

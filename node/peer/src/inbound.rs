@@ -21,7 +21,7 @@ use tokio::sync::{Notify, OwnedMutexGuard, watch};
 /// The maximum number of senders that get their own frame counters. Configured peers always get them.
 const SENDERS_MAX: usize = 256;
 
-/// The state of the transport's receiving side. Clones share it.
+/// The state of the peer transport's receiving side. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Inbound(Arc<Shared>);
 
@@ -30,7 +30,8 @@ struct Shared {
     // A std `Mutex` suffices: it is locked per stream rather than per frame, and never held across an await.
     state: Mutex<State>,
     counters: Counters,
-    /// The address published by [`Inbound::callers`].
+    /// The address of the last peer that opened a stream while this node had no identity, published by
+    /// [`Inbound::callers`].
     caller: watch::Sender<Option<String>>,
 }
 
@@ -39,13 +40,15 @@ struct State {
     /// The open inbound streams. Bounded by the connection limit, because an entry is removed when its stream ends.
     sessions: BTreeMap<(NodeId, LaneKind), Session>,
     senders: BTreeMap<NodeId, Sender>,
-    /// The nodes that have been removed from the cluster. The caller that sets them bounds their number.
+    /// The nodes that have been removed from the cluster. The caller that sets this list is responsible for bounding
+    /// its size.
     removed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
 struct Session {
-    /// The stream's incarnation and stream number. A greater pair is newer.
+    /// The sender's incarnation (count of process starts) and the stream's number. The stream with the greater pair is
+    /// newer.
     age: (u64, u64),
     superseded: bool,
     cancel: Arc<Notify>,
@@ -55,9 +58,9 @@ struct Session {
 /// A record of the inbound streams accepted from one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Arrival {
-    /// The number of streams accepted from the node.
+    /// The number of inbound streams accepted from the peer.
     pub(super) count: u64,
-    /// The source IP address of the most recent stream.
+    /// The source IP address of the peer's most recent inbound stream.
     pub(super) from: Option<IpAddr>,
 }
 
@@ -98,14 +101,14 @@ pub(super) struct Admission {
     pub(super) from: NodeId,
     pub(super) lane: LaneKind,
     age: (u64, u64),
-    /// Notified when a newer stream supersedes this one, or the sender stops being a peer.
+    /// Notified to cancel this stream when a newer stream supersedes it, or the sender stops being a peer.
     pub(super) cancel: Arc<Notify>,
     delivering: Arc<tokio::sync::Mutex<()>>,
     pub(super) received: Arc<ReceivedCounters>,
 }
 
 impl Inbound {
-    /// Returns the receiving side's counters.
+    /// Returns the counters of inbound connections and streams.
     pub fn stats(&self) -> InboundStats {
         let counters = &self.0.counters;
         InboundStats {
@@ -121,7 +124,7 @@ impl Inbound {
         }
     }
 
-    /// Watches the address of the last peer that opened a stream while this node had no identity. Such a stream
+    /// Watches the address of the last peer that opened a stream while this node had no cluster identity. Such a stream
     /// suggests that this node belonged to a running cluster and has lost its data directory.
     pub fn callers(&self) -> watch::Receiver<Option<String>> {
         self.0.caller.subscribe()
@@ -147,8 +150,8 @@ impl Inbound {
         OpenConnection(self.clone())
     }
 
-    /// Admits a stream from the IP address `from`, and cancels the sender's older streams. Rejects it if the sender has
-    /// a newer stream open.
+    /// Admits a stream from the IP address `from`, and cancels the sender's older streams. Rejects the stream if the
+    /// sender has a newer one open.
     pub(super) fn admit(
         &self,
         hello: &Hello,
@@ -159,7 +162,8 @@ impl Inbound {
         let mut state = self.lock();
         for other in LaneKind::ALL {
             let Some(session) = state.sessions.get(&(hello.from, other)) else { continue };
-            // Stream numbers are compared only within a lane. Incarnations are compared across both lanes.
+            // Stream numbers are compared only between streams of one kind (message or bulk). Incarnations (counts of
+            // process starts) are compared across both kinds.
             let newer = if other == lane { session.age >= age } else { session.age.0 > age.0 };
             if newer {
                 let text = if session.age.0 > age.0 {
@@ -182,7 +186,7 @@ impl Inbound {
                 self.0.counters.superseded.fetch_add(1, Relaxed);
             }
         }
-        // Inherit the older session's delivery lock, so that the new stream waits until the older one has stopped.
+        // Inherit the older stream's delivery lock, so that the new stream waits until the older one has stopped.
         let older = state.sessions.get(&(hello.from, lane));
         let delivering = older.map(|session| session.delivering.clone()).unwrap_or_default();
         let cancel = Arc::new(Notify::new());
@@ -205,7 +209,7 @@ impl Inbound {
     /// Returns a receiver that is notified whenever a stream from `node` is accepted.
     pub(super) fn arrivals(&self, node: NodeId) -> watch::Receiver<Arrival> {
         let mut state = self.lock();
-        // Configured peers are few, so they are exempt from `SENDERS_MAX`.
+        // Configured peers are few, so they are exempt from the limit on tracked senders (`SENDERS_MAX`).
         state.senders.entry(node).or_default().arrivals.subscribe()
     }
 
@@ -218,7 +222,7 @@ impl Inbound {
         })
     }
 
-    /// Drops a former peer's counters, and cancels its inbound streams. The node may still open new ones.
+    /// Drops a former peer's counters, and cancels its inbound streams. The former peer may still open new streams.
     pub(super) fn forget(&self, node: NodeId) {
         let mut state = self.lock();
         state.senders.remove(&node);
@@ -255,8 +259,8 @@ impl State {
 }
 
 impl Admission {
-    /// Waits until the previous stream has stopped delivering. This stream may deliver frames while it holds the
-    /// returned guard.
+    /// Waits until the sender's previous stream has stopped delivering frames. This stream may deliver frames while it
+    /// holds the returned guard.
     pub(super) async fn may_deliver(&self) -> OwnedMutexGuard<()> {
         self.delivering.clone().lock_owned().await
     }
@@ -314,7 +318,8 @@ mod tests {
         let second = admit(&inbound, LaneKind::Message, 1, 2).unwrap();
         let third = admit(&inbound, LaneKind::Message, 1, 3).unwrap();
         assert!(is_ready(first.cancel.notified()) && is_ready(second.cancel.notified()));
-        // The second stream ends without ever delivering, and the third must still wait for the first.
+        // The second stream ends without ever delivering a frame, and the third stream must still wait for the first to
+        // stop.
         drop(second);
         assert!(!is_ready(third.may_deliver()));
         drop(delivering);

@@ -39,8 +39,8 @@ pub(super) struct Lane {
 #[derive(Debug, Default)]
 struct Queue {
     open: bool,
-    /// Incremented each time the lane opens, so that a frame that was waiting for queue space is not sent on a later
-    /// stream.
+    /// A count of the streams opened so far, which keeps a frame that was waiting for queue space from being sent on a
+    /// later stream.
     generation: u64,
     frames: FrameQueue,
     requests: FrameQueue,
@@ -65,7 +65,7 @@ pub(super) struct LaneCounters {
     pub(super) refused: RejectionCounters,
 }
 
-/// The reason why a lane did not accept frames.
+/// The reason why a peer's send queue (lane) did not accept frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rejected {
     NotConnected,
@@ -105,7 +105,7 @@ impl Lane {
         }
     }
 
-    /// Queues either all of the frames or none of them. Never blocks.
+    /// Queues either all of the given frames for sending, or none of them. Never blocks.
     pub(super) fn push(&self, frames: Vec<Bytes>) -> Result<(), Rejected> {
         let count = frames.len();
         self.offer(frames, None).map_err(|(rejected, _)| {
@@ -114,8 +114,8 @@ impl Lane {
         })
     }
 
-    /// Queues requests in order until the queue is full, and returns how many were consumed. An oversized frame is
-    /// dropped but counts as consumed, because retrying it cannot succeed. Never blocks.
+    /// Queues forwarded requests in order until the queue is full, and returns how many were consumed. An oversized
+    /// frame is dropped but counts as consumed, because retrying it cannot succeed. Never blocks.
     pub(super) fn push_requests(&self, frames: Vec<Bytes>) -> usize {
         let count = frames.len();
         let mut queue = self.lock();
@@ -142,7 +142,7 @@ impl Lane {
         let generation = self.lock().generation;
         let mut frames = vec![frame];
         loop {
-            // Register for the notification before checking the queue, to avoid a lost wakeup.
+            // Register for the free-space notification before checking the queue, to avoid a lost wakeup.
             let mut room = std::pin::pin!(self.room.notified());
             room.as_mut().enable();
             match self.offer(frames, Some(generation)) {
@@ -179,7 +179,7 @@ impl Lane {
         self.counters.dropped_frames.fetch_add(frames as u64, Relaxed);
     }
 
-    /// Opens the lane for frames, after the receiver has accepted its stream.
+    /// Opens the send queue (lane) for frames, after the receiver has accepted the stream.
     pub(super) fn open(&self) {
         self.counters.connects.fetch_add(1, Relaxed);
         let mut queue = self.lock();
@@ -187,7 +187,7 @@ impl Lane {
         queue.generation += 1;
     }
 
-    /// Closes the lane, and drops the queued frames. Returns whether the lane was open.
+    /// Closes the send queue (lane), and drops the queued frames. Returns whether the lane was open.
     pub(super) fn close(&self) -> bool {
         let (was_open, dropped) = {
             let mut queue = self.lock();
@@ -200,7 +200,8 @@ impl Lane {
         was_open
     }
 
-    /// Dequeues about `bytes_max` bytes of frames, and at least one frame. Pending while the lane is empty.
+    /// Dequeues about `bytes_max` bytes of frames, and at least one frame. Returns `Pending` while no frames are
+    /// queued.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<VecDeque<Bytes>> {
         let taken = {
             let mut queue = self.lock();
@@ -255,7 +256,8 @@ impl Lane {
 }
 
 impl Queue {
-    /// Dequeues about `bytes_max` bytes, including at least one frame from each non-empty queue.
+    /// Dequeues about `bytes_max` bytes of frames. The message queue and the request queue each contribute at least one
+    /// frame, unless empty.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
         let before = self.frames.cost_bytes;
         let mut taken = self.frames.take(bytes_max);
@@ -372,7 +374,7 @@ mod tests {
         assert_eq!(lane.push_requests(frames(1)), 0);
         let message = |number| Bytes::from(vec![number; FRAME]);
         lane.push(vec![message(10), message(11)]).unwrap();
-        // Even the smallest batch contains one message and one request.
+        // Even the smallest batch of dequeued frames contains one message and one forwarded request.
         assert_eq!(take(&lane, 1), Some(vec![message(10), message(0)]));
         assert_eq!(take(&lane, 2 * FRAME), Some(vec![message(11), message(1)]));
         assert_eq!(take(&lane, usize::MAX), Some(vec![message(2), message(3)]));
@@ -403,7 +405,7 @@ mod tests {
         take(&lane, usize::MAX);
         assert_eq!(first.as_mut().poll(cx), Poll::Ready(Ok(())));
         assert!(second.as_mut().poll(cx).is_pending());
-        // A frame that was waiting on the old stream must not be sent on the new one.
+        // A frame that was waiting for queue space on the old stream must not be sent on the new stream.
         lane.close();
         lane.open();
         assert_eq!(second.as_mut().poll(cx), Poll::Ready(Err(Rejected::NotConnected)));

@@ -60,10 +60,10 @@ pub struct InvalidFrame(pub String);
 
 /// The consumer of frames and connection events from peers.
 ///
-/// Any method may wait. Nothing more is read from that peer meanwhile, so TCP applies backpressure to the sender. A
-/// future may be dropped if its stream breaks or is superseded, and its frames then count as lost.
+/// Any method may wait. Nothing more is read from the sending peer meanwhile, so TCP applies backpressure to that peer.
+/// A method's future may be dropped if its stream breaks or is superseded, and its frames then count as lost.
 pub trait Inbox: Clone + Send + Sync + 'static {
-    /// Delivers the complete frames from one read of a peer's message lane, in order.
+    /// Delivers the complete frames from one read of a peer's message stream, in order.
     fn message(
         &self,
         from: NodeId,
@@ -82,11 +82,12 @@ pub trait Inbox: Clone + Send + Sync + 'static {
     /// committed and final. May be called repeatedly.
     fn removed(&self, by: NodeId) -> impl Future<Output = ()> + Send;
 
-    /// Handles a control call, and returns its response. Nodes use control calls to bootstrap or join, before they have
-    /// IDs.
+    /// Handles a control call, and returns its response. Nodes use control calls to bootstrap or join a cluster, before
+    /// they have IDs.
     fn control(&self, payload: Bytes) -> impl Future<Output = Bytes> + Send;
 
-    /// Delivers frames from a peer's bulk lane, in order. They are not ordered relative to the message lane.
+    /// Delivers frames from a peer's bulk data stream, in order. They are not ordered relative to frames on the peer's
+    /// message stream.
     fn bulk(&self, from: NodeId, frames: Vec<Bytes>)
     -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 }
@@ -101,10 +102,10 @@ pub enum LaneKind {
 }
 
 impl LaneKind {
-    /// Both lane kinds, in declaration order.
+    /// Both kinds of peer stream (message and bulk), in declaration order.
     pub const ALL: [LaneKind; 2] = [LaneKind::Message, LaneKind::Bulk];
 
-    /// Returns the lane's name in logs and metric labels.
+    /// Returns the name of this kind of stream, as used in logs and metric labels.
     pub fn name(self) -> &'static str {
         match self {
             LaneKind::Message => "message",

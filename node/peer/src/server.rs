@@ -37,9 +37,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// The maximum size of a control call's request, in bytes.
+/// The maximum size of a control call (a bootstrap or join request), in bytes.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
-/// The number of bytes after which the frames read so far are delivered to the inbox as one batch.
+/// The number of bytes after which the frames read so far are delivered to their consumer (the inbox) as one batch.
 const GATHER_BYTES: usize = 1 << 20;
 /// The delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -77,7 +77,8 @@ pub async fn serve_peers<I: Inbox>(
                     if !unverified.close_oldest() {
                         continue;
                     }
-                    // Let a handshake start, or a flood would evict every connection first.
+                    // Yield so that accepted connections can start their handshakes. Otherwise, a flood of new
+                    // connections would evict each one before it could authenticate.
                     tokio::task::yield_now().await;
                 }
                 let (slot, server) = (slots.clone().acquire_owned().await, server.clone());
@@ -103,7 +104,7 @@ pub async fn serve_peers<I: Inbox>(
 #[derive(Default)]
 struct UnverifiedConnections(VecDeque<(Weak<()>, AbortHandle)>);
 
-/// A guard that marks a connection as unverified, and therefore evictable, until it is dropped.
+/// A guard that marks a connection as not yet authenticated, and therefore evictable, until the guard is dropped.
 type UnverifiedGuard = Arc<()>;
 
 impl UnverifiedConnections {
@@ -113,7 +114,7 @@ impl UnverifiedConnections {
         self.0.push_back((Arc::downgrade(&guard), spawn(guard)));
     }
 
-    /// Closes the oldest unverified connection. Returns `false` if there is none.
+    /// Closes the oldest connection that has not passed the cluster key check. Returns `false` if there is none.
     fn close_oldest(&mut self) -> bool {
         let mut oldest_first = std::iter::from_fn(|| self.0.pop_front());
         oldest_first.find(|(guard, _)| guard.strong_count() > 0).map(|(_, task)| task.abort()).is_some()
@@ -274,7 +275,8 @@ impl<I: Inbox> Server<I> {
         Ok(answer)
     }
 
-    /// Delivers a stream's frames to the inbox until the stream ends, driving its HTTP connection meanwhile.
+    /// Delivers a stream's frames to their consumer (the inbox) until the stream ends, driving the stream's HTTP
+    /// connection meanwhile.
     async fn receive<C>(&self, mut connection: Pin<&mut C>, accepted: Admitted) -> StreamEnd
     where
         C: Future<Output = hyper::Result<()>>,
@@ -319,7 +321,8 @@ impl<I: Inbox> Server<I> {
                     _ = connection.as_mut(), if !reader.connection_ended => return StreamEnd::Closed,
                 }
             }
-            // Restart the silence timer after delivery, so that a slow inbox is not blamed on the peer.
+            // Restart the dead peer timer after delivering frames, so that a slow local consumer is not mistaken for a
+            // silent peer.
             last = Instant::now();
         }
     }
@@ -345,7 +348,8 @@ impl FrameReader {
         FrameReader { body, decoder, body_ended: false, connection_ended: false }
     }
 
-    /// Returns the decoded frames as soon as any bytes have arrived. The list is empty if they complete no frame.
+    /// Returns the decoded frames as soon as any bytes have arrived. The list is empty if those bytes complete no
+    /// frame.
     fn poll<C>(
         &mut self,
         mut connection: Pin<&mut C>,
@@ -357,7 +361,8 @@ impl FrameReader {
         let mut frames = Vec::new();
         let mut arrived_bytes = 0;
         while !self.body_ended && arrived_bytes < GATHER_BYTES {
-            // The body yields one piece at a time, and gets the next one only when the connection is polled again.
+            // The HTTP request body yields one piece at a time, and gets the next piece only when the connection is
+            // polled again.
             self.connection_ended = self.connection_ended || connection.as_mut().poll(cx).is_ready();
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => {

@@ -4,7 +4,7 @@ use super::handshake::HandshakeRejection;
 use balsa_raft::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The state of one lane to one peer.
+/// The state and counters of one lane (the message or bulk stream) to one peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LaneStats {
     /// Whether the outbound stream to the peer is open.
@@ -13,7 +13,7 @@ pub struct LaneStats {
     pub encrypted: bool,
     /// The size of the frames queued for the peer, in bytes.
     pub queue_bytes: usize,
-    /// The number of frames passed to the connection.
+    /// The number of frames passed to the peer's connection for sending.
     pub sent_frames: u64,
     /// The total payload size of the sent frames, in bytes.
     pub sent_bytes: u64,
@@ -32,16 +32,16 @@ pub struct LaneStats {
     pub received_bytes: u64,
 }
 
-/// The state of both lanes to and from one peer.
+/// The state of the message and bulk streams to and from one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStats {
     /// The peer's node ID.
     pub node: NodeId,
     /// The peer's `host:port`, or a comma-separated list of them.
     pub address: String,
-    /// The statistics of the message lane.
+    /// The statistics of the stream that carries Raft messages and forwarded requests.
     pub message: LaneStats,
-    /// The statistics of the bulk lane.
+    /// The statistics of the stream that carries bulk data, such as snapshots.
     pub bulk: LaneStats,
 }
 
@@ -50,9 +50,10 @@ pub struct PeerStats {
 pub struct InboundStats {
     /// The number of inbound connections that are currently open.
     pub connections: u64,
-    /// The number of accepted streams.
+    /// The number of inbound streams accepted from peers.
     pub accepted: u64,
-    /// The number of rejected streams and control calls, by reason. Reasons with a count of zero are omitted.
+    /// The number of rejected inbound streams and control calls (bootstrap or join requests), by reason. Reasons with a
+    /// count of zero are omitted.
     pub refused: Vec<(HandshakeRejection, u64)>,
     /// The number of connections closed because the connection limit was reached.
     pub over_limit: u64,
@@ -83,7 +84,7 @@ impl RejectionCounters {
     }
 }
 
-/// Counters of the frames and bytes received from one peer on one lane.
+/// Counters of the frames and bytes received from one peer on one kind of stream (message or bulk).
 #[derive(Debug, Default)]
 pub(super) struct ReceivedCounters {
     pub(super) frames: AtomicU64,

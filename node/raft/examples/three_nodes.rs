@@ -22,7 +22,7 @@ impl Node {
             if ready.is_empty() {
                 return;
             }
-            network.extend(ready.send); // these messages do not depend on a disk write
+            network.extend(ready.send); // send these messages now, because they do not depend on a disk write
             if let Some(persist) = ready.persist {
                 let (hard_state, log) = &mut self.disk;
                 *hard_state = persist.hard_state.unwrap_or(*hard_state);
@@ -30,7 +30,7 @@ impl Node {
                     log.truncate(first.index.0 as usize - 1); // a new leader can overwrite uncommitted entries
                 }
                 log.extend(persist.entries);
-                network.extend(persist.then_send); // these messages must wait until the write is durable
+                network.extend(persist.then_send); // these messages may be sent only once the log write is durable
                 self.raft.handle_persisted(persist.token);
             }
             for entry in ready.apply {

@@ -18,9 +18,10 @@ use std::collections::VecDeque;
 /// The safety factor between an observed delay and the election timeout, so that a slightly longer delay causes no
 /// election.
 const MARGIN: u32 = 2;
-/// The length of a measurement window, as a multiple of the minimum election timeout.
+/// The length of a window in which network and disk delays are measured, as a multiple of the minimum election timeout.
 const WINDOW_TIMEOUTS: u64 = 2;
-/// The number of measurement windows for which a silence or a late response keeps the election timeout raised.
+/// The number of measurement windows for which a long gap between messages, or a late response, keeps the election
+/// timeout raised.
 const WINDOWS_REMEMBERED: u64 = 32;
 /// The number of measurement windows over which median disk latency is computed. Windows without writes are skipped.
 const WINDOWS_OF_DISK: usize = 8;
@@ -44,7 +45,8 @@ impl Windows {
         self.0.iter().filter(|(at, _)| *at >= window).map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
-    /// Returns the median of the per-window maximum delays, taking the lower value on a tie.
+    /// Returns the median of the windows' maximum delays. With an even number of windows, returns the lower middle
+    /// value.
     fn median(&self) -> u32 {
         let mut longest: Vec<u32> = self.0.iter().map(|(_, ticks)| *ticks).collect();
         longest.sort_unstable();
@@ -57,7 +59,8 @@ impl Windows {
 pub(crate) struct AdaptiveTimeout {
     min_ticks: u32,
     max_ticks: u32,
-    /// The timeouts that recent silences and late responses would have required, in ticks, including the safety margin.
+    /// The election timeouts that recent gaps between messages and late responses would have required, in ticks,
+    /// including the safety margin.
     delays: Windows,
     /// Recent log write latencies, in ticks.
     disk: Windows,
@@ -68,7 +71,7 @@ pub(crate) struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// Starts at the minimum timeout, with no observations.
+    /// Creates an adaptive election timeout that starts at its minimum, with no observed delays.
     pub(crate) fn new(min_ticks: u32, stretch_max: u32) -> AdaptiveTimeout {
         AdaptiveTimeout {
             min_ticks,
@@ -114,7 +117,7 @@ impl AdaptiveTimeout {
         self.gave_up = true;
     }
 
-    /// Records a late response. The first one after this node timed out doubles the election timeout.
+    /// Records a late response. The first late response after this node timed out doubles the election timeout.
     pub(crate) fn record_late_response(&mut self, now: u64) {
         if std::mem::take(&mut self.gave_up) {
             self.record_delay(now, u64::from(self.timeout));
@@ -205,7 +208,8 @@ mod tests {
             adaptive_timeout.record_write(window * WINDOW, 15);
         }
         assert_eq!(adaptive_timeout.ticks(), 30);
-        // Once the disk is fast again, the median needs as many windows to fall as it needed to rise.
+        // Once the disk is fast again, the median disk latency needs as many measurement windows to fall as it needed
+        // to rise.
         for window in 8..13 {
             adaptive_timeout.record_write(window * WINDOW, 1);
         }

@@ -6,7 +6,7 @@ use thiserror::Error;
 /// The Raft configuration of one node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node's ID. Must not be 0.
+    /// This node's ID, which must not be 0.
     pub id: NodeId,
     /// The minimum election timeout, in ticks. Each timeout is chosen at random from `[election_ticks, 2 *
     /// election_ticks)`, unless slow links or disks have stretched the range.
@@ -50,7 +50,7 @@ pub enum ConfigError {
     /// A setting that must be positive is 0.
     #[error("{setting} is 0: it must be at least 1")]
     Zero {
-        /// The setting's name.
+        /// The name of the setting that must not be 0.
         setting: &'static str,
     },
     /// The heartbeat interval is too long for the election timeout.
@@ -59,9 +59,9 @@ pub enum ConfigError {
          election_ticks, so that one lost heartbeat causes no election"
     )]
     HeartbeatTooSlow {
-        /// The configured `heartbeat_ticks`.
+        /// The configured heartbeat interval, in ticks.
         heartbeat: u32,
-        /// The configured `election_ticks`.
+        /// The configured minimum election timeout, in ticks.
         election: u32,
     },
 }

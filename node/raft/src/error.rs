@@ -69,21 +69,21 @@ pub enum TransferError {
     /// A leadership transfer to a different node is in progress.
     #[error("leadership is being transferred to {to}")]
     InProgress {
-        /// The target of the transfer in progress.
+        /// The target of the leadership transfer in progress.
         to: NodeId,
     },
-    /// The requested target is the leader itself or is not a voter.
+    /// The requested target of the leadership transfer is the leader itself or is not a voter.
     #[error("node {to} cannot take over: it must be a voter other than the leader")]
     NotAVoter {
-        /// The requested target.
+        /// The requested target of the leadership transfer.
         to: NodeId,
     },
-    /// No target was given, and no other voter has responded recently.
+    /// No target was given for the leadership transfer, and no other voter has responded recently.
     #[error("no other voter is active")]
     NoTarget,
 }
 
-/// The reason why a node cannot start from its persisted state. The core never tries to repair inconsistent state.
+/// The reason why a node cannot start from its persisted state. The Raft core never tries to repair inconsistent state.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RestoreError {
     /// The configuration is invalid.
@@ -92,23 +92,23 @@ pub enum RestoreError {
     /// The log has a gap, or does not begin right after the snapshot.
     #[error("expected log entry {expected}, found {found}")]
     NotContiguous {
-        /// The index that should come next.
+        /// The log index that the next entry should have had.
         expected: Index,
-        /// The index that was found.
+        /// The log index that the entry actually has.
         found: Index,
     },
-    /// An entry's term is lower than the previous entry's term, or higher than the term in the hard state.
+    /// An entry's term is lower than the previous entry's term, or higher than the node's persisted current term.
     #[error(
         "log entry {index} has term {term} after term {before}, with the hard state at term {hard_state}"
     )]
     TermOutOfOrder {
-        /// The index of the offending entry.
+        /// The index of the entry whose term is out of order.
         index: Index,
-        /// The term of the offending entry.
+        /// The out-of-order term of the entry.
         term: Term,
-        /// The term of the previous entry, or of the snapshot.
+        /// The term of the preceding log entry, or of the snapshot if there is no such entry.
         before: Term,
-        /// The term of the hard state.
+        /// The node's persisted current term.
         hard_state: Term,
     },
     /// The state machine's applied index is before the start of the log or after its end.
@@ -126,9 +126,9 @@ pub enum RestoreError {
     /// A membership entry cannot be decoded.
     #[error("membership entry {index}: {source}")]
     Membership {
-        /// The index of the membership entry.
+        /// The index of the membership entry that cannot be decoded.
         index: Index,
-        /// The decoding error.
+        /// The error from decoding the membership entry.
         source: DecodeError,
     },
 }

@@ -60,8 +60,8 @@
 //! committed entry, a term or applied index that moves backwards, or a broken module invariant. Continuing could lose
 //! data.
 
-// The basic algorithm, in reading order. On a first reading, skip code marked "Extension" and calls to
-// `self.adaptive_timeout`, whose `ticks()` is the election timeout.
+// The modules of the basic Raft algorithm, in reading order. On a first reading, skip code marked "Extension" and calls
+// to `self.adaptive_timeout`, whose `ticks()` is the election timeout.
 pub mod types;
 
 pub mod message;
@@ -82,14 +82,14 @@ pub mod membership;
 
 mod node;
 
-// Reference: settings, status and errors.
+// Modules to look up as needed: settings, status and errors.
 pub mod config;
 
 pub mod status;
 
 pub mod error;
 
-// Extensions: pipelined disk writes and the adaptive election timeout.
+// Modules that extend basic Raft: pipelined disk writes and the adaptive election timeout.
 mod persist;
 
 mod adaptive_timeout;

@@ -24,22 +24,22 @@ use std::sync::Arc;
 pub(crate) struct Log {
     /// The index and term of the last compacted entry, or (0, 0) if the log was never compacted.
     compacted: (Index, Term),
-    /// Consecutive entries, starting at `compacted + 1`.
+    /// The log's consecutive entries, starting right after the last compacted entry.
     entries: VecDeque<Entry>,
-    /// The total size of `entries`, in bytes.
+    /// The total size of the entries in the in-memory log, in bytes.
     bytes: usize,
-    /// The memberships in the log with their entry indexes, oldest first. The first one is the membership at
-    /// `compacted`.
+    /// The memberships in the log with their entry indexes, oldest first. The first is the membership as of the last
+    /// compacted entry.
     memberships: VecDeque<(Index, Arc<Membership>)>,
     commit: Index,
     applied: Index,
-    /// The last index passed to the driver to apply.
+    /// The index of the last entry passed to the driver (the code that embeds the Raft core) to apply.
     handed_out: Index,
     /// The total size of the entries passed to the driver but not yet reported as applied.
     handed_out_bytes: usize,
     /// The last index up to which the log on disk is known to match the log in memory.
     stable: Index,
-    /// The first index not yet passed to the driver to persist.
+    /// The index of the first entry not yet passed to the driver to write to disk.
     unsent: Index,
 }
 
@@ -155,8 +155,8 @@ impl Log {
         Some(SnapshotMeta { index, term, membership: Arc::clone(&newest.1) })
     }
 
-    /// Returns whether a candidate's log is at least as up-to-date as this one: compares the last terms first, and then
-    /// the lengths (the election restriction, thesis 3.6.1).
+    /// Returns whether a candidate's log is at least as up-to-date as this node's log: compares the last terms first,
+    /// and then the lengths (the election restriction, thesis 3.6.1).
     pub(crate) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last())
     }
@@ -180,8 +180,8 @@ impl Log {
         assert!(entry.term >= self.last_term(), "appended {entry:?} after term {}", self.last_term());
         let changes_membership = entry.kind == EntryKind::Membership;
         if changes_membership {
-            // Decoding fails if a newer version wrote the entry. Skipping it would leave this node with the wrong
-            // membership, so stop (hazard 49).
+            // Decoding fails if a newer version wrote the membership entry. Skipping the entry would leave this node
+            // with the wrong membership, so stop (hazard 49).
             let membership = Membership::decode(&entry.data).unwrap_or_else(|error| {
                 panic!("membership entry {} at term {}: {error}", entry.index, entry.term)
             });
@@ -204,7 +204,7 @@ impl Log {
             }
         }
         let memberships = self.memberships.len();
-        // This loop never removes the first membership, which is at or before the compaction point.
+        // This loop never removes the log's first membership, which is at or before the compaction point.
         while self.membership_index() >= from {
             self.memberships.pop_back();
         }
@@ -213,7 +213,8 @@ impl Log {
         self.memberships.len() != memberships
     }
 
-    /// Advances the commit index to `index`, capped at the end of the log. Returns whether it moved forward.
+    /// Advances the commit index to `index`, capped at the end of the log. Returns whether the commit index moved
+    /// forward.
     pub(crate) fn commit_to(&mut self, index: Index) -> bool {
         let index = index.min(self.last());
         let advances = index > self.commit;
@@ -239,13 +240,13 @@ impl Log {
         entries
     }
 
-    /// Returns the last index passed to the driver to apply.
+    /// Returns the index of the last entry passed to the driver to apply.
     pub(crate) fn handed_out(&self) -> Index {
         self.handed_out
     }
 
-    /// Returns the next entries to apply, which are both committed and stable. The total size of unapplied entries held
-    /// by the driver stays within `max_bytes`, except that a larger entry is returned on its own.
+    /// Returns the next entries to apply, which are both committed and locally durable. The total size of unapplied
+    /// entries held by the driver stays within `max_bytes`, except that a larger entry is returned on its own.
     pub(crate) fn take_apply(&mut self, max_bytes: usize) -> Vec<Entry> {
         let until = self.commit.min(self.stable);
         let mut entries = Vec::new();
@@ -272,7 +273,7 @@ impl Log {
         }
     }
 
-    /// Drops the entries up to and including `to`, which must be applied.
+    /// Drops the entries up to and including index `to`, which must already have been applied.
     pub(crate) fn compact(&mut self, to: Index) {
         assert!(to <= self.applied, "compaction to {to} beyond applied {}", self.applied);
         while self.compacted.0 < to {
@@ -286,7 +287,7 @@ impl Log {
     }
 
     /// Discards the whole log and restarts it after a snapshot. The log must not contain the snapshot's last entry, so
-    /// any entry in it could conflict with the snapshot (hazard 22).
+    /// any of the log's entries could conflict with the snapshot (hazard 22).
     pub(crate) fn install_snapshot(&mut self, meta: &SnapshotMeta) {
         assert!(meta.index > self.commit, "snapshot at {} behind commit {}", meta.index, self.commit);
         assert!(!self.matches(meta.index, meta.term), "the log holds the snapshot's entry {}", meta.index);
@@ -298,7 +299,7 @@ impl Log {
         self.applied = meta.index;
         self.handed_out = meta.index;
         self.handed_out_bytes = 0;
-        // The driver made the snapshot durable before installing it.
+        // The snapshot's index counts as durable, because the driver made the snapshot durable before installing it.
         self.stable = meta.index;
         self.unsent = meta.index.next();
     }
@@ -329,7 +330,7 @@ impl Log {
         (offset < self.entries.len()).then_some(offset)
     }
 
-    /// Asserts the ordering of the log's indexes, as listed in the module documentation.
+    /// Asserts that the log's indexes (compacted, applied, commit, durable and last) are correctly ordered.
     pub(crate) fn check(&self) {
         let (compacted, last) = (self.compacted.0, self.last());
         let applies = compacted <= self.applied

@@ -35,10 +35,10 @@ pub struct Membership {
     pub learners: BTreeSet<NodeId>,
     /// Outgoing voters that become learners when the cluster leaves joint consensus.
     pub learners_next: BTreeSet<NodeId>,
-    /// Whether the leader leaves joint consensus automatically once the entry that entered it has committed.
+    /// Whether the leader leaves joint consensus automatically once the entry that began joint consensus has committed.
     pub auto_leave: bool,
-    /// Data that the driver stores with the membership, such as member names and addresses. The core does not interpret
-    /// it.
+    /// Data that the driver stores with the membership, such as member names and addresses. The Raft core does not
+    /// interpret this data.
     pub context: Bytes,
 }
 
@@ -54,7 +54,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns the node that this change affects.
+    /// Returns the node that this membership change affects.
     pub fn node(self) -> NodeId {
         match self {
             Change::AddVoter(id) | Change::AddLearner(id) | Change::Remove(id) => id,
@@ -65,7 +65,7 @@ impl Change {
 /// The reason why a membership change is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ChangeError {
-    /// The cluster must leave joint consensus before the next change.
+    /// The cluster must leave joint consensus before the next membership change.
     #[error("the membership is joint")]
     AlreadyJoint,
     /// The cluster cannot leave joint consensus because it is not in joint consensus.
@@ -74,16 +74,16 @@ pub enum ChangeError {
     /// Joint consensus needs outgoing voters, but the current membership has no voters.
     #[error("a membership without voters cannot become joint")]
     NoVoters,
-    /// The change would leave the cluster without voters.
+    /// The membership change would leave the cluster without voters.
     #[error("the change removes all voters")]
     RemovesAllVoters,
-    /// The change affects more than one voter, which requires joint consensus.
+    /// The membership change affects more than one voter, which requires joint consensus.
     #[error("more than one voter changes without a joint phase")]
     NeedsJoint,
-    /// The change removes a node that is not a member.
+    /// The membership change removes a node that is not a member.
     #[error("node {0} is not a member")]
     UnknownMember(NodeId),
-    /// The change refers to node ID 0, which is invalid.
+    /// The membership change refers to node ID 0, which is invalid.
     #[error("0 is not a valid node identity")]
     ZeroNode,
 }
@@ -91,10 +91,11 @@ pub enum ChangeError {
 /// The reason why a membership entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum DecodeError {
-    /// A newer version of Balsa wrote the entry. The node must stop instead of skipping it (hazard 49).
+    /// A newer version of Balsa wrote the membership entry. The node must stop instead of skipping the entry (hazard
+    /// 49).
     #[error("the membership has unknown version {0}")]
     UnknownVersion(u8),
-    /// The data is too short or too long.
+    /// The encoded membership is too short or too long.
     #[error("the membership has the wrong length")]
     WrongLength,
     /// The decoded membership violates its invariants, for example by listing a node as both voter and learner.
@@ -141,8 +142,8 @@ impl Membership {
         self.all_voters().chain(self.learners.iter().copied()).collect()
     }
 
-    /// Applies changes that together add or remove at most one voter. The operation is idempotent. It ignores the
-    /// removal of an unknown node, and any change to node 0.
+    /// Applies membership changes that together add or remove at most one voter. The operation is idempotent. It
+    /// ignores the removal of an unknown node, and any change to node 0.
     pub fn simple(&self, changes: &[Change]) -> Result<Membership, ChangeError> {
         if self.is_joint() {
             return Err(ChangeError::AlreadyJoint);
@@ -182,9 +183,9 @@ impl Membership {
         })
     }
 
-    /// Returns the membership that a leader should append for `changes`. This is a simple change if possible, and
-    /// otherwise enters joint consensus with `auto_leave` set. Unlike [`Membership::simple`], this method rejects the
-    /// removal of an unknown node.
+    /// Returns the membership that a leader should append for `changes`. Uses a single-step change if at most one voter
+    /// is affected, and otherwise enters joint consensus with `auto_leave` set. Unlike [`Membership::simple`], this
+    /// method rejects the removal of an unknown node.
     pub fn change(&self, changes: &[Change], context: Bytes) -> Result<Membership, ChangeError> {
         for change in changes {
             match *change {
@@ -229,7 +230,8 @@ impl Membership {
         };
     }
 
-    /// Returns whether the membership satisfies the invariants listed in the module documentation.
+    /// Returns whether the membership satisfies its invariants, for example that no node is both a voter and a learner.
+    /// The module documentation lists them all.
     pub fn check(&self) -> bool {
         let joint = self.is_joint();
         self.learners.is_disjoint(&self.voters)

@@ -8,12 +8,12 @@ use crate::types::{Entry, Index, NodeId, Term};
 /// A message between two nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The sender.
+    /// The ID of the node that sends the message.
     pub from: NodeId,
-    /// The receiver.
+    /// The ID of the node that the message is addressed to.
     pub to: NodeId,
-    /// The sender's current term. A [`Body::PreVote`], and a reply that grants it, instead carry the term in which the
-    /// candidate would campaign.
+    /// The sender's current term. A [`Body::PreVote`] request, and a reply that grants it, instead carry the term in
+    /// which the candidate would campaign.
     pub term: Term,
     /// The message type and its fields.
     pub body: Body,
@@ -54,18 +54,18 @@ pub enum Body {
     /// Replicates the log entries that follow (`prev_index`, `prev_term`); AppendEntries in the thesis. An append
     /// without entries only checks whether the logs match.
     Append {
-        /// The index of the entry that precedes `entries`.
+        /// The index of the log entry that precedes the appended entries.
         prev_index: Index,
-        /// The term of the entry at `prev_index`.
+        /// The term of the log entry that precedes the appended entries.
         prev_term: Term,
-        /// Consecutive entries, starting at `prev_index + 1`.
+        /// The consecutive entries to append, starting at `prev_index + 1`.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Index,
     },
     /// Acknowledges an append: the follower's log matches the leader's and is durable up to `match_index`.
     AppendAccepted {
-        /// The last index that the append showed to match the leader's log.
+        /// The last index at which the acknowledged append showed the follower's log to match the leader's.
         match_index: Index,
     },
     /// Rejects an append because the follower's log has no entry with its `prev_index` and `prev_term`.
@@ -76,7 +76,7 @@ pub enum Body {
         /// term is at most `prev_term`. The leader likewise skips its own entries with terms above `hint_term`, so
         /// finding the match takes one round trip per divergent term instead of one per entry.
         hint_index: Index,
-        /// The term of the follower's entry at `hint_index`.
+        /// The term of the follower's entry at `hint_index`, the highest index at which the two logs can match.
         hint_term: Term,
     },
     /// A leader's heartbeat. It resets the follower's election timer, and its reply confirms ReadIndex reads (thesis
@@ -87,15 +87,16 @@ pub enum Body {
         /// The number of the leader's latest ReadIndex round in this term, or 0 if there has been none.
         context: u64,
     },
-    /// The response to a heartbeat, which acknowledges the receiver as the leader of the message's term. It is also
-    /// sent, with context 0, to tell a stale leader about a newer term.
+    /// The response to a heartbeat, which acknowledges the receiver as the leader of the message's term. This response
+    /// is also sent, with a ReadIndex round (`context`) of 0, to tell a stale leader about a newer term.
     HeartbeatReply {
         /// The ReadIndex round number copied from the heartbeat, or 0 if there is none.
         context: u64,
     },
     /// Tells the target of a leadership transfer to start an election immediately (thesis 3.10).
     TimeoutNow {
-        /// The index that the target's log must reach. A target with a shorter log ignores the message.
+        /// The index that the log of the leadership transfer's target must reach. A target with a shorter log ignores
+        /// the message.
         last_index: Index,
     },
     /// Acknowledges a snapshot: the follower's state is durable and matches the leader's up to `match_index`.

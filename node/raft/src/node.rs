@@ -62,8 +62,8 @@ impl Restored {
             None => (state.index == self.snapshot.index).then_some(self.snapshot.term),
             Some(offset) => self.entries.get(offset as usize).map(|entry| entry.term),
         };
-        // A state machine that is older than the start of the log cannot be recovered, so leave it for `Raft::new` to
-        // reject.
+        // A state machine that is older than the start of the log cannot be recovered, so leave that state unchanged
+        // for `Raft::new` to reject.
         if term != Some(state.term) && state.index >= self.snapshot.index {
             if state.term > self.hard_state.term {
                 // Adopt the snapshot's term without a vote. Any vote cast in that term would be in the persisted hard
@@ -83,7 +83,7 @@ pub struct Raft {
     pub(crate) config: Config,
     pub(crate) log: Log,
     pub(crate) hard_state: HardState,
-    /// Whether `hard_state` has changed since it was last passed to the driver to persist.
+    /// Whether the term or vote has changed since they were last passed to the driver to persist.
     pub(crate) hard_state_unsent: bool,
     /// An installed snapshot whose log reset has not yet been passed to the driver to persist.
     pub(crate) snapshot_unsent: Option<SnapshotMeta>,
@@ -91,18 +91,18 @@ pub struct Raft {
     pub(crate) outbox: Vec<(After, Message)>,
     pub(crate) role: RoleState,
     pub(crate) leader: Option<NodeId>,
-    /// The number of ticks since this state machine was created.
+    /// The number of clock ticks since this `Raft` instance was created.
     pub(crate) now: u64,
     /// The minimum election timeout, adapted to observed network and disk delays.
     pub(crate) adaptive_timeout: AdaptiveTimeout,
     /// The term and arrival tick of the last message from a leader.
     pub(crate) heard: Option<(Term, u64)>,
-    /// The number of ticks since the election timer was reset. Unused on a leader.
+    /// The number of ticks since the election timer was reset. A leader does not use this counter.
     pub(crate) elapsed: u32,
     /// The number of ticks after which the election timer expires.
     pub(crate) timeout: u32,
     random: SplitMix64,
-    /// The term and ReadIndex context of the last heartbeat that this node replied to.
+    /// The term and ReadIndex round number of the last heartbeat that this node replied to.
     pub(crate) last_heartbeat_reply: (Term, u64),
     /// Peers whose connection the driver has reported as lost. A disconnected leader no longer counts as alive.
     pub(crate) disconnected: BTreeSet<NodeId>,
@@ -111,7 +111,7 @@ pub struct Raft {
     pub(crate) snapshots_wanted: Vec<NodeId>,
     pub(crate) membership_changed: bool,
     pub(crate) stepped_down: Option<StepDownReason>,
-    /// The role, term and leader at the previous `Ready`, used to detect changes.
+    /// The role, term and leader when the driver last took the core's output (`Ready`), used to detect changes.
     reported: (Role, Term, Option<NodeId>),
 }
 
@@ -180,8 +180,9 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Returns the first log entry of a new cluster. Every initial member persists it before starting, with a hard
-    /// state of term 1 and no vote. They all start with the same log, so they agree on the membership without a leader.
+    /// Returns the first log entry of a new cluster. Every initial member persists this entry before starting, with
+    /// term 1 and no vote. All initial members then have the same log, so they agree on the membership without a
+    /// leader.
     pub fn bootstrap_entry(membership: &Membership) -> Entry {
         let data = membership.encode();
         Entry { index: Index(1), term: Term(1), kind: EntryKind::Membership, data }
@@ -226,7 +227,8 @@ impl Raft {
             }
         } else if term < self.hard_state.term {
             match body {
-                // Reply with the current term, or a stale candidate or leader might never learn of it (hazard 11).
+                // Reply with the current term, or a stale candidate or leader might never learn of that term (hazard
+                // 11).
                 Body::PreVote { .. } => {
                     self.send(After::Nothing, from, Body::PreVoteReply { granted: false })
                 }
@@ -286,7 +288,7 @@ impl Raft {
         if let Some(index) = stable {
             self.log.stable_to(index);
         }
-        // Release the messages that were waiting for the completed writes.
+        // Send the messages that were waiting for the completed log writes.
         self.outbox.extend(free.into_iter().map(|message| (After::Nothing, message)));
         match self.role {
             RoleState::Leader(_) => self.maybe_commit(),
@@ -296,8 +298,8 @@ impl Raft {
         self.check();
     }
 
-    /// Reports that the state machine has applied all entries up to `index`, which lets the core pass it more entries.
-    /// Reports for entries that an installed snapshot has replaced are ignored.
+    /// Reports that the state machine has applied all entries up to `index`, which lets the Raft core hand out more
+    /// entries to apply. Reports for entries that an installed snapshot has replaced are ignored.
     pub fn handle_applied(&mut self, index: Index) {
         self.log.applied_to(index);
         self.check();
@@ -399,7 +401,7 @@ impl Raft {
     }
 
     /// Returns whether this node is the leader and has heard from the peer within about one election timeout. The
-    /// peer's messages can still arrive when the connection to it is broken.
+    /// peer's messages can still arrive when the outbound connection to that peer is broken.
     pub fn is_peer_responsive(&self, id: NodeId) -> bool {
         self.leading().and_then(|leader| leader.peers.get(&id)).is_some_and(|peer| self.is_responsive(peer))
     }
@@ -482,13 +484,13 @@ impl Raft {
         self.log.bytes()
     }
 
-    /// Queues a message in the current term.
+    /// Queues an outgoing message in the current term.
     pub(crate) fn send(&mut self, after: After, to: NodeId, body: Body) {
         let message = Message { from: self.config.id, to, term: self.hard_state.term, body };
         self.send_message(after, message);
     }
 
-    /// Queues a message, merging it into the previously queued message if possible.
+    /// Queues an outgoing message, merging it into the previously queued message if possible.
     pub(crate) fn send_message(&mut self, after: After, message: Message) {
         if let Some((last_after, last)) = self.outbox.last_mut()
             && *last_after == after
@@ -503,7 +505,8 @@ impl Raft {
     pub(crate) fn reset_election_timer(&mut self) {
         self.elapsed = 0;
         let base_ticks = self.adaptive_timeout.ticks();
-        // Scales 64 random bits to `0..least`. The golden scripts depend on this exact mapping.
+        // Scale 64 random bits to an election timeout jitter in `0..base_ticks`. The golden script tests depend on this
+        // exact mapping.
         let jitter = (u128::from(self.random.next_u64()) * u128::from(base_ticks)) >> 64;
         self.timeout = base_ticks + jitter as u32;
     }

@@ -19,9 +19,9 @@ use std::collections::VecDeque;
 pub(crate) enum After {
     /// The message does not depend on any disk write.
     Nothing,
-    /// The current term and vote must be durable.
+    /// The current term and vote must be durable before the message is sent.
     HardState,
-    /// The current log, term and vote must be durable.
+    /// The current log, term and vote must be durable before the message is sent.
     Log,
 }
 
@@ -29,19 +29,19 @@ pub(crate) enum After {
 #[derive(Clone, Debug)]
 struct Pending {
     token: PersistToken,
-    /// The first and last index of this write's entries that have not since been truncated.
+    /// The first and last index of those entries in this log write that have not since been truncated.
     entries: Option<(Index, Index)>,
-    /// Whether the write includes the term and vote.
+    /// Whether the log write includes the term and vote.
     hard_state: bool,
-    /// The tick at which the disk could start this write: when it was issued, or when the previous write completed if
-    /// that was later.
+    /// The tick at which the disk could start this log write: when the write was issued, or when the previous write
+    /// completed if that was later.
     since: u64,
 }
 
 /// The effects of a completed log write.
 #[derive(Clone, Debug)]
 pub(crate) struct Completed {
-    /// The last log index that the completion makes durable, if any.
+    /// The last log index that the completed write makes durable, if any.
     pub(crate) stable: Option<Index>,
     /// The tick at which the disk could start the oldest completed write, or `None` if no write was in flight.
     pub(crate) since: Option<u64>,
@@ -54,12 +54,12 @@ pub(crate) struct Completed {
 pub(crate) struct Pipeline {
     issued: PersistToken,
     pending: VecDeque<Pending>,
-    /// Held messages, each with the token of the write that it waits for.
+    /// Outgoing messages that are held back, each with the token of the log write that it waits for.
     held: Vec<(PersistToken, Message)>,
 }
 
 impl Pipeline {
-    /// Registers a write and returns its token.
+    /// Registers a log write as in flight, and returns the token that identifies it.
     pub(crate) fn begin(
         &mut self,
         entries: Option<(Index, Index)>,
@@ -82,7 +82,7 @@ impl Pipeline {
         }
     }
 
-    /// Marks all writes up to `token` as durable, and releases the messages that were waiting for them.
+    /// Marks all log writes up to `token` as durable, and releases the messages that were waiting for them.
     pub(crate) fn complete(&mut self, token: PersistToken, now: u64) -> Completed {
         assert!(token <= self.issued, "completion of {token:?}, of which only {:?} was issued", self.issued);
         let since = self.oldest_since();
@@ -100,7 +100,8 @@ impl Pipeline {
         Completed { stable, since: since.filter(|_| any), free }
     }
 
-    /// Returns the write in flight that a message with this dependency must wait for, if any.
+    /// Returns the log write in flight, if any, that a message must wait for, given the state (`after`) that the
+    /// message needs to be durable.
     pub(crate) fn waits_for(&self, after: After) -> Option<PersistToken> {
         let newest = match after {
             After::Nothing => None,
@@ -110,10 +111,10 @@ impl Pipeline {
         newest.map(|pending| pending.token)
     }
 
-    /// Holds a message until the write identified by `token` completes.
+    /// Holds back an outgoing message until the log write identified by `token` completes.
     pub(crate) fn hold(&mut self, token: PersistToken, message: Message) {
-        // Merging keeps at most one message per type, peer and write, so the number of writes in flight bounds the
-        // number of held messages. Messages for different writes can interleave, so search the whole list.
+        // Merging keeps at most one held message per type, peer and log write, so the number of writes in flight bounds
+        // the number of held messages. Messages for different writes can interleave, so search the whole list.
         let mut same = self.held.iter_mut().filter(|(other, _)| *other == token);
         if same.any(|(_, held)| try_merge(held, &message)) {
             return;
@@ -127,7 +128,7 @@ impl Pipeline {
     }
 }
 
-/// Merges `newer` into `older` if possible, and returns whether it did. Duplicate messages merge, as do
+/// Merges the message `newer` into `older` if possible, and returns whether it did. Duplicate messages merge, as do
 /// acknowledgements to the same leader in the same term, which keep the highest value.
 pub(crate) fn try_merge(older: &mut Message, newer: &Message) -> bool {
     if (older.to, older.term) != (newer.to, newer.term) {
@@ -168,8 +169,8 @@ mod tests {
         assert_eq!(free, [message(Body::HeartbeatReply { context: 100 })]);
     }
 
-    /// A vote must wait for the latest write of the hard state, and an acknowledgement for the latest write of entries.
-    /// Completing an earlier write must not release them.
+    /// A vote must wait for the latest write of the term and vote, and an acknowledgement for the latest write of
+    /// entries. Completing an earlier write must not release either message.
     #[test]
     fn a_message_waits_for_the_newest_write_that_it_depends_on() {
         let mut pipeline = Pipeline::default();
@@ -220,8 +221,8 @@ mod tests {
         assert_eq!(pipeline.complete(writes[1], 0).free, [accepted(2)]);
     }
 
-    /// Stall time is measured from the disk's last progress. Issuing more writes does not reset it (hazard 13), and a
-    /// long queue is not a stall as long as writes complete.
+    /// Disk stall time is measured from the disk's last progress. Issuing more writes does not reset the measurement
+    /// (hazard 13), and a long queue is not a stall as long as writes complete.
     #[test]
     fn a_stall_is_measured_from_the_last_completed_write() {
         let mut pipeline = Pipeline::default();

@@ -47,27 +47,28 @@ pub(crate) struct Progress {
     /// until the peer learns of its removal, but does not count it toward the new membership's quorum.
     pub(crate) departing: Option<Index>,
     state: State,
-    /// The tick at which replication last made progress or was last retried.
+    /// The tick at which replication to the follower last made progress or was last retried.
     moved_at: u64,
     /// Whether to send an empty append to detect whether the appends in flight were lost.
     empty_append_due: bool,
     /// The last index and size in bytes of each unacknowledged append.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// The last index and send tick of an unacknowledged append that reached the end of the log. New entries are
-    /// batched behind that append.
+    /// The last index and send tick of an unacknowledged append that reached the end of the log. New entries wait for
+    /// that append, so that they can be sent as one batch.
     gathering_after: Option<(Index, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// Searching for the last matching entry. `waiting` is true while a probe at `next - 1` is in flight.
+    /// The leader is searching for the last entry at which the follower's log matches its own. `waiting` is true while
+    /// a probe at `next - 1` is in flight.
     Probe {
         waiting: bool,
     },
     Replicate,
-    /// Waiting for a snapshot. `sent` is the snapshot's index once the driver has sent it and the follower is
-    /// installing it.
+    /// The follower is waiting for a snapshot. `sent` is the snapshot's index once the driver has sent the snapshot and
+    /// the follower is installing it.
     Snapshot {
         sent: Option<Index>,
     },
@@ -80,16 +81,17 @@ const SNAPSHOT_RETRY_FACTOR: u64 = 100;
 /// The kind of append that is due for a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sending {
-    /// An append with the entries starting at `next`.
+    /// The follower is due an append with the entries starting at its next index.
     Entries,
-    /// An append without entries, which checks that the logs match at `next - 1`.
+    /// The follower is due an append without entries, which checks that the logs match just before its next index.
     Empty,
-    /// No append is due.
+    /// No append is due for the follower.
     Nothing,
 }
 
 impl Progress {
-    /// Creates the progress for a follower whose log is unknown, starting in the probe state.
+    /// Creates the replication progress for a follower whose log is unknown, so the leader starts by probing for the
+    /// last matching entry.
     pub(crate) fn new(next: Index, active: bool, now: u64) -> Progress {
         Progress {
             matched: Index::ZERO,
@@ -109,7 +111,7 @@ impl Progress {
         }
     }
 
-    /// Returns the replication state as reported in the node's status.
+    /// Returns the follower's replication state as reported in the node's status.
     pub(crate) fn state(&self) -> PeerState {
         match self.state {
             State::Probe { .. } => PeerState::Probe,
@@ -118,7 +120,8 @@ impl Progress {
         }
     }
 
-    /// Returns the kind of append that is due at tick `now`, given that the leader's log ends at `last`.
+    /// Returns the kind of append that is due for the follower at tick `now`, given that the leader's log ends at
+    /// `last`.
     pub(crate) fn sending(&self, last: Index, window: Window, now: u64) -> Sending {
         let gathers = self.gathering_after.is_some_and(|(_, left_at)| left_at == now);
         match self.state {
@@ -129,7 +132,8 @@ impl Progress {
         }
     }
 
-    /// Returns whether the follower has no appends in flight, in which case no append may carry the commit index soon.
+    /// Returns whether the follower is replicating normally with no appends in flight. The leader then sends a new
+    /// commit index in a heartbeat, because no append may follow soon to carry it.
     pub(crate) fn is_idle(&self) -> bool {
         self.state == State::Replicate && self.inflight.is_empty()
     }
@@ -138,7 +142,8 @@ impl Progress {
         self.inflight.len() >= window.max_messages || self.inflight_bytes >= window.max_bytes
     }
 
-    /// Records an append whose entries end at `last`. For an empty append, `last` is `next - 1`.
+    /// Records that an append whose entries end at `last` was sent to the follower. For an empty append, `last` is
+    /// `next - 1`.
     pub(crate) fn sent(&mut self, last: Index, bytes: usize, commit: Index, now: u64) {
         self.commit_sent = self.commit_sent.max(commit.min(last));
         self.empty_append_due = false;
@@ -160,7 +165,7 @@ impl Progress {
         }
     }
 
-    /// Batches new entries until the append that was just sent is acknowledged, or until the next tick.
+    /// Holds back new entries for batching until the append that was just sent is acknowledged, or until the next tick.
     pub(crate) fn gather(&mut self, now: u64) {
         self.gathering_after = self.inflight.back().map(|(last, _)| (*last, now));
     }
@@ -186,9 +191,9 @@ impl Progress {
         }
     }
 
-    /// Returns whether a rejection at `prev_index` belongs to an append in flight. Other rejections are stale and must
-    /// be ignored (hazard 7). That includes rejections at or below `matched`, since those entries are durable on the
-    /// follower.
+    /// Returns whether a follower's rejection at `prev_index` belongs to an append in flight. Other rejections are
+    /// stale and must be ignored (hazard 7). Rejections at or below the match index are always stale, since those
+    /// entries are durable on the follower.
     pub(crate) fn is_current_rejection(&self, prev_index: Index) -> bool {
         prev_index > self.matched
             && match self.state {
@@ -198,7 +203,8 @@ impl Progress {
             }
     }
 
-    /// Switches to the probe state at `next`, or just after the match index if that is higher.
+    /// Starts probing for the follower's last matching entry at `next`, or just after the match index if that is
+    /// higher.
     pub(crate) fn become_probe(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.state = State::Probe { waiting: false };
@@ -226,7 +232,7 @@ impl Progress {
     }
 
     /// Records that the driver failed to send the snapshot. The leader waits for a retry interval before it requests
-    /// another.
+    /// another snapshot.
     pub(crate) fn snapshot_failed(&mut self, now: u64) {
         if matches!(self.state, State::Snapshot { .. }) {
             self.become_probe(self.matched.next());
@@ -235,7 +241,8 @@ impl Progress {
         }
     }
 
-    /// Falls back from pipelining to probing, because the appends in flight may have been lost.
+    /// Falls back from pipelining appends to probing the follower's log, because the appends in flight may have been
+    /// lost.
     pub(crate) fn unreachable(&mut self) {
         if self.state == State::Replicate {
             self.become_probe(self.matched.next());
@@ -249,14 +256,14 @@ impl Progress {
         now - self.heard_at.replace(now).unwrap_or(now)
     }
 
-    /// Returns whether the follower has sent a message within the last `ticks` ticks. Unlike `active`, this is not
-    /// reset by quorum checks.
+    /// Returns whether the follower has sent a message within the last `ticks` ticks. Quorum checks reset the `active`
+    /// flag, but do not affect this result.
     pub(crate) fn heard_within(&self, ticks: u32, now: u64) -> bool {
         self.heard_at.is_some_and(|at| now - at < u64::from(ticks))
     }
 
-    /// Schedules a retry if replication has made no progress for `retry_ticks`. Called when the follower responds to a
-    /// heartbeat.
+    /// Schedules a retry if replication has made no progress for `retry_ticks`. The leader calls this when the follower
+    /// responds to a heartbeat.
     pub(crate) fn retry_if_overdue(&mut self, now: u64, retry_ticks: u32) {
         if now - self.moved_at < u64::from(retry_ticks) {
             return;
@@ -313,7 +320,7 @@ mod tests {
         assert_eq!(heard, [true, true, false, false]);
     }
 
-    /// An acknowledgement that does not advance the match index does not postpone the retry.
+    /// An acknowledgement that does not advance the match index does not postpone the replication retry.
     #[test]
     fn replication_is_retried_without_progress() {
         let mut peer = with_three_in_flight();
@@ -322,7 +329,7 @@ mod tests {
         assert_eq!(sending(&peer), Sending::Nothing);
         peer.retry_if_overdue(104, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Empty);
-        // An acknowledgement that advances the match index restarts the retry interval.
+        // An acknowledgement that advances the match index restarts the replication retry interval.
         let mut peer = with_three_in_flight();
         peer.accepted(Index(6), Index::ZERO, 103);
         peer.retry_if_overdue(106, RETRY_TICKS);

@@ -50,7 +50,8 @@ pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<
     }
 }
 
-/// Tallies an election under joint consensus. It is won once both voter sets are won, and lost once either is lost.
+/// Tallies an election under joint consensus. The election is won once it is won in both the old and the new voter set,
+/// and lost once it is lost in either.
 pub fn joint_vote(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     use VoteResult::{Lost, Pending, Won};
     match (majority_vote(&membership.voters, &vote), majority_vote(&membership.outgoing, &vote)) {
@@ -66,7 +67,8 @@ pub fn majority_reached<T: Ord + Copy>(
     voters: &BTreeSet<NodeId>,
     reached: impl Fn(NodeId) -> T,
 ) -> Option<T> {
-    // This function runs for every acknowledgement, so it uses a stack buffer for clusters of up to this many voters.
+    // The quorum calculation runs for every acknowledgement, so it uses a stack buffer for clusters of up to this many
+    // voters.
     const SMALL: usize = 9;
     let count = voters.len();
     let mut small = [None; SMALL];
@@ -81,12 +83,13 @@ pub fn majority_reached<T: Ord + Copy>(
         *slot = Some(reached(voter));
     }
     values.sort_unstable();
-    // In ascending order, the value at position `count - majority` is the highest one that a majority has reached.
+    // With the voters' values sorted in ascending order, the value at position `count - majority` is the highest that a
+    // majority has reached.
     values.get(count.checked_sub(majority_size(count))?).copied().flatten()
 }
 
-/// Returns the highest value that a quorum of `membership` has reached. During joint consensus, this is the lower of
-/// the two voter sets' results.
+/// Returns the highest value, such as a match index, that a quorum of `membership` has reached. During joint consensus,
+/// this is the lower of the two voter sets' results.
 pub fn joint_reached<T: Ord + Copy>(membership: &Membership, reached: impl Fn(NodeId) -> T) -> Option<T> {
     match (majority_reached(&membership.voters, &reached), majority_reached(&membership.outgoing, &reached)) {
         (Some(incoming), Some(outgoing)) => Some(incoming.min(outgoing)),

@@ -19,13 +19,14 @@ use std::collections::VecDeque;
 pub(crate) struct ReadQueue {
     /// Reads that arrived before the leader committed an entry of its own term.
     early: Vec<ReadId>,
-    /// Reads that arrived since the last heartbeat round started.
+    /// Reads that arrived since the last round of leadership-confirming heartbeats started.
     arrived: Vec<ReadConfirmed>,
-    /// Unconfirmed heartbeat rounds, oldest first, each with its context number and its reads.
+    /// Heartbeat rounds that a quorum has not acknowledged yet, oldest first, each with its round number and the reads
+    /// that wait for it.
     rounds: VecDeque<(u64, Vec<ReadConfirmed>)>,
-    /// The number of the latest heartbeat round, or 0 before the first.
+    /// The number of the latest ReadIndex heartbeat round, or 0 before the first round.
     context: u64,
-    /// The total number of reads in `early`, `arrived` and `rounds`.
+    /// The total number of waiting reads in all states (`early`, `arrived` and `rounds`).
     waiting: usize,
 }
 
@@ -34,7 +35,7 @@ impl ReadQueue {
         self.waiting
     }
 
-    /// Returns the number of the latest heartbeat round, or 0 before the first.
+    /// Returns the number of the latest ReadIndex heartbeat round, or 0 before the first round.
     pub(crate) fn context(&self) -> u64 {
         self.context
     }
@@ -54,8 +55,8 @@ impl ReadQueue {
         self.arrived.extend(self.early.drain(..).map(|id| ReadConfirmed { id, index: commit }));
     }
 
-    /// Starts a heartbeat round for the newly arrived reads, and returns whether there were any. If so, the caller must
-    /// send heartbeats with the new context.
+    /// Starts a heartbeat round for the newly arrived reads, and returns whether there were any such reads. If so, the
+    /// caller must send heartbeats with the new round number.
     pub(crate) fn begin_round(&mut self) -> bool {
         if self.arrived.is_empty() {
             return false;
@@ -65,7 +66,8 @@ impl ReadQueue {
         true
     }
 
-    /// Moves the reads of all rounds up to `context`, which a quorum has acknowledged, into `confirmed`.
+    /// Moves the reads of all heartbeat rounds up to number `context`, which a quorum has acknowledged, into
+    /// `confirmed`.
     pub(crate) fn confirm(&mut self, context: u64, confirmed: &mut Vec<ReadConfirmed>) {
         while let Some((_, reads)) = self.rounds.pop_front_if(|(round, _)| *round <= context) {
             self.waiting -= reads.len();
@@ -73,7 +75,7 @@ impl ReadQueue {
         }
     }
 
-    /// Returns whether any heartbeat round is waiting for acknowledgements.
+    /// Returns whether any ReadIndex heartbeat round is waiting for acknowledgements.
     pub(crate) fn has_rounds(&self) -> bool {
         !self.rounds.is_empty()
     }

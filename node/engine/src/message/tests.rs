@@ -1,4 +1,4 @@
-//! Messages survive encoding and decoding, and no bytes cause a panic.
+//! Tests that peer messages survive encoding and decoding, and that no input makes the decoder panic.
 
 use super::*;
 use balsa_store::command::{CommandResult, PutDone};
@@ -134,7 +134,7 @@ fn requests_and_replies_round_trip() {
 
 #[test]
 fn an_unknown_kind_is_refused_not_skipped() {
-    // Field 99 of the frame, as a newer build might send it.
+    // A frame with the unknown protobuf field 99, as a newer build might send.
     let frame = Bytes::from_static(&[0x9a, 0x06, 0x00]);
     assert!(matches!(decode(frame), Err(MessageError::UnknownKind)));
 }

@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Admin(Admin),
     #[prost(message, tag = "7")]
     AdminReply(AdminReply),
-    /// The address-only introduction that the earliest builds sent.
+    /// The first message on a connection as the earliest builds sent it, with only the sender's address.
     #[prost(string, tag = "8")]
     IntroduceByAddress(String),
     #[prost(message, tag = "9")]

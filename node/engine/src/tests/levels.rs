@@ -121,7 +121,7 @@ fn disconnected_member_blocks_the_level() {
     let mut node = Node::leading(3);
     introduces(&mut node, 2, 2);
     introduces(&mut node, 3, 2);
-    node.give(Event::Disconnected(OTHER)); // the member may return with an older build
+    node.give(Event::Disconnected(OTHER)); // the disconnected member may return with an older build
     writes(&mut node);
     node.pass(300, &[2]);
     assert_eq!(level(&node), 1);

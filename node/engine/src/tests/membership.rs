@@ -35,7 +35,7 @@ fn of_voters(count: u64) -> Membership {
 }
 
 impl Node {
-    /// Starts node 1 of the voters 1 to `count`, with no known leader.
+    /// Starts node 1 in a cluster with the voters 1 to `count`, with no known leader.
     pub(super) fn start(count: u64) -> Node {
         Node::starting(count, config())
     }
@@ -44,7 +44,8 @@ impl Node {
         Node::patient(count, config, 100_000)
     }
 
-    /// Starts a node like [`Node::starting`], with an election timeout of `election_ticks`.
+    /// Starts the engine of node 1 in a cluster of `count` voters, with `config` and an election timeout of
+    /// `election_ticks`.
     fn patient(count: u64, config: EngineConfig, election_ticks: u32) -> Node {
         let restored = Restored {
             hard_state: HardState { term: TERM, vote: None },
@@ -70,7 +71,7 @@ impl Node {
         node
     }
 
-    /// Returns node 1 of the voters 1 to `count`, connected to node 2 as its leader.
+    /// Returns node 1 in a cluster with the voters 1 to `count`, connected to node 2 as its leader.
     pub(super) fn following(count: u64) -> Node {
         Node::start(count).follows()
     }
@@ -82,7 +83,7 @@ impl Node {
         node
     }
 
-    /// Returns the leader of the voters 1 to `count`, which have all just acknowledged its whole log.
+    /// Returns the leader of a cluster with the voters 1 to `count`, which have all just acknowledged its whole log.
     pub(super) fn leading(count: u64) -> Node {
         Node::start(count).takes_over(count)
     }
@@ -94,7 +95,7 @@ impl Node {
         node
     }
 
-    /// Elects this node. It has received nothing from the other voters but their votes.
+    /// Makes this node the leader, having received nothing from the other voters but their votes.
     fn elected_by_all(self, count: u64) -> Node {
         let mut node = self;
         if count == 1 {
@@ -128,7 +129,7 @@ impl Node {
         self.give(Event::Message { from: NodeId(from), message });
     }
 
-    /// Has the nodes `ids` acknowledge the leader's whole log.
+    /// Makes the nodes in `ids` acknowledge the leader's whole log.
     pub(super) fn all_answer(&mut self, ids: &[u64]) {
         for id in ids {
             self.hears(*id, Body::AppendAccepted { match_index: self.engine.raft().last_index() });
@@ -217,7 +218,7 @@ fn a_removal_that_would_cost_the_quorum_is_refused_and_one_that_helps_is_made() 
     assert!(node.answers[&2].is_ok());
     assert_eq!(node.voters(), [1, 2].into());
 
-    // A voter that responds but is far behind does not count towards the quorum either.
+    // A voter that responds but is far behind does not count towards the quorum.
     let mut node = Node::leading(3);
     for id in 0..300 {
         node.says(2, PeerMessage::Forward { id, command: Bytes::from_static(&[0; 9]) });
@@ -248,7 +249,7 @@ fn new_leader_defers_changes_until_it_knows_member_progress() {
     assert!(node.answers[&1].is_ok(), "{:?}", node.answers);
     assert_eq!(node.voters(), [1, 2, 3, 4].into());
 
-    // The leader stops waiting for a member once it has been silent for long enough.
+    // The leader stops waiting for a member once that member has been silent for long enough.
     let mut node = elected(3);
     node.ask(1, remove(2));
     node.pass(2_000, &[2]);
@@ -267,7 +268,7 @@ fn second_change_waits_and_reports_busy_at_its_deadline() {
     node.all_answer(&[2, 3]);
     assert!(node.answers[&2].is_ok());
     assert_eq!(node.voters(), [1, 2, 3].into());
-    // Repeating the request after a lost response succeeds.
+    // Repeating a member removal after a lost response succeeds.
     node.ask(3, remove(4));
     assert!(node.answers[&3].is_ok());
 
@@ -293,7 +294,7 @@ fn uncommitted_change_is_not_reported_as_done() {
     assert!(matches!(node.answers[&1], Err(AdminError::Unknown { .. })), "{:?}", node.answers);
 }
 
-/// An unknown outcome stays unknown, even if the retry is rejected.
+/// A membership change with an unknown outcome is still reported as unknown if its retry is rejected.
 #[test]
 fn retried_change_keeps_its_unknown_outcome() {
     let mut node = Node::following(3);
@@ -334,7 +335,7 @@ fn a_follower_whose_request_meets_another_change_asks_again() {
     assert!(node.answers.is_empty() && asked(&mut node).is_none(), "not in a tight loop");
     node.now_ms += 100;
     node.give(Event::Tick);
-    // After a broken connection the outcome is unknown, so the idempotent request is sent again.
+    // After a broken connection, the membership change's outcome is unknown, so the idempotent request is sent again.
     assert!(asked(&mut node).is_some());
     node.give(Event::Disconnected(LEADER));
     node.give(Event::Connected(LEADER));
@@ -357,12 +358,12 @@ fn only_a_silent_member_is_replaced_in_one_joint_change() {
     assert_eq!(node.voters(), [1, 2, 3].into(), "it only learns");
     node.ask(3, AdminRequest::Promote { id: NodeId(9) });
     assert!(node.refusal(3).contains("has not caught up"), "{}", node.refusal(3));
-    // The old member returns before its replacement has caught up, so it keeps its slot.
+    // The old member returns before its replacement has caught up, so the old member keeps its member slot.
     node.pass(500, &[2, 3, 9]);
     assert_eq!(node.voters(), [1, 2, 3].into());
     node.ask(4, AdminRequest::Promote { id: NodeId(9) });
     assert!(node.refusal(4).contains("take the slot of"), "{}", node.refusal(4));
-    // The old member goes silent again.
+    // The member that is being replaced goes silent again.
     node.pass(3_000, &[2, 9]);
     assert_eq!(node.voters(), [1, 2, 9].into());
     assert!(!node.engine.raft().membership().is_joint());
@@ -375,7 +376,7 @@ fn only_a_silent_member_is_replaced_in_one_joint_change() {
 #[test]
 fn new_leader_considers_no_member_silent() {
     let mut node = Node::start(3);
-    node.now_ms = 60_000; // a long time as follower, hearing only from the leader
+    node.now_ms = 60_000; // the node spends a minute as a follower, hearing only from the leader
     node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: node.engine.raft().last_index() });
     node.hears(2, Body::VoteReply { granted: true });
@@ -466,7 +467,7 @@ fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
     let (to, id, request) = forwarded.unwrap();
     assert_eq!((to, request), (LEADER, remove(1)));
 
-    // The next leader makes the removal, and this node sees it commit.
+    // The next leader removes this node from the cluster, and this node sees the removal commit.
     let mut directory = node.engine.directory.clone();
     directory.remove(ME);
     let left = Membership { context: directory.to_context(), ..Membership::of_voters([LEADER, OTHER]) };
@@ -623,7 +624,7 @@ fn peer_is_dialled_at_configured_and_recorded_addresses() {
     assert_eq!(addresses, ["fixed:3300,node-1:3300", "node-2:3300"]);
 }
 
-/// A member whose messages arrive, but that cannot receive any, cannot be part of a quorum.
+/// A member that can send messages but cannot receive any cannot be part of a quorum.
 #[test]
 fn unreachable_member_does_not_count_for_a_safe_removal() {
     let mut node = Node::patient(3, config(), 20).takes_over(3);

@@ -8,7 +8,7 @@ use super::*;
 const RAISED: LeaderHints =
     LeaderHints { feature_level: 2, due_ms: None, wants_compaction: None, half_of_history: None };
 
-/// Returns the leader of three voters, with the given store hints.
+/// Returns the leader of three voters, whose store has reported the given `hints`.
 fn leading(hints: LeaderHints) -> Node {
     let mut node = Node::leading(3);
     node.hints = hints;
@@ -47,7 +47,8 @@ fn history_is_compacted_by_one_proposal_at_a_time() {
     assert_eq!(last(&node), first + 1, "there is still more than is wanted");
 }
 
-/// A lost proposal must be repeated. Otherwise, an idle cluster would wait for its entry forever.
+/// A lost maintenance proposal must be repeated. Otherwise, an idle cluster would wait for the proposal's entry
+/// forever.
 #[test]
 fn proposal_lost_in_a_term_change_is_repeated() {
     for hints in [LeaderHints { due_ms: Some(0), ..RAISED }, LeaderHints::default()] {
@@ -67,7 +68,7 @@ fn proposal_lost_in_a_term_change_is_repeated() {
         needs_level(&mut node);
         node.give(Event::Tick);
         assert_eq!(last(&node), kept.0 + 6, "it is proposed");
-        // A leader with a shorter log overwrites the entry, and then this node is elected again.
+        // A leader with a shorter log overwrites the proposed entry, and then this node is elected again.
         let noop = Entry { index: kept.next(), term: term.next(), kind: EntryKind::Noop, data: Bytes::new() };
         let body =
             Body::Append { prev_index: kept, prev_term: term, entries: vec![noop], commit: kept.next() };

@@ -44,7 +44,7 @@ fn token(effects: &[Effect<Numbers>]) -> Option<PersistToken> {
     })
 }
 
-/// Votes and acknowledgements are sent only after the log write behind them is durable.
+/// Votes and acknowledgements are sent only after the log write that they report is durable.
 #[test]
 fn votes_and_acknowledgements_wait_for_persistence() {
     let mut engine = follower();
@@ -100,7 +100,7 @@ fn the_log_keeps_what_the_store_has_not_flushed() {
     let applied = leading.write(4);
     leading.accepts(OTHER, applied);
     leading.give(Event::Flushed(applied));
-    // The release lags one flush behind, so that a snapshot being opened still finds its entries.
+    // Log compaction lags one store flush behind, so that a snapshot being opened still finds its entries.
     assert_eq!(leading.engine.raft().first_index(), flushed.next());
 }
 
@@ -134,7 +134,8 @@ fn a_log_whose_files_have_outgrown_its_margin_is_released() {
     }
 }
 
-/// If the margin were kept on a low disk, small entries alone could use up the remaining space.
+/// If the log kept its usual margin of old entries on a nearly full disk, small entries alone could use up the
+/// remaining space.
 #[test]
 fn a_log_on_a_low_disk_is_released_at_once() {
     let config = EngineConfig { log_margin_bytes: 1_000, disk_headroom_bytes: 1_000, ..config() };
@@ -147,7 +148,7 @@ fn a_log_on_a_low_disk_is_released_at_once() {
     }
 }
 
-/// Entries that a snapshot covers are not applied again, so their results are unknown.
+/// Entries that a snapshot covers are not applied individually, so their results are unknown.
 #[test]
 fn entries_covered_by_a_snapshot_are_skipped_with_unknown_outcome() {
     let put = command::Put { key: "key".into(), ..command::Put::default() };
@@ -180,7 +181,7 @@ fn entries_covered_by_a_snapshot_are_skipped_with_unknown_outcome() {
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 1 };
 
-/// Returns a log stage for a newly created log.
+/// Returns a log stage (the component that performs the engine's log writes) for a newly created log.
 fn log_stage(disk: &SimDisk, headroom_bytes: u64) -> LogStage {
     let start = super::super::log_start(&Restored::blank().snapshot);
     let founding = [Raft::bootstrap_entry(&membership())];
@@ -200,7 +201,7 @@ fn durable_write_is_reported_regardless_of_later_jobs() {
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }
 
-/// A queued release may free the space that a blocked write needs.
+/// A queued log release (compaction) may free the disk space that a blocked write needs.
 #[test]
 fn release_overtakes_a_write_blocked_by_a_full_disk() {
     let mut stage = log_stage(&SimDisk::new(), 0);
@@ -218,7 +219,7 @@ fn release_overtakes_a_write_blocked_by_a_full_disk() {
     assert_eq!(jobs.len(), 1, "the write alone waits: {jobs:?}");
 }
 
-/// A write that the log stage reports as durable survives a power failure.
+/// A log write that has been reported as durable survives a power failure.
 #[test]
 fn durable_log_writes_survive_a_power_failure() {
     let disk = SimDisk::new();
@@ -241,7 +242,7 @@ fn durable_log_writes_survive_a_power_failure() {
 }
 
 /// Entries that the store cannot flush would accumulate in memory, so they must wait. A vote does not touch the store,
-/// so it proceeds.
+/// so it is still written.
 #[test]
 fn full_store_blocks_entries_but_not_votes() {
     let disk = SimDisk::new();
@@ -263,7 +264,7 @@ fn full_store_blocks_entries_but_not_votes() {
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }
 
-/// Free space is not checked on every write, but often enough to protect the headroom.
+/// Free disk space is not checked on every write, but often enough to protect the reserved headroom.
 #[test]
 fn entries_wait_soon_after_the_disk_has_no_headroom_any_more() {
     const HEADROOM: u64 = 32 << 20;
@@ -306,7 +307,7 @@ fn staged(receiver: &Store, index: u64) -> (SnapshotMeta, StagedSnapshot) {
     (meta, sink.stage().unwrap())
 }
 
-/// If a snapshot's log position cannot be recorded, its state must not be installed.
+/// If a snapshot's log position cannot be recorded, the snapshot's state must not be installed.
 #[test]
 fn snapshot_is_installed_only_after_its_position_is_recorded() {
     let disk = SimDisk::new();
@@ -320,7 +321,8 @@ fn snapshot_is_installed_only_after_its_position_is_recorded() {
     assert_eq!(stage.store().applied_index(), 0);
 }
 
-/// The previous snapshot's record must survive, because the log reset for that snapshot may still be pending.
+/// The record of the previous snapshot's log position must survive a failed installation, because the log reset for
+/// that snapshot may still be pending.
 #[test]
 fn failed_installation_keeps_the_previous_snapshot_record() {
     let (disk, engine) = (SimDisk::new(), MemoryRows::new());

@@ -1,4 +1,4 @@
-//! ReadIndex reads: a response releases only its own batch, and every read gets a result.
+//! Tests of ReadIndex reads: a response completes only its own batch of reads, and every read gets a result.
 
 use super::membership::Node;
 use super::*;
@@ -15,7 +15,7 @@ fn replies(engine: &mut Engine<Numbers>, from: NodeId, id: u64, index: Option<u6
     engine.handle(0, Event::Message { from, message });
 }
 
-/// Finishes a batch, and returns the ID of any ReadIndex request sent and the completed reads.
+/// Finishes a batch of events, and returns the ID of any ReadIndex request sent and the completed reads.
 fn finish(engine: &mut Engine<Numbers>) -> (Option<u64>, Vec<Answered>) {
     let (mut asked, mut answered) = (None, Vec::new());
     for effect in engine.finish() {
@@ -99,7 +99,8 @@ fn lost_or_rejected_read_index_request_is_retried() {
     assert_eq!(finish(&mut engine).1, [(1, Ok(()))]);
 }
 
-/// A follower's ReadIndex request acknowledges the leader's term, and two of three voters are a quorum.
+/// A follower's ReadIndex request acknowledges the leader's term, so with three voters, that follower and the leader
+/// already form a quorum.
 #[test]
 fn a_leader_of_three_answers_a_follower_without_asking_others() {
     let mut node = Node::leading(3);
@@ -143,11 +144,12 @@ fn installed_snapshot_releases_reads_and_updates_hints() {
     assert_eq!((engine.level(), engine.leader_hints().due_ms), (2, Some(7)));
 }
 
-/// A quorum's confirmation bounds staleness only once the store has applied the confirmed index.
+/// A quorum's confirmation of leadership bounds the staleness of local reads only once the store has applied the
+/// confirmed index.
 #[test]
 fn leader_with_a_lagging_store_is_not_fresh() {
     let mut node = Node::leading(3);
-    // Executes all effects except applying entries.
+    // Executes all of the engine's effects except applying entries.
     let carry = |node: &mut Node, now_ms, event| {
         node.engine.handle(now_ms, event);
         let mut context = 0;
@@ -197,7 +199,7 @@ fn leader_with_a_lagging_store_is_not_fresh() {
 #[test]
 fn reelected_leader_becomes_fresh_again() {
     let mut node = Node::leading(3);
-    node.give(Event::Tick); // starts a leadership check, which the next leader interrupts
+    node.give(Event::Tick); // this tick starts a leadership check, which the next leader interrupts
     let next = node.engine.raft().term().next();
     node.hears_in(next, 2, Body::Heartbeat { commit: Index(1), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: node.engine.raft().last_index() });

@@ -31,7 +31,7 @@ fn writes(node: &mut Node, command: Bytes) {
     node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: node.now_ms + 1_000 });
 }
 
-/// Delivers a peer's report of whether its disk is low.
+/// Delivers a peer's report of whether it is low on disk space.
 fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
     let peer_address = format!("node-{}:3300", id - 1);
     node.says(
@@ -95,7 +95,7 @@ fn full_store_counts_as_a_low_disk() {
     assert!(refusal(&mut node).is_none());
 }
 
-/// Among equally up-to-date voters, the one with the highest ID is chosen.
+/// Among equally up-to-date voters, the one with the highest ID is chosen as the next leader.
 #[test]
 fn leadership_is_not_transferred_to_a_low_disk() {
     let config = EngineConfig { disk_headroom_bytes: HEADROOM, ..config() };
@@ -136,7 +136,7 @@ fn full_cluster_accepts_only_writes_that_free_space() {
     });
     assert!(told, "{:?}", node.sent);
 
-    // This delete's response includes the possibly large previous value, and is stored for retries.
+    // This delete needs disk space: its response includes the possibly large previous value, and is stored for retries.
     let id = IdempotencyKey { key: "retry".into(), fingerprint: Bytes::new() };
     let txn = Operation::Delete(Delete { key: "key".into(), want_previous: true, ..Delete::default() });
     writes(
@@ -148,7 +148,7 @@ fn full_cluster_accepts_only_writes_that_free_space() {
     writes(&mut node, delete());
     assert!(appended(&node) && refusal(&mut node).is_none());
 
-    // Writes resume automatically once a quorum has space.
+    // Writes resume automatically once a quorum has enough disk space.
     says(&mut node, 3, false);
     writes(&mut node, put());
     assert!(refusal(&mut node).is_none());
@@ -210,7 +210,7 @@ fn history_is_compacted_until_space_is_available() {
     node.now_ms += 9_000;
     node.give(Event::Space(full));
     assert_eq!(last(&node), before, "somebody may be about to make room");
-    // Compaction continues however little space the previous one freed.
+    // The leader keeps compacting history, however little space the previous compaction freed.
     for more in 1..=3 {
         node.now_ms += 60_000;
         node.give(Event::Space(full));

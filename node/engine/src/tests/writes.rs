@@ -59,7 +59,7 @@ fn overwritten_write_was_not_applied() {
     assert_eq!(replied(&node, 9), [&ForwardResult::Refused]);
 }
 
-/// The entry that the snapshot covers at the write's index may be the write itself.
+/// When a snapshot covers a proposed write's index, the entry at that index may or may not be the write.
 #[test]
 fn write_skipped_by_a_snapshot_has_an_unknown_outcome() {
     let mut node = Node::leading(3);
@@ -79,7 +79,8 @@ fn write_skipped_by_a_snapshot_has_an_unknown_outcome() {
 fn unknown_outcome_survives_an_overwritten_retry() {
     let mut node = Node::following(3);
     writes(&mut node);
-    node.give(Event::Disconnected(LEADER)); // the leader may have received the write
+    // The leader may have received the forwarded write before the connection broke.
+    node.give(Event::Disconnected(LEADER));
     node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: Index(1) });
     node.hears(2, Body::VoteReply { granted: true });

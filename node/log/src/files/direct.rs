@@ -26,7 +26,7 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    /// Reopens `file` for direct I/O. Returns `None` if the platform or the file system does not support it.
+    /// Reopens `file` for direct I/O. Returns `None` if the platform or the file system does not support direct I/O.
     pub(super) fn reopen(file: &File) -> Option<Direct> {
         let file = balsa_background::reopen_direct(file)?;
         Some(Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) })
@@ -62,8 +62,8 @@ impl Direct {
             aligned.copy_from_slice(piece);
             match write(aligned, at) {
                 Ok(()) => {}
-                // `EINVAL` means that the file system needs a larger alignment. Any piece can be the first to be
-                // rejected.
+                // `EINVAL` means that the file system needs a larger alignment for direct I/O. Any piece of a split
+                // write can be the first to be rejected.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
                     self.unsupported.store(true, Ordering::Relaxed);
                     return Ok(false);

@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// A simulated disk. Clones are handles to the same disk; [`SimDisk::fork`] makes a copy.
 #[derive(Clone, Default)]
 pub struct SimDisk {
-    // A std mutex is sufficient, because it is held only during a call and never across an await.
+    // A std mutex is sufficient, because it is held only during a disk operation and never across an await.
     state: Arc<Mutex<State>>,
 }
 
@@ -41,7 +41,7 @@ struct State {
     names: Names,
     files: BTreeMap<u64, SimInode>,
     next_inode: u64,
-    /// The number of crashes so far. A file handle from an earlier generation is invalid.
+    /// The number of simulated crashes so far. A file handle that was opened before the latest crash is invalid.
     generation: u64,
     /// The limit on the total size of all files, in bytes.
     capacity: Option<u64>,

@@ -28,8 +28,8 @@ fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, c
     model.recovered(&recovered, context);
     model.step(&mut log, Step::Append(2, 50)).unwrap();
     model.step(&mut log, Step::Mark).unwrap();
-    // Recovery can read the data of a failed sync from the page cache and report it as durable. Check that it survives
-    // a power loss.
+    // Recovery can read the data of a failed sync from the page cache and report it as durable. Check that the
+    // recovered data survives a power loss.
     drop(log);
     disk.power_loss(&mut || 0);
     let (_, recovered) = open(disk).unwrap_or_else(|error| panic!("{context}: once more: {error}"));
@@ -53,7 +53,7 @@ fn each_call_fails_once() {
             assert!(matches!(error, LogError::Io { .. }), "{context}: {error}");
             let created = log.is_some();
             if let Some(mut log) = log {
-                // After the fault, the log must either reject every write or work normally.
+                // After the injected disk fault, the log must either reject every write or work normally.
                 let next = model.step(&mut log, Step::Append(1, 20));
                 let synced = model.step(&mut log, Step::Sync);
                 match next {
@@ -148,7 +148,7 @@ fn a_full_disk_rejects_only_entries() {
     disk.set_capacity(Some(5 * SEGMENT_BYTES));
     fill(&disk, &mut model, &mut log);
     for round in 0..6 {
-        // Votes and markers still succeed on a full disk, using the reserve segment if necessary.
+        // Writing votes and durability markers still succeeds on a full disk, using the reserve segment if necessary.
         for _ in 0..3 {
             model.step(&mut log, Step::Vote).unwrap();
             model.step(&mut log, Step::Mark).unwrap();
@@ -163,7 +163,7 @@ fn a_full_disk_rejects_only_entries() {
             model.recovered(&recovered, "on a full disk");
             log = reopened;
         }
-        // Releasing entries frees space, after which appends succeed again.
+        // Releasing (compacting) log entries frees disk space, after which appends succeed again.
         model.step(&mut log, Step::Release(3)).unwrap();
         model.step(&mut log, Step::Append(4, 4_000)).unwrap();
         model.step(&mut log, Step::Sync).unwrap();
@@ -174,7 +174,7 @@ fn a_full_disk_rejects_only_entries() {
     model.recovered(&recovered, "after the disk was full");
 }
 
-/// The reserve segment must survive a power loss, because a full disk would have no space to recreate it.
+/// The log's reserve segment must survive a power loss, because a full disk would have no space to recreate it.
 #[test]
 fn the_reserve_is_durable_once_the_log_is_open() {
     let disk = SimDisk::new();
@@ -227,7 +227,7 @@ fn the_reserve_is_recreated_before_entries_are_accepted() {
     assert!(has_spare());
 }
 
-/// Opening the log writes a marker if one fits, even if there is no space to recreate the reserve segment.
+/// Opening the log writes a durability marker if one fits, even if there is no space to recreate the reserve segment.
 #[test]
 fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     let disk = SimDisk::new();
@@ -246,7 +246,7 @@ fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     assert_eq!(disk.counters(), before, "it is marked");
 }
 
-/// Opening the log needs no free space, not even for a marker.
+/// Opening the log needs no free space, not even for a durability marker.
 #[test]
 fn a_log_that_is_full_to_the_last_byte_opens() {
     let disk = SimDisk::new();
@@ -268,7 +268,7 @@ fn a_log_that_is_full_to_the_last_byte_opens() {
     assert_eq!(log.ready_bytes(), 0);
 }
 
-/// If a crash interrupts a release before it removes obsolete segments, reopening the log removes them.
+/// If a crash interrupts log compaction before obsolete segments are removed, reopening the log removes them.
 #[test]
 fn opening_retires_obsolete_segments() {
     let disk = SimDisk::new();

@@ -38,7 +38,7 @@ fn dump(bytes: &[u8]) -> String {
     out
 }
 
-/// Parses a hex dump that contains no `*` lines.
+/// Parses a hex dump that does not abbreviate repeated lines with `*`.
 fn undump(dump: &str, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     for line in dump.lines() {
@@ -147,7 +147,7 @@ fn open(disk: &SimDisk) -> Result<(Log, Recovered), String> {
 }
 
 /// This build recovers and continues a log from the first release, wherever that log ends. A power loss at any disk
-/// operation loses none of the old data, because this build never writes to a block that holds it.
+/// operation loses none of the old data, because this build never writes to a block that holds old data.
 #[test]
 fn a_log_of_the_first_release_is_continued() {
     let own = small_log();

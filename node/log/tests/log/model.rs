@@ -99,8 +99,8 @@ fn damaged(disk: &SimDisk, file: usize, place: u64, kind: u8) -> (SimDisk, Strin
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
-    /// After a single corruption, the log either recovers everything before the last synced end or refuses to open.
-    /// Corruption of the last sync's data can look like a torn tail until another batch is written.
+    /// After a single corruption, the log either recovers everything that a later batch recorded as durable, or refuses
+    /// to open. Corruption of the last sync's data can look like a torn tail until another batch is written.
     #[test]
     fn corruption_never_silently_loses_synced_data(
         actions in prop::collection::vec(action(), 1..60),
@@ -127,7 +127,8 @@ proptest! {
             match open(&disk) {
                 Ok((_, recovered)) => {
                     let mut model = model.clone();
-                    // Zeroing the rest of the file also erases the later batch headers that would reveal the loss.
+                    // Zeroing the rest of the segment file also erases the later batch headers that would reveal the
+                    // data loss.
                     model.acknowledged = if kind == 2 { 0 } else { model.vouched };
                     model.recovered(&recovered, &context);
                 }
@@ -241,7 +242,7 @@ fn a_log_can_be_created_empty() {
     model.step(&mut log, Step::Append(2, 100)).unwrap();
 }
 
-/// A new log can start with entries so large that each needs its own batch.
+/// A new log can start with entries so large that each entry needs its own batch.
 #[test]
 fn creation_accepts_entries_of_any_size() {
     for bytes in [0, 100, 300, 480, 600] {
@@ -294,8 +295,8 @@ fn entries(first: u64, count: u64, bytes: usize) -> Vec<Entry> {
     (first..first + count).map(entry).collect()
 }
 
-/// Reserving space before an append always prepares enough segments, at any fill level, even if each new segment's base
-/// record contains a membership from the same write.
+/// Reserving space before an append always prepares enough segments, at any fill level, even if each new segment's
+/// first (base) record contains a membership from the same write.
 #[test]
 fn space_is_reserved_for_records_of_every_size() {
     let config = LogConfig { segment_bytes: 32 << 10, ..config() };

@@ -99,8 +99,9 @@ fn power_loss_at_every_call_of_a_recovery() {
     assert!(recoveries > 1000, "{recoveries} recoveries");
 }
 
-/// The segment length is raised, lowered or unchanged, and spares of both lengths exist. Only spares of the configured
-/// length may be recycled, because recovery treats a segment whose length differs from its header as corrupt.
+/// The log is reopened with a longer, shorter or unchanged segment length, and spare segments of the old and new
+/// lengths exist. Only spares of the configured length may be recycled, because recovery treats a segment whose length
+/// differs from its header as corrupt.
 #[test]
 fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
     use Step::*;
@@ -116,7 +117,7 @@ fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
         Append(9, 4_000),
         Mark,
     ];
-    // The closure returns whether all its disk operations succeeded.
+    // Reopens the log with segments of `length` bytes and runs the workload. Fails if any disk operation fails.
     let go_on = |disk: &SimDisk, length: usize, model: &mut Model, context: &str| {
         let config = LogConfig { segment_bytes: length as u64, recycle_segments: 2, ..config() };
         let opened = Log::open(folder(disk), config, IDENTITY);

@@ -51,7 +51,7 @@ fn power_loss_is_deterministic_and_forks_are_independent() {
     let lost = once.chunks(512).filter(|sector| **sector == [0; 512]).count();
     assert!(kept > 20 && lost > 20 && kept + lost < 128, "{kept} sectors kept, {lost} lost, the others torn");
     assert_eq!(base.contents(&at("a")).unwrap(), [7; 64 << 10], "the fork's fate is not the base's");
-    // A fork is independent: writes through the original disk's handles do not affect it.
+    // A forked disk is independent: writes through the original disk's handles do not affect the fork.
     let fork = base.fork();
     file.write_all_at(&[8; 512], 0).unwrap();
     assert_eq!(fork.contents(&at("a")).unwrap()[0], 7);

@@ -12,7 +12,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::path::{Path, PathBuf};
 
-/// Returns a log that ran a workload and was shut down cleanly, so that it ends with a marker.
+/// Returns a log that ran a workload and was shut down cleanly, so that it ends with a durability marker.
 fn stopped() -> (SimDisk, Model) {
     use Step::*;
     let more = [
@@ -92,7 +92,7 @@ fn every_byte_flipped() {
         }
     }
     print_cases("bits flipped", cases);
-    // Corrupting any header, or any batch except the final marker, must be detected.
+    // The log must detect corruption of any header, and of any batch except the final durability marker.
     assert!(refused > 5000, "{refused} flips were refused");
 }
 
@@ -204,7 +204,7 @@ fn damage_after_an_unclean_start() {
     assert!(!whole_or_refused(&disk, &model, "damage below the marker of a start"));
 }
 
-/// A log whose first batch is corrupt refuses to open, because it has no base record to replay from.
+/// A log whose first batch is corrupt refuses to open, because replay must start from the base record in that batch.
 #[test]
 fn damage_to_the_only_batch() {
     let disk = SimDisk::new();
@@ -293,7 +293,8 @@ fn an_out_of_sequence_batch_is_not_replayed() {
         }
         (disk, model)
     };
-    // The third batch of one log is at the same offset, and has the same entry index, as the second batch of the other.
+    // The test builds two logs. The third batch of one log has the same offset and entry index as the second batch of
+    // the other log.
     let (past, _) = go_on(&[(1, 100), (1, 100), (1, 100)]);
     let (now, model) = go_on(&[(2, 2_100), (1, 50)]);
     let file = live(&now)[0].clone();
@@ -364,8 +365,8 @@ fn unrelated_files_are_ignored() {
     assert!(!names.iter().any(|name| name.contains("aa.new") || name.contains("ab.spare")), "{names:?}");
 }
 
-/// Without a final marker, corruption can lose data after the last synced end, but nothing earlier, and the loss is
-/// reported.
+/// If the log does not end with a durability marker, corruption can lose data past the last position recorded as
+/// durable, but nothing earlier, and the loss is reported.
 #[test]
 fn a_tail_without_a_marker() {
     let disk = SimDisk::new();
@@ -407,7 +408,8 @@ fn only_corruption_of_the_last_batch_looks_like_a_torn_tail() {
         match open(&damaged) {
             Err(OpenError::Damaged { .. }) => refused += 1,
             Err(error) => panic!("byte {offset}: {error}"),
-            Ok((_, recovered)) if View::of(&recovered) == *model.now() => {} // the corruption hit padding
+            // The corruption hit only padding, so no data was lost.
+            Ok((_, recovered)) if View::of(&recovered) == *model.now() => {}
             Ok((_, recovered)) => {
                 assert!(offset >= begin, "byte {offset} lies below the last batch, at {begin}");
                 // Recovery reports a torn tail only if the batch header is intact and the payload is corrupt.

@@ -9,7 +9,7 @@ fn encode(lane: LaneKind, payloads: &[Bytes]) -> Bytes {
     batch.copy_to_bytes(batch.remaining())
 }
 
-/// Feeds `bytes` in pieces of the given sizes (the last one repeats).
+/// Feeds `bytes` to a frame decoder in pieces of the given sizes, repeating the last size as needed.
 fn decode_in_pieces(mut bytes: Bytes, sizes: &[usize], max: usize) -> Result<Vec<Bytes>, FrameError> {
     let mut decoder = Decoder::new(LaneKind::Message, max);
     let mut payloads = Vec::new();
@@ -172,7 +172,8 @@ proptest! {
         let mut bytes = encode(LaneKind::Message, &[Bytes::from(payload)]).to_vec();
         let bit = bit.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
-        // If the flip makes the length grow, the decoder waits for bytes that never come; anything else is an error.
+        // If the flipped bit increases the frame's length, the decoder waits for bytes that never come. Any other
+        // flipped bit causes an error.
         let decoded = decode_in_pieces(Bytes::from(bytes), &[7], MAX);
         prop_assert!(decoded.is_err() || decoded == Ok(vec![]));
     }

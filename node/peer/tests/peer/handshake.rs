@@ -75,7 +75,7 @@ async fn removed_node_keeps_open_streams_and_is_rejected_on_redial() {
     let told = [one.event().await, one.event().await];
     assert_eq!(told, [Event::Disconnected(two.id), Event::Removed(two.id)]);
 
-    // A node of another cluster at the same address cannot declare the sender removed.
+    // A node of another cluster that listens at a peer's address cannot tell the sender that it was removed.
     let mut foreign = two.identity.borrow().expect("it has one");
     foreign.cluster += 1;
     two.identity.send_replace(Some(foreign));
@@ -127,19 +127,19 @@ async fn a_newer_stream_supersedes_an_older_one() {
     let mut first = RawStream::open(node.address, path, &hello(5, 10)).await;
     first.write(&frame(b"first")).await;
     delivered(&mut node, "first").await;
-    // A reconnect of the same process.
+    // The sending process reconnects without restarting, so only its stream number increases.
     let mut second = RawStream::open(node.address, path, &hello(5, 11)).await;
     assert_eq!(second.status, 200);
     first.write(&frame(b"too late")).await;
     first.closed().await;
     second.write(&frame(b"second")).await;
     delivered(&mut node, "second").await;
-    // The process restarted, so its stream numbers start again.
+    // The sending process restarted, so its stream numbers start again from 0.
     let mut third = RawStream::open(node.address, path, &hello(6, 0)).await;
     second.closed().await;
     third.write(&frame(b"third")).await;
     delivered(&mut node, "third").await;
-    // Delayed requests are older than the open stream.
+    // Delayed handshake requests that are older than the open stream are rejected.
     for (incarnation, stream) in [(5, 12), (6, 0)] {
         let late = RawStream::open(node.address, path, &hello(incarnation, stream)).await;
         assert_eq!(late.status, 409);

@@ -34,7 +34,7 @@ async fn restarted_receiver_is_reported_and_reconnected() {
     assert_eq!(stats.message.dropped_frames, 3);
 }
 
-/// The configured address of a slot may belong to the slot's previous holder.
+/// The address configured for a member slot may belong to the node that previously held that slot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_is_found_at_any_of_its_addresses() {
     let (mut one, other, mut two) = (Node::start(1).await, Node::start(3).await, Node::start(2).await);
@@ -61,7 +61,7 @@ async fn a_peer_that_moved_is_followed_and_one_that_left_is_dropped() {
     assert_eq!(one.event().await, Event::Connected(new.id));
     message_arrives(&one, &mut new, "new").await;
     assert_eq!(one.hub.stats()[0].address, new.address.to_string());
-    // The new address is dead, so no more frames may be accepted.
+    // The peer's new address is dead, so no more frames may be accepted for that peer.
     one.hub.set_peers(vec![(new.id, "127.0.0.1:1".into())]);
     assert_eq!(one.event().await, Event::Disconnected(new.id));
     assert!(!one.hub.send(new.id, vec![Bytes::from_static(b"nowhere")]));
@@ -104,7 +104,7 @@ async fn all_addresses_of_a_name_are_tried() {
     let (mut two, three) = (Node::start(2).await, Node::start(3).await);
     let nobody = Nobody::home();
     let dead = nobody.address();
-    // The addresses are a dead one, a different node's, and the right one.
+    // The peer's name resolves to a dead address, a different node's address, and the right address.
     let addresses: Vec<SocketAddr> = vec![dead, three.address, two.address];
     let resolver = Resolver::new(move |_| std::future::ready(Ok(addresses.clone())));
     let mut one = Node::start_with(1, config(), resolver).await;
@@ -182,7 +182,7 @@ async fn silence_on_either_side_ends_a_stream() {
     mute.abort();
 }
 
-/// The backoff grows even if the sender repeats the undecodable message on every new stream.
+/// The redial backoff grows even if the sender repeats an undecodable message on every new stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undecodable_messages_close_the_stream_with_growing_backoff() {
     let patient = PeerConfig { backoff_min_ms: 20, backoff_max_ms: 10_000, ..config() };
@@ -207,7 +207,8 @@ async fn idle_streams_live_on_by_keepalives() {
     let mut two = Node::start_with(2, impatient, Resolver::system()).await;
     one.know(&[&two]);
     assert_eq!(one.event().await, Event::Connected(two.id));
-    // Block the inbox for longer than the dead peer timeout. Neither side may close the stream.
+    // Block the receiver's inbox for longer than the dead peer timeout. Neither the sender nor the receiver may close
+    // the stream.
     two.message_gate.send_replace(false);
     assert!(one.hub.send(two.id, vec![Bytes::from_static(b"slow")]));
     let since = Instant::now();
@@ -253,8 +254,8 @@ async fn disconnection_is_reported_before_reconnection() {
         one.know(&[&two]);
         assert_eq!(one.event().await, Event::Connected(two.id));
         one.connected_to(two.id).await;
-        // The inbox handles the disconnection slowly. The bulk lane, which reports no disconnections, reconnects
-        // meanwhile.
+        // The inbox handles the message stream's disconnection slowly. The bulk stream, which reports no
+        // disconnections, reconnects meanwhile.
         one.goodbye_gate.send_replace(false);
         one.know(&[]);
         one.know(&[&two]);

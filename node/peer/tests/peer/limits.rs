@@ -22,7 +22,7 @@ async fn a_slow_receiver_fills_a_bounded_queue_and_loses_nothing_that_was_accept
     two.bulk_gate.send_replace(false);
     one.know(&[&two]);
     one.connected_to(two.id).await;
-    // The socket buffers absorb a few megabytes. After that, the queue fills up and stays full.
+    // The socket buffers absorb a few megabytes. Once they are full, the send queue fills up and stays full.
     let (mut accepted, mut refused, mut number) = (Vec::new(), 0, 0_u64);
     until("the queue is full for good", {
         let accepted = std::cell::RefCell::new(&mut accepted);
@@ -48,7 +48,7 @@ async fn a_slow_receiver_fills_a_bounded_queue_and_loses_nothing_that_was_accept
     })
     .await;
     assert!(one.hub.stats()[0].message.dropped_frames > 2_000);
-    // The bulk lane makes the sender wait instead of dropping frames.
+    // A full queue for bulk data makes the sender wait instead of dropping frames.
     let mut sent = 0;
     let stuck = loop {
         let mut send = Box::pin(one.hub.send_bulk(two.id, Bytes::from(vec![0; 1 << 19])));
@@ -125,11 +125,11 @@ async fn damaged_frames_close_the_stream_and_are_counted() {
         raw.write(&bytes).await;
         raw.closed().await;
     }
-    // The body is not valid HTTP chunked encoding.
+    // Send a request body that is not valid HTTP chunked encoding.
     let mut raw = RawStream::open(node.address, PATH, &hello(1, 9)).await;
     raw.socket.write_all(b"not a chunk\r\n").await.unwrap();
     raw.closed().await;
-    // The stream ends in the middle of a frame.
+    // Send a stream that ends in the middle of a frame.
     let mut raw = RawStream::open(node.address, PATH, &hello(1, 10)).await;
     raw.write(&frame(b"cut off")[..14]).await;
     drop(raw);

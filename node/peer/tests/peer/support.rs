@@ -36,13 +36,13 @@ pub(crate) struct RecordingInbox {
 
 impl RecordingInbox {
     fn tell(&self, event: Event) {
-        // The test may already have dropped the receiver.
+        // Ignore a send error, because the test may already have dropped the event receiver.
         let _ = self.events.send(event);
     }
 }
 
 async fn pass(gate: &watch::Receiver<bool>) {
-    // Proceed if the test has ended and dropped the gate.
+    // Stop waiting if the test has ended and dropped the channel that pauses this inbox.
     let _ = gate.clone().wait_for(|open| *open).await;
 }
 
@@ -87,14 +87,14 @@ pub(crate) fn config() -> PeerConfig {
         backoff_max_ms: 20,
         refused_backoff_ms: 20,
         keepalive_interval_ms: 50,
-        // Generous enough for a busy machine. Tests of timeouts override these.
+        // These timeouts are generous enough for a busy machine. Tests of timeouts override them.
         dead_peer_timeout_ms: 10_000,
         connect_timeout_ms: 10_000,
         ..PeerConfig::default()
     }
 }
 
-/// A test node with a peer listener, a hub and a recording inbox.
+/// A test node with a peer listener, a sending side (`PeerHub`) and an inbox that records every call.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: SocketAddr,
@@ -178,7 +178,7 @@ impl Node {
         server.await.expect("the server did not panic");
     }
 
-    /// Sets these nodes as this node's peers.
+    /// Sets the given nodes as this node's peers.
     pub(crate) fn know(&self, others: &[&Node]) {
         self.hub.set_peers(others.iter().map(|node| (node.id, node.address.to_string())).collect());
     }
@@ -187,7 +187,7 @@ impl Node {
         within(self.events.recv()).await.expect("the inbox lives")
     }
 
-    /// Returns the next event if one has already arrived.
+    /// Returns the next recorded inbox event if one has already arrived.
     pub(crate) fn event_now(&mut self) -> Option<Event> {
         self.events.try_recv().ok()
     }
@@ -205,7 +205,7 @@ impl Node {
         (all, batches)
     }
 
-    /// Waits until both lanes to a peer are connected.
+    /// Waits until both the message and the bulk stream to a peer are connected.
     pub(crate) async fn connected_to(&self, peer: NodeId) {
         until("both lanes are connected", || {
             self.hub.stats().iter().any(|s| s.node == peer && s.message.connected && s.bulk.connected)
@@ -266,7 +266,7 @@ pub(crate) fn hello(incarnation: u64, stream: u64) -> Vec<(&'static str, String)
 }
 
 impl RawStream {
-    /// Opens a stream with these headers, and reads the response's status and headers.
+    /// Opens a peer stream with the given request headers, and reads the response's status and headers.
     pub(crate) async fn open(to: SocketAddr, path: &str, headers: &[(&str, String)]) -> RawStream {
         let mut socket = TcpStream::connect(to).await.expect("somebody listens");
         let mut head = format!("POST {path} HTTP/1.1\r\nHost: test\r\nTransfer-Encoding: chunked\r\n");
@@ -279,8 +279,8 @@ impl RawStream {
         while !answer.ends_with(b"\r\n\r\n") {
             match within(socket.read_u8()).await {
                 Ok(byte) => answer.push(byte),
-                // The connection closed without a response, for example because the stream was superseded. The status
-                // stays 0.
+                // The connection closed without a response, for example because the stream was superseded. The recorded
+                // HTTP status stays 0.
                 Err(_) => break,
             }
         }

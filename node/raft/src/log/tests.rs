@@ -54,7 +54,7 @@ struct Model {
 }
 
 impl Model {
-    /// Returns the length of the prefix on which the disk and the log agree.
+    /// Returns the length of the prefix on which the simulated disk and the in-memory log agree.
     fn stable(&self) -> usize {
         self.disk.iter().zip(&self.entries).take_while(|(a, b)| a == b).count()
     }
@@ -190,7 +190,8 @@ impl Pair {
         model.disk = model.entries[..index].to_vec();
         assert_eq!(self.log.take_unsent(), []);
         let token = self.pipeline.begin(None, false, 0);
-        // The reset replaces the whole log, so the earlier writes in flight no longer have any effect.
+        // The log reset for a snapshot replaces the whole log, so the earlier writes in flight no longer have any
+        // effect.
         model.writes.iter_mut().for_each(|(_, snapshot, entries)| {
             *snapshot = None;
             entries.clear();
@@ -289,7 +290,8 @@ fn a_snapshot_never_replaces_committed_entries() {
     log.install_snapshot(&SnapshotMeta { index: Index(2), term: Term(1), membership: Arc::default() });
 }
 
-/// Entries that a snapshot replaces are never reported as applied, so they must stop counting toward the apply limit.
+/// Entries that a snapshot replaces are never reported as applied, so they must stop counting toward the limit on
+/// unapplied bytes.
 #[test]
 fn a_snapshot_resets_the_unapplied_byte_count() {
     let mut log = Pair::new().log;

@@ -6,42 +6,42 @@ use std::path::Path;
 /// The type of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum OpKind {
-    /// [`Disk::create`](crate::Disk::create).
+    /// Creating a file with [`Disk::create`](crate::Disk::create).
     Create,
-    /// [`Disk::open`](crate::Disk::open).
+    /// Opening a file with [`Disk::open`](crate::Disk::open).
     Open,
-    /// [`Disk::list`](crate::Disk::list).
+    /// Listing a directory with [`Disk::list`](crate::Disk::list).
     List,
-    /// [`Disk::exists`](crate::Disk::exists).
+    /// Checking for a path with [`Disk::exists`](crate::Disk::exists).
     Exists,
-    /// [`Disk::rename`](crate::Disk::rename).
+    /// Renaming a file with [`Disk::rename`](crate::Disk::rename).
     Rename,
-    /// [`Disk::remove`](crate::Disk::remove).
+    /// Removing a file with [`Disk::remove`](crate::Disk::remove).
     Remove,
-    /// [`Disk::create_dir_all`](crate::Disk::create_dir_all).
+    /// Creating a directory with [`Disk::create_dir_all`](crate::Disk::create_dir_all).
     CreateDir,
-    /// [`Disk::sync_dir`](crate::Disk::sync_dir).
+    /// Syncing a directory with [`Disk::sync_dir`](crate::Disk::sync_dir).
     SyncDir,
-    /// [`Disk::free_bytes`](crate::Disk::free_bytes).
+    /// Querying the free space with [`Disk::free_bytes`](crate::Disk::free_bytes).
     FreeBytes,
-    /// [`DiskFile::read_exact_at`](crate::DiskFile::read_exact_at).
+    /// Reading from a file with [`DiskFile::read_exact_at`](crate::DiskFile::read_exact_at).
     Read,
-    /// [`DiskFile::write_all_at`](crate::DiskFile::write_all_at).
+    /// Writing to a file with [`DiskFile::write_all_at`](crate::DiskFile::write_all_at).
     Write,
-    /// [`DiskFile::sync_data`](crate::DiskFile::sync_data).
+    /// Syncing a file with [`DiskFile::sync_data`](crate::DiskFile::sync_data).
     Sync,
-    /// [`DiskFile::len_bytes`](crate::DiskFile::len_bytes).
+    /// Querying a file's length with [`DiskFile::len_bytes`](crate::DiskFile::len_bytes).
     Len,
-    /// [`DiskFile::set_len`](crate::DiskFile::set_len).
+    /// Resizing a file with [`DiskFile::set_len`](crate::DiskFile::set_len).
     SetLen,
-    /// [`DiskFile::allocate_zeroed`](crate::DiskFile::allocate_zeroed).
+    /// Allocating a zero-filled file with [`DiskFile::allocate_zeroed`](crate::DiskFile::allocate_zeroed).
     Allocate,
 }
 
 /// A disk operation that is about to run, as passed to the fault injection hook.
 #[derive(Clone, Copy, Debug)]
 pub struct Op<'a> {
-    /// The type of the operation.
+    /// The type of the disk operation.
     pub kind: OpKind,
     /// The file or directory that the operation applies to. For a rename, this is the source.
     pub path: &'a Path,
@@ -54,24 +54,25 @@ pub struct Op<'a> {
 /// A fault to inject into a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// The operation succeeds.
+    /// No fault is injected, so the disk operation runs normally.
     None,
-    /// The operation fails without effect. If it is a sync, the unsynced data is lost at the next power loss.
+    /// The disk operation fails without effect. If it is a sync, the unsynced data is lost at the next power loss.
     Fail(io::ErrorKind),
-    /// A write fails after writing this many bytes. Any other operation fails without effect.
+    /// A torn write: the write fails after storing this many bytes. An operation that is not a write fails without
+    /// effect.
     Tear(usize),
 }
 
 /// Counts of the operations on a simulated disk, including failed ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// The number of operations of all types.
+    /// The number of disk operations of all types.
     pub total: u64,
-    /// The number of writes.
+    /// The number of file writes.
     pub writes: u64,
     /// The total size of all writes, in bytes.
     pub written_bytes: u64,
-    /// The number of reads.
+    /// The number of file reads.
     pub reads: u64,
     /// The number of file syncs (fdatasync).
     pub syncs: u64,
@@ -89,7 +90,7 @@ pub(super) struct Faults {
     pub(super) hook: Option<Hook>,
     /// Whether the simulated process has stopped, which makes every operation fail.
     pub(super) halted: bool,
-    /// The number of bytes that the failing write stores before it fails.
+    /// The number of bytes that an injected torn write stores before it fails.
     pub(super) torn_bytes: Option<usize>,
 }
 

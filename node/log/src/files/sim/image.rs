@@ -33,7 +33,7 @@ pub(super) struct Image {
 struct Unsynced {
     /// The block's durable contents, followed by later versions. The current version is not included.
     versions: Vec<Block>,
-    /// Whether any write covered only part of the block.
+    /// Whether any unsynced write covered only part of the disk block.
     in_part: bool,
 }
 
@@ -253,8 +253,8 @@ mod tests {
         bytes(image).chunks(SECTOR_BYTES).map(|sector| sector[0]).collect()
     }
 
-    /// Returns a random value that makes a power loss tear a block. It selects `version` for a sector, or fills the
-    /// sector with `garbage` if there is no such version.
+    /// Returns a value for the random source that makes a simulated power loss tear a block. The value selects the
+    /// block's `version` for a sector, or fills the sector with `garbage` if there is no such version.
     const fn torn(version: u64, garbage: u8) -> u64 {
         1 << 62 | (garbage as u64) << 32 | version
     }

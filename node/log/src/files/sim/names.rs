@@ -12,7 +12,7 @@ pub(super) struct Names {
     /// The inode of each path that is currently visible.
     now: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
-    /// The unsynced directory changes that turn `durable` into `now`, in order.
+    /// The unsynced directory changes, in order, that turn the durable file names into the currently visible ones.
     pending: Vec<Change>,
 }
 
@@ -40,8 +40,8 @@ impl Change {
                 names.remove(&path);
             }
             Change::Rename { from, to, inode } => {
-                // After a power loss, `from` may refer to a different file. Remove that name only if it belongs to the
-                // renamed inode.
+                // After a power loss, the rename's source path may refer to a different file. Remove that path only if
+                // it belongs to the renamed inode.
                 if names.get(&from) == Some(&inode) {
                     names.remove(&from);
                 }

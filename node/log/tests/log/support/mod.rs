@@ -66,7 +66,7 @@ impl View {
 pub(crate) struct Model {
     pub(crate) states: Vec<View>,
     pub(crate) acknowledged: usize,
-    /// The latest state that is covered by the synced end of a later batch. After corruption, the log must recover at
+    /// The latest log state that a later batch header recorded as durable. After corruption, the log must recover at
     /// least this state or refuse to open.
     pub(crate) vouched: usize,
     term: u64,
@@ -80,26 +80,29 @@ pub(crate) enum Step {
     Vote,
     /// Appends entries, given as their number and the size of each in bytes.
     Append(usize, usize),
-    /// Votes in a new term, and replaces this many entries at the end of the log with one entry fewer.
+    /// Votes in a new term, removes the given number of entries from the end of the log, and appends one entry fewer
+    /// than it removed.
     Overwrite(usize),
     Sync,
     Mark,
-    /// Releases entries until this many are left.
+    /// Releases (compacts) log entries until the given number are left.
     Release(usize),
-    /// Resets the log to a snapshot this many entries past its end, and appends some entries.
+    /// Resets the log to a snapshot that lies the given number of entries past the log's end, and appends some entries.
     Reset(usize),
-    /// Resets the log to a snapshot this many entries before its end, and appends different entries.
+    /// Resets the log to a snapshot that lies the given number of entries before the log's end, and appends different
+    /// entries.
     ResetBack(usize),
     Prepare,
-    /// Requests the next segment. The flag chooses whether to create it now or leave that to the log.
+    /// Requests the next log segment. The flag chooses whether the test creates the segment now or leaves that to the
+    /// log.
     RequestSegment(bool),
 }
 
-/// Creates the next segment as the background thread would. Returns `false` if it already existed or was already
-/// requested.
+/// Creates the next log segment as the background thread would. Returns `false` if the segment already existed or was
+/// already requested.
 pub(crate) fn prepare(log: &mut Log) -> Result<bool, LogError> {
     let Some(next) = log.next_segment()? else { return Ok(false) };
-    let _ = next.make(); // the log reports any failure on its next use
+    let _ = next.make(); // the log reports a failed segment creation on its next use
     log.next_segment().map(|_| true)
 }
 
@@ -109,7 +112,7 @@ impl Model {
         let hard_state = HardState { term: Term(1), vote: Some(NodeId(IDENTITY.node)) };
         let first = View { hard_state, start, entries: Vec::new() };
         let mut model = Model { states: vec![first], acknowledged: 0, vouched: 0, term: 1, fresh: 0 };
-        // Start the log with a membership entry, which must be created atomically with it.
+        // Start the log with a membership entry, which must be created atomically with the log.
         let mut entries = model.entries(Index(1), 2, 30);
         entries[0].kind = EntryKind::Membership;
         model.states[0].entries = entries;
@@ -232,7 +235,7 @@ impl Model {
             Step::Prepare => prepare(log).map(|_| ()),
             Step::RequestSegment(make) => {
                 if let Some(next) = log.next_segment()?.filter(|_| make) {
-                    let _ = next.make(); // the log reports any failure on its next use
+                    let _ = next.make(); // the log reports a failed segment creation on its next use
                 }
                 Ok(())
             }
