@@ -497,7 +497,7 @@ mod tests {
         let mut beyond = installation(1, "", None);
         beyond.claims = installation(3, "0 1 2", None).claims;
         let text = diagnose(&beyond).to_string();
-        assert!(text.contains("slot 2 has a volume") && !text.contains("bootstrap an empty"), "{text}");
+        assert!(text.contains("Slot 2 has a volume") && !text.contains("bootstrap an empty"), "{text}");
         let mut stopping = installation(3, "0 1 2", None);
         stopping.set.as_mut().unwrap().replicas = 0;
         assert!(diagnose(&stopping).to_string().contains("Pod 2 on node-2 has not stopped yet"));

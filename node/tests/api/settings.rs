@@ -78,7 +78,7 @@ fn a_dev_cluster_ignores_per_node_variables() {
     let mut dev = command.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stdout.take().unwrap()).lines().map_while(Result::ok);
     let about_node = lines.find(|line| line.contains("slot 0 "));
-    let about_etcd = lines.find(|line| line.starts_with("etcd's"));
+    let about_etcd = lines.find(|line| line.starts_with("The etcd API"));
     let _ = kill_process(Pid::from_child(&dev), Signal::TERM); // fails if the dev cluster has already exited
     lines.for_each(drop);
     dev.wait().unwrap();
