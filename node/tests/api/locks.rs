@@ -112,7 +112,7 @@ async fn a_stopping_node_removes_its_waiters_from_the_queue() {
 async fn a_wait_that_ends_slightly_early_reports_lock_busy() {
     let server = start().await;
     acquire(&server).await;
-    // A fencing token is the index of the request's log entry.
+    // A lock's fencing token is the log index of the request that acquired the lock.
     for (wait, token, code) in [("900ms", 2, Code::LockBusy), ("5m", 4, Code::LockLost)] {
         let body = format!(r#"{{"wait":"{wait}"}}"#);
         let ending = async {

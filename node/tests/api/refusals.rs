@@ -233,7 +233,7 @@ async fn malformed_http_is_answered_and_closed() {
     assert_eq!(server.get("/livez").await.status, 200);
 }
 
-/// A request body of whitespace is valid on this route, so only the body's size can cause the error.
+/// A request body of whitespace is valid for `POST /clear`, so only the body's size can cause the error.
 #[tokio::test]
 async fn a_body_without_a_length_is_limited_too() {
     let server = start().await;

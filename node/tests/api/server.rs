@@ -29,27 +29,27 @@ use tokio::sync::{mpsc, watch};
 /// How the fake engine handles requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum EngineMode {
-    /// Applies every request.
+    /// The fake engine applies every request.
     #[default]
     Works,
-    /// Rejects reads and writes as unavailable.
+    /// The fake engine rejects reads and writes as unavailable.
     Unavailable(Unavailable),
-    /// Fails writes with this error.
+    /// The fake engine fails writes with the given error.
     FailsWrites(WriteError),
-    /// Applies the next write, and fails later writes with this error.
+    /// The fake engine applies the next write, and fails later writes with the given error.
     FailsLaterWrites(WriteError),
-    /// Fails reads with this error.
+    /// The fake engine fails reads with the given error.
     FailsReads(ReadError),
-    /// Fails membership changes with this error.
+    /// The fake engine fails membership changes with the given error.
     FailsChanges(AdminError),
-    /// Returns this reply for the next write, but applies the write only when the mode changes, like a lagging
-    /// follower.
+    /// The fake engine returns the given reply for the next write, but applies the write only when its mode changes,
+    /// like a lagging follower.
     Lags(Reply),
     /// The fake engine accepts requests but does not respond to them.
     Holds,
     /// The fake engine blocks on the current request, and accepts no other until its mode changes.
     Busy,
-    /// Drops requests without a response.
+    /// The fake engine drops requests without a response.
     Drops,
 }
 

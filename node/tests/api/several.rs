@@ -62,7 +62,8 @@ async fn ranges_in_both_orders_page_by_page_at_one_revision() {
         loop {
             let page = page(&server, &format!("order={order}&limit=2{cursor}")).await;
             found.extend(keys(&page).into_iter().map(str::to_owned));
-            // A write between pages has a later revision, so it must not appear in later pages.
+            // A write between two pages of a key listing has a later revision than the listing, so it must not appear
+            // in later pages.
             server.put(&format!("/v1/kv/a/{order}-{}", found.len()), "2").await;
             match page.cursor {
                 Some(text) => cursor = format!("&cursor={text}"),
@@ -479,7 +480,7 @@ async fn a_queue_entry_that_is_not_applied_locally_does_not_count_as_lost() {
     assert_eq!(waiting.await.status, 200);
 }
 
-/// Without a leader, nothing expires the request's entry in the lock's queue.
+/// Without a leader, nothing removes a timed-out lock request from the lock's queue of waiters.
 #[tokio::test]
 async fn a_lock_wait_whose_end_is_unconfirmed_has_an_unknown_outcome() {
     let mut setup = Setup::default();

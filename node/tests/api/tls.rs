@@ -120,7 +120,8 @@ async fn a_malformed_tls_handshake_closes_only_its_connection() {
     let mut broken = TcpStream::connect(clients.server.address).await.unwrap();
     broken.write_all(&[0x16, 3, 1, 0, 4, 9, 9, 9, 9]).await.unwrap();
     let mut rest = Vec::new();
-    let _ = broken.read_to_end(&mut rest).await; // the server sends a TLS alert or nothing
+    // The server responds to the malformed handshake with a TLS alert or nothing.
+    let _ = broken.read_to_end(&mut rest).await;
     assert!(!rest.starts_with(b"HTTP"), "{rest:?}");
     let mut tls = clients.connect().await;
     tls.write_all(PUT.as_bytes()).await.unwrap();
@@ -140,7 +141,7 @@ async fn deleting_a_cluster_key_revokes_its_access_immediately() {
         tls.peers().replace(&keys(files)).unwrap();
         tls.replace(&keys(files)).unwrap();
     };
-    // This client presents the old cluster key, and trusts both keys.
+    // This client presents the old cluster key, and trusts both the old and the new key.
     let holder = PeerTls::new(&keys(&[&old, &new]), true).unwrap();
     let as_node = async || balsa_tls::connect(server.address, Some(&holder)).await.unwrap().0;
     let watch = async |mut stream: Stream, header: &str| {

@@ -138,7 +138,7 @@ async fn the_error_for_forms_says_what_to_do() {
 async fn json_is_accepted_with_a_form_type_or_a_byte_order_mark() {
     let server = start().await;
     for (headers, body) in [
-        // `curl -d` labels every body as a form.
+        // Clients send JSON with a form's content type, because `curl -d` labels every body as a form.
         (&["content-type: application/x-www-form-urlencoded"][..], "{\"value\":1}"),
         // Editors on Windows begin files with a byte order mark.
         (&["content-type: application/json; charset=utf-8"], "\u{feff}{\"value\":1}\r\n"),

@@ -37,7 +37,7 @@ async fn watch(server: &Server, query: &str, last_id: Option<u64>) -> Watch {
 }
 
 impl Watch {
-    /// Returns the next event or comment, or `None` when the stream ends.
+    /// Returns the watch's next server-sent event or comment, or `None` when the stream ends.
     async fn next(&mut self) -> Option<String> {
         let reading = async {
             loop {
@@ -204,7 +204,7 @@ async fn an_event_source_is_told_to_reconnect() {
     let told = server.send("GET", "/v1/watch?prefix=", &[accept], "").await;
     assert_eq!((told.status, told.header("content-type")), (200, Some("text/event-stream")));
     assert_eq!((told.text(), told.header("connection")), ("retry: 1000\n: no leader\n\n", Some("close")));
-    let accept_all = "accept: */*"; // the header that Balsa's client and curl send
+    let accept_all = "accept: */*"; // the `Accept` header that Balsa's client and curl send
     assert_eq!(server.send("GET", "/v1/watch?prefix=", &[accept_all], "").await.status, 503);
     assert_eq!(server.send("GET", "/v1/kv/a", &[accept], "").await.status, 503);
     assert_eq!(server.send("GET", "/v1/watch", &[accept], "").await.status, 400);

@@ -76,8 +76,8 @@ pub struct HeldKey {
 }
 
 impl HeldKey {
-    /// Returns whether the key has been removed from this node's key file. Client listeners stop accepting such a key
-    /// immediately, whereas the peer listener accepts it for a grace period.
+    /// Returns whether the caller's cluster key has been removed from this node's key file. Client listeners stop
+    /// accepting such a key immediately, whereas the peer listener accepts it for a grace period.
     pub fn is_deleted(&self) -> bool {
         self.signer.load().keys.all().iter().all(|key| key.id != self.id)
     }
@@ -150,7 +150,7 @@ impl SigningKey for Key {
 
 /// Returns the parameters of the CA certificate for a cluster key.
 fn authority(key: &Key) -> CertificateParams {
-    let mut params = CertificateParams::default(); // by default, valid until the year 4096
+    let mut params = CertificateParams::default(); // by default, the CA certificate is valid until the year 4096
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
         .distinguished_name
@@ -457,7 +457,7 @@ mod tests {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
         let (tls, trusted) = (tls.advertising(["192.0.2.1".to_owned()]), ca_certificates(&keys).unwrap());
-        // Every case connects to 127.0.0.1; only the server name differs.
+        // Every test case connects to 127.0.0.1; only the TLS server name differs.
         for (name, is_reached) in [("::1", true), ("192.0.2.1", true), ("192.0.2.2", false)] {
             let reached = reaches(&tls, &trusted, ServerName::try_from(name).unwrap()).await;
             assert_eq!(reached.is_ok(), is_reached, "{name}: {reached:?}");

@@ -387,7 +387,7 @@ mod tests {
             why.contains(&format!("it has the cluster key {}, and this node has {}", names[0], names[1])),
             "{why}"
         );
-        // `both` trusts the old key, but presents a new key that `open` does not trust.
+        // The node `both` trusts the old cluster key, but presents a new key that the node `open` does not trust.
         assert!(exchange(Some(&open), Some(&both)).await.is_err());
         assert!(exchange(Some(&both), Some(&open)).await.is_err());
     }

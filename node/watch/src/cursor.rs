@@ -25,7 +25,8 @@ pub struct Cursor {
     filter: Filter,
     /// The watcher has received all events up to this revision.
     after: u64,
-    /// The first generation of the filter registry whose batches include the changes that match this cursor's filter.
+    /// The first generation (version) of the registry of watch filters that includes this cursor's filter. Batches
+    /// built for an older generation may lack the cursor's changes.
     generation: u64,
     /// The sequence number of the next batch to read from the ring buffer.
     seq: u64,
@@ -33,7 +34,8 @@ pub struct Cursor {
     /// `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
-    /// The changes read from history that follow `page`, and whose previous values have not been looked up yet.
+    /// The changes read from history that come after the undelivered events in `page`, and whose previous values have
+    /// not been looked up yet.
     unfinished: VecDeque<(Event, Option<Before>)>,
     /// If the cursor is in the middle of a revision that deleted all keys: that revision, and the last key returned.
     clearing: Option<(u64, Option<Bytes>)>,
@@ -62,7 +64,8 @@ pub enum Next {
 }
 
 impl Cursor {
-    /// Creates a cursor positioned after revision `after`. `generation` comes from registering the filter.
+    /// Creates a cursor positioned after revision `after`. `generation` is the version of the filter registry that
+    /// registering `filter` returned.
     pub fn new(filter: Filter, after: u64, generation: u64) -> Cursor {
         let (page, page_through, unfinished) = (VecDeque::new(), after, VecDeque::new());
         Cursor { filter, after, generation, seq: 0, page, page_through, unfinished, clearing: None }
@@ -122,7 +125,7 @@ impl Cursor {
         Next::Wait
     }
 
-    /// Advances to the first revision in `items` that matches the filter.
+    /// Advances the cursor to the first revision among a batch's `items` that matches the watcher's filter.
     fn take(&mut self, items: &[Item]) -> Option<Next> {
         let mut events: Vec<Arc<Event>> = Vec::new();
         for item in items {
@@ -161,7 +164,7 @@ impl Cursor {
         self.clearing = Some((revision, None));
     }
 
-    /// Reads the next events from history. May read the disk.
+    /// Reads the watcher's next events from the store's history. May read the disk.
     pub fn read_history(&mut self, view: &View) -> Result<(), HistoryError> {
         if self.unfinished.is_empty() {
             match self.clearing.take() {

@@ -20,9 +20,9 @@ const RING_BYTES_MAX: usize = 16 << 20;
 /// The result of [`Feed::follow`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeedResult {
-    /// There are no new changes.
+    /// The store has no new changes.
     Nothing,
-    /// No watcher wants the new changes, so none has to be woken.
+    /// No watcher wants the new changes, so no watcher has to be woken.
     Quiet,
     /// The newest batch has changes for some watchers.
     News,
@@ -45,7 +45,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Returns the number of the newest batch, and its last revision.
+    /// Returns the sequence number of the ring buffer's newest batch, and that batch's last revision.
     pub fn head(&self) -> (u64, u64) {
         (self.seq, self.through)
     }
@@ -61,7 +61,8 @@ impl Feed {
         is_half_replaced
     }
 
-    /// Skips the feed ahead to the revision of `view`. Cursors read older changes from the store's history.
+    /// Skips the feed (the ring buffer's writer) ahead to the revision of `view`. Cursors read older changes from the
+    /// store's history.
     pub fn restart(&mut self, view: &View) {
         self.through = view.revision();
     }
@@ -84,8 +85,8 @@ impl Feed {
         if view.revision() <= self.through {
             return Ok(FeedResult::Nothing);
         }
-        // Read the filter generation before building the batch, so that watchers that register from now on use history
-        // instead of this batch.
+        // Read the filter registry's generation (version) before building the batch, so that watchers that register
+        // from now on read the store's history instead of this batch.
         let generation = interests.generation();
         let wanted = |key: &[u8]| interests.wanted(key) > Wanted::No;
         let changes = match view.recent_changes(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {

@@ -20,7 +20,7 @@ pub enum Keys {
 }
 
 impl Keys {
-    /// Returns whether `key` is selected.
+    /// Returns whether `key` is among the watched keys.
     pub fn contain(&self, key: &[u8]) -> bool {
         match self {
             Keys::One(one) => one == key,
@@ -83,7 +83,7 @@ struct Table {
     lengths: BTreeMap<usize, usize>,
     /// A counter that increases whenever the union of all watchers' filters changes.
     generation: u64,
-    /// The notifiers of new watchers whose filters widened the union of all filters.
+    /// The wake-up handles of new watchers whose filters select changes that no earlier watcher wanted.
     newcomers: Vec<Arc<Notify>>,
 }
 
@@ -101,7 +101,8 @@ struct Group {
 /// A watcher's registration in [`Interests`].
 #[derive(Clone, Debug)]
 pub struct Interest {
-    /// The first generation of the filter registry whose batches include the changes that match the watcher's filter.
+    /// The first generation (version) of the registry of watch filters that includes this watcher's filter. Batches
+    /// built for an older generation may lack the watcher's changes.
     pub generation: u64,
     /// Wakes the watcher for each batch that changes the watched keys.
     pub news: Arc<Notify>,
@@ -195,8 +196,8 @@ impl Interests {
                 Item::Event(event) => {
                     table.for_each_group(&event.key, |group| group.notify(batch.seq, &mut to_notify))
                 }
-                // The batch does not list the keys of a clear or an oversized revision; only the store's history has
-                // them.
+                // The batch does not list the keys of a revision that deleted all keys or is too large for the ring
+                // buffer, so notify all watchers. Only the store's history has those keys.
                 Item::Clear(_) | Item::Large(_) => {
                     table.for_all_groups(|group| group.notify(batch.seq, &mut to_notify));
                     break;

@@ -18,7 +18,8 @@ use std::sync::Arc;
 /// The size limit of one watch's turn on the stream, as measured by [`Event::bytes`]. The turn ends with the revision
 /// that reaches the limit.
 const TURN_BYTES: usize = 768 << 10;
-/// The largest revision that is sent, as measured by [`Event::bytes`]: about 16 MiB of keys and values.
+/// The size limit of one revision's events on a watch stream, as measured by [`Event::bytes`]: about 16 MiB of keys and
+/// values.
 const REVISION_BYTES_MAX: usize = 48 << 20;
 
 /// The watches of a stream, by their IDs.
@@ -46,11 +47,11 @@ struct Watch {
     cursor: Cursor,
     /// The revision after which the client would resume this watch if it reconnected.
     resume_after: u64,
-    /// A progress notification is due once the watch has caught up.
+    /// Whether the watch must send a progress notification once it has caught up.
     owes_progress: bool,
 }
 
-/// The turn of the watch that is currently being served.
+/// One watch's turn to send events on the shared stream: the events collected for it so far.
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Arc<Event>>,

@@ -13,7 +13,7 @@ pub const BATCHES_MAX: usize = 256;
 /// A batch of consecutive changes, which is one element of the ring buffer.
 #[derive(Debug)]
 pub struct Batch {
-    /// The sequence number, one higher than that of the previous batch.
+    /// The batch's sequence number, one higher than that of the previous batch.
     pub seq: u64,
     /// The revision just before the first one that the batch covers.
     pub after: u64,
@@ -22,7 +22,7 @@ pub struct Batch {
     /// The generation of the watchers' filters that selected this batch's changes; see
     /// [`Interest::generation`](crate::filter::Interest::generation).
     pub generation: u64,
-    /// The changes, in order.
+    /// The batch's changes, in order.
     pub items: Vec<Item>,
 }
 

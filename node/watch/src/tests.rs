@@ -69,7 +69,7 @@ struct Watcher {
     filter: Filter,
     began_after: u64,
     got: Got,
-    /// All changes that match the filter, including those compacted later.
+    /// The changes that the watcher must receive: all that match its filter, including those compacted later.
     expected: Got,
     is_over: bool,
 }

@@ -71,7 +71,7 @@ fn next(name: &CStr) -> usize {
     found as usize
 }
 
-/// Sets `errno` and returns `true` if the call must fail.
+/// Sets this thread's `errno` and returns `true` if there is an error to inject into the intercepted call.
 #[allow(unsafe_code, reason = "errno belongs to this thread")]
 fn fails(errno: Option<c_int>) -> bool {
     let Some(errno) = errno else { return false };

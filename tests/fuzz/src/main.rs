@@ -77,7 +77,7 @@ fn run_here(name: &str, args: &Args, notes: &std::path::Path) -> Result<String, 
     let mut notes = std::fs::File::create(notes).map_err(|error| error.to_string())?;
     let mut target = find(name)?;
     let end = Instant::now() + Duration::from_secs(args.seconds);
-    // Case numbers are unique, also between runs with different seeds.
+    // Fuzz case numbers never repeat, even across runs with different seeds.
     let first = args.seed << 32;
     let mut case = first;
     while Instant::now() < end {

@@ -272,7 +272,7 @@ fn snapshot_chunks() -> Box<dyn FnMut(&mut Random)> {
             seeds.push(chunk.to_vec());
         }
     }
-    // Build a stream in which one chunk is mutated or replaced.
+    // Build a snapshot stream in which one chunk is mutated or replaced.
     let whole: Vec<Vec<u8>> = seeds.clone();
     let first = whole.iter().position(|chunk| chunk[9] == 1).expect("a last chunk") + 1;
     Box::new(move |random| {
@@ -352,7 +352,8 @@ fn memberships() -> Box<dyn FnMut(&mut Random)> {
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 0xc1, node: 0xa1 };
 const SEGMENT_BYTES: u64 = 16 << 10;
-/// The position of the first batch in a segment, and the length of a batch's header (`node/log/src/segment.rs`, `batch.rs`).
+/// The offset of the first batch in a log segment, and the length of a batch's header (`node/log/src/segment.rs`,
+/// `batch.rs`).
 const SEGMENT_HEADER_BYTES: usize = 4096;
 const BATCH_HEADER_BYTES: usize = 64;
 

@@ -94,7 +94,8 @@ pub fn small() -> Vec<Bounds> {
 
 /// Returns the bounds whose state spaces are explored only until a time or memory limit.
 pub fn large() -> Vec<Bounds> {
-    // After this change, nodes 1 and 4 are a majority of the incoming voters but not of the outgoing voters.
+    // After this joint membership change, nodes 1 and 4 are a majority of the incoming voters but not of the outgoing
+    // voters.
     let joint = vec![Change::Remove(NodeId(2)), Change::Remove(NodeId(3)), Change::AddVoter(NodeId(4))];
     vec![
         Bounds {

@@ -32,7 +32,7 @@ pub enum Input {
     ConnectionLost(u64),
     /// The leader's heartbeat interval elapses.
     Heartbeat,
-    /// A client proposes the next value.
+    /// A client proposes a new log entry.
     Propose,
     /// A client starts a read on the leader. The value is the number of entries committed on any node at that moment.
     Read(u64),

@@ -44,7 +44,7 @@ fn the_search_is_deterministic() {
     }
 }
 
-/// Searches the first states of `bounds`, and fails if a property is violated.
+/// Searches up to 100,000 states within `bounds` breadth-first, and fails if a safety property is violated.
 #[track_caller]
 fn check(bounds: Bounds) {
     let report = search(&mut Model::new(bounds), Limits { states: 100_000, ..LIMITS }, |_| {});

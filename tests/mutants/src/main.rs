@@ -176,8 +176,8 @@ impl BuildTrees<'_> {
         Ok(first_failure(&trials.collect::<Vec<_>>(), None))
     }
 
-    /// Builds all mutants together, dropping those that do not compile. Returns the tests and the mutants that they
-    /// contain.
+    /// Builds all mutants together, dropping those that do not compile. Returns the test groups and the numbers of the
+    /// mutants that were compiled in.
     fn build_all(&self, mut mutants: Vec<(u32, &Mutant)>) -> Result<(Vec<TestGroup>, BTreeSet<u32>), String> {
         let packages: Vec<&str> = PACKAGES.iter().map(|package| package.name).collect();
         loop {

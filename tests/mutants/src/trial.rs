@@ -25,12 +25,12 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// Creates a trial whose duration has not been measured yet.
+    /// Creates a trial (a test group with a CPU time limit) whose duration has not been measured yet.
     pub(crate) fn new(test: TestGroup) -> Trial {
         Trial { test, cpu_seconds_max: 120, healthy: Duration::ZERO }
     }
 
-    /// Returns a trial that runs the group `test` with this trial's time limits.
+    /// Returns a copy of this trial that keeps its time limits but runs the test group `test`.
     pub(crate) fn of(self, test: TestGroup) -> Trial {
         Trial { test, ..self }
     }

@@ -31,9 +31,9 @@ use std::time::Instant;
 pub enum Style {
     /// No deduplication, so the client never retries after an unknown outcome.
     Plain,
-    /// Idempotency keys.
+    /// The client sends an idempotency key with each write.
     Keys,
-    /// A session that is shared with the other clients of this group.
+    /// The client numbers its writes in a session that it shares with the other clients of the given group.
     Session(usize),
 }
 
@@ -61,7 +61,7 @@ pub struct InFlight {
     pub session_ticket: Option<Ticket>,
     /// The group of clients for which this operation opens a shared session.
     pub opens: Option<usize>,
-    /// The member slot that the last attempt was sent to.
+    /// The member slot (position in the cluster) of the node that the operation's last attempt was sent to.
     pub slot: Slot,
     /// The number of times that the request has been attempted.
     pub attempts: u32,
@@ -104,7 +104,7 @@ struct Grants {
     locks: Vec<(Bytes, u64)>,
 }
 
-/// The names of the callers. The first one is the administrator.
+/// The names under which simulated clients authenticate. The first one is the administrator.
 pub const NAMES: [&str; 4] = ["root", "web", "shop", "ci"];
 
 /// The number of leases and of locks that a client remembers.
@@ -125,7 +125,7 @@ impl Client {
         let endpoints = Endpoints::new(addresses, random.below(slots as u64) as usize);
         Client {
             style,
-            name: NAMES[nth / 4 % NAMES.len()], // a session's clients share a name
+            name: NAMES[nth / 4 % NAMES.len()], // clients that share a session authenticate under the same name
             changes_roles: false,
             in_flight: None,
             endpoints,
@@ -200,7 +200,8 @@ impl Client {
 
     fn request(&mut self, operation: u64) -> Request {
         let key = Bytes::from(format!("key/{}", self.random.below(self.keys)));
-        // Without a request id, a write can only be recognised in the log by its value, so such writes must be puts.
+        // Without a request id, the oracle can only recognise a write in the log by its value, so such writes must be
+        // puts.
         let plain = self.style == Style::Plain;
         if self.changes_roles && self.random.chance(60) {
             return Request::Write(self.role());
@@ -375,7 +376,8 @@ impl Client {
 }
 
 impl InFlight {
-    /// Returns the command of the next attempt. In a session, it contains the currently lowest unfinished sequence number.
+    /// Returns the command for the operation's next attempt. In a session, the command carries the session's lowest
+    /// unfinished sequence number at this moment.
     pub fn command(&self, style: Style, operation: &Operation) -> Command {
         let fingerprint = Bytes::from(self.operation.to_string());
         let request = match (&self.session_ticket, style) {
@@ -390,7 +392,7 @@ impl InFlight {
     }
 }
 
-/// Parses `NUMBER:SEQ:LOWEST_UNFINISHED` like the HTTP API.
+/// Parses a write's session header, `NUMBER:SEQ:LOWEST_UNFINISHED`, as the HTTP API does.
 fn session_request(ticket: &Ticket, fingerprint: Bytes) -> Option<RequestId> {
     let header = ticket.header();
     let mut numbers = header.split(':').map_while(|number| number.parse().ok());

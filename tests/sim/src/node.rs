@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Milliseconds between two ticks of a node's engine.
 pub const TICK_MS: u64 = 20;
 
-/// The simulator's types for the engine. Responses are addressed by number.
+/// The engine's ticket types in the simulator, where a number identifies the request that a response belongs to.
 #[derive(Debug)]
 pub struct Sim;
 
@@ -65,7 +65,7 @@ pub struct Process {
     pub flush: FlushStage,
     /// The snapshot transfers that this node has started, by receiving peer.
     pub outgoing: BTreeMap<NodeId, Sending>,
-    /// The store's published state.
+    /// A reader of the store's published state.
     pub reader: Reader,
     /// The watch hub, which serves the node's watchers.
     pub hub: Hub,
@@ -106,7 +106,7 @@ pub struct SimNode {
     pub feature_level: u32,
     /// A crash of this node that is deferred until a critical moment, such as a log write or a vote.
     pub pending_crash: Option<PendingCrash>,
-    /// Whether the node has recorded that its identity was removed.
+    /// Whether the node has recorded that it was removed from the cluster.
     pub knows_removal: bool,
     /// The membership that the node's last process used, and that membership's log index.
     pub last_membership: (Index, Arc<Membership>),
@@ -128,7 +128,7 @@ pub enum Lifecycle {
 pub struct Clock {
     /// The clock's rate, in thousandths of the true rate.
     pub rate: u64,
-    /// The simulated time at which the clock read `shown`.
+    /// The simulated time of the clock's reference reading, which is stored in `shown`.
     since: Micros,
     shown: Micros,
 }
@@ -239,7 +239,8 @@ impl SimNode {
                 id: self.id,
                 cluster: CLUSTER,
                 slot: slot as u32,
-                incarnation: self.incarnation * 1_000_000, // scaled like production's microsecond timestamp
+                // Scale the restart count to resemble production's incarnation, a microsecond timestamp.
+                incarnation: self.incarnation * 1_000_000,
                 peer_address: addresses(slot).0,
                 fixed_addresses: BTreeMap::new(),
                 feature_level: self.feature_level,

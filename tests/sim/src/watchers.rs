@@ -43,7 +43,7 @@ pub struct Watcher {
 /// The result of [`Watcher::walk`].
 #[derive(Default, Debug)]
 pub struct Walked {
-    /// The number of revisions received.
+    /// The number of revisions whose events the watcher received.
     pub revisions: u64,
     /// The number of reads from the store's history.
     pub from_history: u64,

@@ -79,7 +79,8 @@ fn the_same_seed_gives_the_same_trace() {
     );
 }
 
-/// Checks each set of faults, with and without clients, and reports all failures.
+/// Checks the cluster status report under each set of faults, with idle and with active clients, and reports all
+/// failures.
 fn check_status_with(nodes: usize, fault_sets: &[Vec<(usize, LastingFault)>]) {
     let scenarios =
         fault_sets.iter().flat_map(|faults| [false, true].map(|is_idle| (faults.clone(), is_idle)));

@@ -35,11 +35,12 @@ pub struct Options {
     pub keys: u64,
     /// How many times to measure puts with and without a backup.
     pub rounds: usize,
-    /// The minimum duration of each measurement. With few keys, several backups run back to back to fill it.
+    /// The minimum duration of each measurement of put latency. With few keys, several backups run back to back to fill
+    /// that time.
     pub span: Duration,
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `backup` test, and returns the verdict on backup duration and put latency.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let cluster = Cluster::start(NODES, &[]).await?;
@@ -141,7 +142,7 @@ async fn at_rest(cluster: &Cluster, address: &str, file: &Path) -> Outcome<Backu
     Ok(kept)
 }
 
-/// Restores the backup, and compares state and values.
+/// Restores the backup on a new node, checks that the store's digest matches the backup's, and reads all values back.
 async fn restore_and_verify(file: &Path, kept: &BackupAnswer, keys: u64) -> Outcome<()> {
     let mut restored = backup::blank().await?;
     let started = Instant::now();

@@ -46,7 +46,7 @@ struct Case {
     says: &'static [&'static str],
 }
 
-/// Runs the test, and returns its measurements.
+/// Runs the `bad-input` test on a new three-node cluster, and returns a summary of the checks.
 pub async fn run(options: &Options) -> Outcome<String> {
     connections::raise_file_limit(options.connections as u64 + 1_000)?;
     let mut cluster = Cluster::start(3, &[]).await?;
@@ -161,7 +161,7 @@ impl Case {
         }
         let writes = !matches!(self.method, "GET" | "HEAD" | "PATCH");
         let outcome = match self.code {
-            // Without the session, the node cannot know whether an earlier attempt was applied.
+            // Once a session has expired, the node cannot know whether an earlier attempt of the write was applied.
             Code::SessionExpired => problem::Outcome::Unknown,
             _ => problem::Outcome::NotApplied,
         };

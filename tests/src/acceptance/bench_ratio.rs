@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 pub struct Options {
     /// Whether to use shorter loads, make etcd optional, and fail only on errors and elections.
     pub quick: bool,
-    /// How many times to measure everything.
+    /// How many times to repeat the whole set of benchmarks.
     pub rounds: u32,
 }
 
@@ -39,7 +39,7 @@ const BASELINE_MIN: f64 = 60_000.0;
 /// How long to measure fdatasync in each round.
 const SYNC_TIME: Duration = Duration::from_millis(500);
 
-/// Runs the test and prints its verdict.
+/// Runs the `bench-ratio` test and prints its verdict.
 pub fn run(options: &Options) -> ExitCode {
     match measure(options) {
         Err(failure) => conclude("bench-ratio", Err::<String, _>(failure)),
@@ -104,7 +104,7 @@ pub fn runtime() -> Outcome<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("start a runtime")
 }
 
-/// Describes a cluster to the load generator.
+/// Returns a cluster's client addresses and process IDs as a target for the load generator.
 pub(super) fn target(cluster: &mut Cluster) -> Target {
     let nodes = 0..cluster.size();
     let endpoints = nodes.clone().map(|node| cluster.address(node).to_owned()).collect();
@@ -112,7 +112,7 @@ pub(super) fn target(cluster: &mut Cluster) -> Target {
     Target { kind: Kind::Balsa, endpoints, pids }
 }
 
-/// A measurement and its limit.
+/// A benchmark figure and the limit that it must meet.
 #[derive(Debug, Clone, PartialEq)]
 struct Threshold {
     what: &'static str,
@@ -144,7 +144,7 @@ impl Threshold {
     }
 }
 
-/// Returns all measurements that have a limit.
+/// Returns the benchmark's pass criteria: each measured figure, such as throughput relative to etcd, with its limit.
 fn evaluate(report: &Report, sync: Duration) -> Vec<Threshold> {
     let find = |target, load: Load| report.find(target, load.op, load.connections);
     let mut thresholds = Vec::new();
@@ -174,7 +174,7 @@ fn evaluate(report: &Report, sync: Duration) -> Vec<Threshold> {
     thresholds
 }
 
-/// Returns only Balsa's results, because the thresholds do not apply to etcd.
+/// Returns the benchmark results without etcd's, because the thresholds do not apply to etcd.
 fn own(report: &Report) -> impl Iterator<Item = &Figures> {
     report.rounds.iter().filter(|round| round.case.target != Kind::Etcd)
 }

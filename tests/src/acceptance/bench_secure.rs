@@ -43,7 +43,7 @@ pub struct Options {
     pub strikes: u32,
 }
 
-/// Runs the test.
+/// Runs the `bench-secure` test, and returns the verdict on the overhead of authentication and TLS.
 pub async fn run(options: &Options) -> Outcome<Verdict> {
     disk::require_real()?;
     let files = KeyFiles::new()?;

@@ -163,7 +163,8 @@ async fn exchange(address: &str, bytes: &[u8], closes: bool) -> Outcome<String> 
     Ok(text)
 }
 
-/// Repeatedly holds `count` idle connections to node 0, and returns a line with the results.
+/// Repeatedly holds `count` idle connections to node 0, and checks its memory use and response time. Returns a summary
+/// line with the node's peak memory.
 pub async fn idle(cluster: &mut Cluster, count: usize) -> Outcome<String> {
     let address = cluster.address(0).to_string();
     let before = cluster.process(0).resident_bytes()?;
@@ -209,8 +210,8 @@ pub async fn idle(cluster: &mut Cluster, count: usize) -> Outcome<String> {
     Ok(format!("{} idle connections held in {} and answered", thousands(count as u64), mib(last)))
 }
 
-/// Checks that later rounds need no more memory than earlier ones, since each round holds the same number of
-/// connections.
+/// Checks that the node needs no more memory in later rounds of idle connections than in earlier ones, since each round
+/// holds the same number of connections.
 fn stops_growing(peaks: &[u64]) -> Outcome<()> {
     let peak = |of: &[u64]| of.iter().copied().max().unwrap_or_default();
     let (early, late) = peaks.split_at(peaks.len() / 2);
@@ -260,7 +261,7 @@ async fn ask_each(connections: &mut [TcpStream]) -> Outcome<()> {
     Ok(())
 }
 
-/// Sends requests on other connections while the node holds the idle ones, and returns the slowest time.
+/// Sends a request to each node while the idle connections are held open, and returns the longest response time.
 async fn serves(cluster: &Cluster) -> Outcome<Duration> {
     let mut slowest = Duration::ZERO;
     for node in 0..cluster.size() {

@@ -41,10 +41,10 @@ const BETWEEN_KILLS: u64 = 20;
 /// The longest time for which a node stays down, and for which it then runs before the next kill.
 const DOWN_MS_MAX: u64 = 1_500;
 const UP_MS_MAX: u64 = 800;
-/// The number of readers that verify in parallel.
+/// The number of tasks that read the writes back in parallel to verify them.
 const READERS: usize = 8;
 
-/// Runs the test, and returns its measurements.
+/// Runs the `crash-loop` test on a new cluster, and returns a summary of the run.
 pub async fn run(options: &Options) -> Outcome<String> {
     let mut cluster = Cluster::start(NODES, &SMALL.concat()).await?;
     println!(
@@ -179,7 +179,7 @@ impl CrashInjector {
     }
 }
 
-/// The results of reading all writes back.
+/// The findings from reading all writes back, such as writes that were lost or applied twice.
 #[derive(Debug, Default)]
 struct Findings {
     lost: Vec<String>,

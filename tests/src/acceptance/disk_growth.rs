@@ -36,7 +36,7 @@ pub enum Shape {
     Large,
 }
 
-/// The size of a run, and the limits that go with it.
+/// The size of a `disk-growth` run, with the matching node settings, disk space limit and timeouts.
 #[derive(Debug)]
 pub struct Scale {
     /// The divisor that scales down the number of keys in each workload.
@@ -46,7 +46,7 @@ pub struct Scale {
     /// The limit for the store, which is the data directory without the log, after all keys are deleted.
     emptied_bytes_max: u64,
     anonymous_bytes_max: u64,
-    /// The time that the node has to return disk space.
+    /// The time within which the node must free the disk space of deleted or compacted data.
     reclaim_timeout: Duration,
     /// The data directory has settled when its size stays the same for this long.
     settle_time: Duration,
@@ -75,7 +75,7 @@ impl Scale {
     };
 }
 
-/// Runs the test for one data shape (number and size of values) or for all, and returns its measurements.
+/// Runs the `disk-growth` test for one data shape (number and size of values) or for all, and returns a summary.
 pub async fn run(scale: &Scale, only: Option<Shape>) -> Outcome<String> {
     disk::require_real()?;
     let mut figures = Vec::new();

@@ -53,13 +53,13 @@ struct Figures {
     cost_us: f64,
 }
 
-/// A cluster under load.
+/// The client endpoints and process IDs of a cluster to benchmark.
 struct Target {
     endpoints: String,
     pids: Vec<u32>,
 }
 
-/// Runs the test. `scale` is the length of each run as a percentage of the full length.
+/// Runs the `etcd-bench` test. `scale` is the length of each benchmark run as a percentage of the full length.
 pub async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
     disk::require_real()?;
     let missing = || {
@@ -124,7 +124,7 @@ async fn measure(generator: &Path, target: &Target, row: &Row, total: u64) -> Ou
     ensure(done.status.success() && !said.contains("Error distribution"), || {
         format!("{} failed: {said}{}", row.name, String::from_utf8_lossy(&done.stderr))
     })?;
-    // Some workloads print several reports. The last one covers the operation under test.
+    // For some workloads, etcd's load generator prints several reports. The last one covers the operation under test.
     let last = |label: &str| -> Outcome<f64> {
         let line = said.lines().rfind(|line| line.trim_start().starts_with(label));
         let words = line.into_iter().flat_map(str::split_whitespace);

@@ -247,7 +247,7 @@ async fn an_unavailable_node_fails_watches_with_a_retryable_error() {
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: server stopped");
 }
 
-/// A starting node has not loaded the roles yet, so it rejects the stream before any watch is created.
+/// A starting node has not loaded the RBAC roles yet, so it rejects a watch stream before any watch is created.
 #[tokio::test]
 async fn a_starting_node_fails_watches_with_a_retryable_error() {
     let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();

@@ -168,7 +168,7 @@ impl Operation {
         self.response_with(200, description, content)
     }
 
-    /// Adds a response with any status and content.
+    /// Adds a response with any status and content to the OpenAPI operation.
     pub(super) fn response_with(mut self, status: u16, description: &str, content: Value) -> Operation {
         let description = description.to_owned();
         self.success.push(Success { status, description, headers: Vec::new(), content, links: Value::Null });

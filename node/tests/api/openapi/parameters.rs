@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// The largest integer that the API accepts.
 const NUMBER_MAX: u64 = u64::MAX;
 
-/// Describes the parameter in braces in `path`, if there is one.
+/// Returns the OpenAPI description of the path parameter (the name in braces) in `path`, if there is one.
 pub(super) fn of_path(path: &str) -> Vec<Value> {
     let is_member = path.contains("/members/");
     let (name, description, schema, example) = if path.contains("{key}") {
@@ -53,7 +53,7 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
     vec![parameter]
 }
 
-/// Returns the schema of a key at `/{key}`, which excludes the reserved names.
+/// Returns the JSON schema of a key in the route `/{key}`, which excludes the reserved path names.
 fn root_key() -> Value {
     let mut schema = key();
     let reserved: Vec<&str> = balsa_node::http::RESERVED.to_vec();
@@ -66,7 +66,7 @@ pub(super) fn number() -> Value {
     json!({ "type": "integer", "minimum": 1, "maximum": NUMBER_MAX })
 }
 
-/// Describes a query parameter.
+/// Returns the OpenAPI description of a query parameter.
 pub(super) fn of_query(param: Param) -> Value {
     let flag = || json!({ "type": "boolean" });
     let text = || json!({ "type": "string" });
@@ -207,7 +207,7 @@ pub(super) fn request_headers() -> Value {
     })
 }
 
-/// Describes the response headers.
+/// Returns the OpenAPI descriptions of the response headers.
 pub(super) fn response_headers() -> Value {
     let one = |description: &str, schema: Value| json!({ "description": description, "schema": schema });
     let number = || json!({ "type": "integer", "minimum": 0 });

@@ -27,7 +27,7 @@ const REQUESTS: &[&str] = &[
     "TxnRequest",
 ];
 
-/// Returns all schemas, keyed by name.
+/// Returns all JSON schemas of the OpenAPI document, keyed by name.
 pub(super) fn all() -> Map<String, Value> {
     let mut all = Map::new();
     derive::<kv::Item>(&mut all);
@@ -357,7 +357,7 @@ fn numbers(least: u64, most: u64) -> Vec<String> {
     patterns
 }
 
-/// Returns a `$ref` to a component of the document.
+/// Returns a `$ref` to a component of the OpenAPI document.
 pub(super) fn reference(kind: &str, name: &str) -> Value {
     json!({ "$ref": format!("#/components/{kind}/{name}") })
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 #[derive(Debug, Default, Clone)]
 struct Durable {
     hard_state: HardState,
-    /// The last index of the log; 0 at first.
+    /// The last index of the node's durable log; initially 0.
     last: u64,
     /// The highest index that the node's durable log has ever reached.
     furthest: u64,

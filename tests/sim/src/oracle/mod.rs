@@ -94,9 +94,9 @@ pub struct Oracle {
     pub replays: u64,
     /// The number of leases, and of requests waiting for locks, that expired.
     pub expired: u64,
-    /// Keys that were deleted because their leases expired.
+    /// The number of keys that were deleted because their leases expired.
     pub expired_keys: u64,
-    /// Locks that were released by their holders.
+    /// The number of locks that were released by their holders.
     pub locks_released: u64,
 }
 
@@ -290,8 +290,8 @@ impl Oracle {
         let keys: Vec<Bytes> = match &command.operation {
             Some(Operation::Put(put)) => vec![put.key.clone()],
             Some(Operation::Delete(delete)) => vec![delete.key.clone()],
-            // For an operation other than a put or a delete, check all existing and former keys, because most such
-            // operations change many.
+            // For an operation other than a put or a delete, look for changes in all existing and former keys, because
+            // most such operations change many keys.
             _ => self.values.keys().chain(self.model.keys.keys()).cloned().collect(),
         };
         for key in keys {
@@ -408,7 +408,8 @@ impl Oracle {
         self.check_value(&key, view)
     }
 
-    /// Checks a page of keys, in either order, against the model at the index that the store has applied.
+    /// Checks one page of a key listing, ascending or descending, against the reference model at the index that the
+    /// store has applied.
     fn check_page(&mut self, first: &Bytes, view: &View) -> Result<(), Violation> {
         let limit = self.random.between(1, 7) as usize;
         let order = if self.random.chance(500) { Order::Ascending } else { Order::Descending };
@@ -452,7 +453,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Returns all committed changes.
+    /// Returns all committed changes of keys.
     pub fn changes(&self) -> &Changes<Bytes, Value> {
         &self.changes
     }
@@ -486,7 +487,7 @@ impl Oracle {
         Ok(true)
     }
 
-    /// Checks the values of all keys against the model.
+    /// Checks the values of all keys in a node's store against the reference model.
     pub fn check_all_values(&self, view: &View) -> Result<(), Violation> {
         self.values.keys().try_for_each(|key| self.check_value(key, view))
     }

@@ -14,8 +14,8 @@ impl World {
             let fault = self.fault_generator.next(self.nodes.len());
             let (kind, words) = (fault.kind(), format!("{fault:?}"));
             let down = matches!(fault, Fault::Kill(..) | Fault::PowerLoss(..) | Fault::PowerLossOfAll(_));
-            // These faults can isolate a leader. Clients must keep reading from the old leader while a new one leads,
-            // so these faults get longer bursts of load.
+            // Network partitions and pauses can isolate a leader. Clients must keep reading from the old leader while a
+            // new one leads, so these faults get longer bursts of load.
             let apart = matches!(
                 fault,
                 Fault::Split(..) | Fault::Mute(..) | Fault::Deaf(..) | Fault::CutLinks(..) | Fault::Pause(..)
@@ -64,7 +64,8 @@ impl World {
                 true
             }
             Fault::PowerLossOfAll(time) if self.random.chance(700) => {
-                self.pending_crash_of_all = Some(time); // all nodes crash just after the next acknowledgement
+                // All nodes lose power just after the next acknowledgement of log entries.
+                self.pending_crash_of_all = Some(time);
                 true
             }
             _ => false,
@@ -210,7 +211,8 @@ impl World {
                 let incarnation = self.nodes[slot].incarnation;
                 self.ends_after(SECOND, move |world| {
                     if world.is_current(slot, incarnation) {
-                        // The node often restarts as the newer build, as in a rolling upgrade.
+                        // A node with the older build restarts with the newer one half of the time, as in a rolling
+                        // upgrade.
                         let node = &mut world.nodes[slot];
                         if node.feature_level < FEATURE_LEVEL && world.random.chance(500) {
                             node.feature_level = FEATURE_LEVEL;
@@ -228,7 +230,7 @@ impl World {
             }
             Fault::ScaleOut | Fault::ScaleIn(_) | Fault::RemoveLeader | Fault::Wipe(_) | Fault::Rot(..) => {
                 Ok(())
-            } // these faults were injected earlier in this function
+            } // membership changes and disk loss or corruption were injected above
         }?;
         Ok(true)
     }

@@ -89,8 +89,8 @@ impl World {
         (0..self.nodes.len()).try_for_each(|slot| self.start_if_down(slot))
     }
 
-    /// Returns whether every relevant set of voters keeps a quorum without the node in `slot`, the nodes already kept
-    /// down, and the nodes with lost or corrupted disks.
+    /// Returns whether the committed membership and any newer one keep a quorum without the node in `slot`, the nodes
+    /// already kept down, and the nodes with lost or corrupted disks.
     fn may_be_absent(&self, slot: Slot) -> bool {
         let absent = self.absent.iter().chain([&slot]).map(|slot| self.nodes[*slot].id);
         let absent: BTreeSet<NodeId> = absent.collect();

@@ -33,7 +33,7 @@ pub(super) struct Operator {
     destroyed: BTreeSet<NodeId>,
     /// No disk is destroyed before this time, because a membership change request may still be in transit.
     quiet_until: Micros,
-    /// The generation of the task's periodic check, so that only one series of checks runs at a time.
+    /// The generation of the periodic check of the operator's task, so that only one series of checks runs at a time.
     round: u64,
 }
 
@@ -91,8 +91,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether the disk in a member slot may be destroyed: every relevant set of voters must keep a majority of
-    /// its disks.
+    /// Returns whether the disk in a member slot may be destroyed: every voter set of the committed membership and of
+    /// any newer one must keep a majority of its disks.
     pub(super) fn may_destroy(&self, slot: Slot) -> bool {
         let id = self.nodes[slot].id;
         let running = self.nodes[slot].lifecycle == Lifecycle::Running;
@@ -107,8 +107,8 @@ impl World {
         self.survive_without(&BTreeSet::from([id]))
     }
 
-    /// Returns whether every relevant set of voters keeps a majority without the `absent` nodes, and without the nodes
-    /// with lost or corrupted disks.
+    /// Returns whether every voter set of the committed membership and of any newer one keeps a majority without the
+    /// `absent` nodes, and without the nodes with lost or corrupted disks.
     pub(super) fn survive_without(&self, absent: &BTreeSet<NodeId>) -> bool {
         let newest = self.oracle.membership.0;
         let of_nodes = self.nodes.iter().map(|node| match node.raft() {
@@ -299,7 +299,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether the membership has reached its final state.
+    /// Returns whether all membership changes are complete: the operator is idle, no member has lost its disk, and the
+    /// membership is not joint and has no learners.
     pub(super) fn is_settled(&self) -> bool {
         let membership = &self.oracle.membership.1;
         let gone = self.operator.destroyed.iter().any(|id| membership.is_member(*id));

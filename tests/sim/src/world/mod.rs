@@ -161,7 +161,7 @@ pub struct World {
     epoch: Instant,
     /// The time at which the current burst of client load ends.
     burst_until: Micros,
-    /// The timeout of one attempt of a client.
+    /// The timeout of one attempt of a client's request.
     attempt_timeout: Micros,
     /// Whether clients start no new operations.
     quiet: bool,
@@ -184,7 +184,8 @@ pub struct World {
     cuts: u64,
     /// The next snapshot transfer will be interrupted.
     cuts_next: bool,
-    /// If set, all nodes will lose power just after the next acknowledgement, and stay down for this long.
+    /// If set, all nodes will lose power just after the next acknowledgement of log entries, and stay down for this
+    /// long.
     pending_crash_of_all: Option<Micros>,
     /// If set, the next leader with a joint membership will crash, and stay down for this long.
     pending_joint_crash: Option<Micros>,

@@ -350,8 +350,8 @@ impl World {
                 self.plan(wait.max(MILLI), SimEvent::Client { client, turn });
             }
             Step::NewSession => {
-                // The write was not applied in the old session. The client's group opens a new session, and the write
-                // is abandoned.
+                // The write was not applied, and its session has expired. The clients that shared the session open a
+                // new one, and the write is abandoned.
                 self.forget_session(client);
                 self.oracle.denied(operation, "session expired")?;
                 self.finished(client);

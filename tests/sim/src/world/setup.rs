@@ -64,8 +64,8 @@ impl World {
     }
 }
 
-/// Chooses small size limits for logs, overlays (memtables) and margins, so that a simulated hour covers as much as
-/// months of a production cluster.
+/// Chooses small size limits for logs, memtables and margins, so that a simulated hour covers as much as months of a
+/// production cluster.
 fn draw_settings(random: &mut Random) -> Settings {
     Settings {
         log: LogConfig {

@@ -82,7 +82,7 @@ impl World {
         if let Some(next) = self.process(slot).log.next_segment()?
             && self.random.chance(500)
         {
-            let _ = next.make(); // the log itself reports a failure to create the segment
+            let _ = next.make(); // ignore a failure to create the next segment, because the log reports it
             self.process(slot).log.next_segment()?;
         }
         Ok(())

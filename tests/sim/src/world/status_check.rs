@@ -54,7 +54,7 @@ pub struct Scenario {
 /// An operator action that the status report has declared safe.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Action {
-    /// Stop the nodes in these member slots. With an empty list, writes must work without any change.
+    /// Stop the nodes in these member slots. An empty list tests the claim that the cluster accepts writes as it is.
     Stop(Vec<Slot>),
     /// Replace a member's disk with an empty one.
     ReplaceDisk(Slot),

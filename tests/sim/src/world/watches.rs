@@ -18,7 +18,8 @@ pub(super) enum ConfirmReason {
 pub(super) struct PendingConfirm {
     watcher: usize,
     reason: ConfirmReason,
-    /// The latest linearization point of all operations that had ended when the confirmation began.
+    /// The latest linearization point of all client operations that had ended when the watcher's ReadIndex request
+    /// began.
     floor: u64,
 }
 

@@ -40,7 +40,7 @@ curl() {
 }
 "#;
 
-/// Runs the test, and returns its measurements.
+/// Runs the commands of all documentation pages, and returns a summary of how many were run and checked.
 pub async fn run() -> Outcome<String> {
     let (mut ran, mut compared, mut shown) = (0, 0, 0);
     for page in PAGES {
