@@ -100,23 +100,23 @@ impl Txn {
         self
     }
 
-    /// Reads a key as it was before the transaction.
+    /// Adds an operation that reads a key as it was before the transaction.
     pub fn get(self, key: impl Into<String>) -> Txn {
         self.op(Op::Get(KeyOp { key: key.into() }))
     }
 
-    /// Sets a key.
+    /// Adds an operation to the transaction that sets a key.
     pub fn put(mut self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Txn {
         let value = self.json(value);
         self.op(Op::Put(PutOp { key: key.into(), value, ..PutOp::default() }))
     }
 
-    /// Deletes a key.
+    /// Adds an operation to the transaction that deletes a key.
     pub fn delete(self, key: impl Into<String>) -> Txn {
         self.op(Op::Delete(KeyOp { key: key.into() }))
     }
 
-    /// Reads keys that start with `prefix`, as they were before the transaction.
+    /// Adds an operation that reads the keys that start with `prefix`, as they were before the transaction.
     pub fn range(self, prefix: impl Into<String>) -> Txn {
         self.op(Op::Range(RangeOp { prefix: Some(prefix.into()), ..RangeOp::default() }))
     }

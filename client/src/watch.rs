@@ -51,7 +51,7 @@ pub enum WatchEvent {
 }
 
 impl WatchEvent {
-    /// Returns the store's revision after this event.
+    /// Returns the store's revision after this watch event.
     pub fn revision(&self) -> u64 {
         match self {
             WatchEvent::Put { item, .. } => item.revision,
@@ -111,10 +111,10 @@ struct Connection {
     answer: Response,
     endpoint: String,
     parser: Parser,
-    /// The number of events to skip, because an earlier connection already delivered them.
+    /// The number of watch events to skip on this connection, because an earlier connection already delivered them.
     duplicates: usize,
     has_progress: bool,
-    /// The time at which the connection last received data.
+    /// The time at which the watch's connection last received data.
     last_received: Instant,
 }
 
@@ -219,7 +219,7 @@ impl Watch {
                         }
                     }
                 }
-                // The connection ended, broke, or went silent.
+                // The watch's connection ended, broke, or went silent.
                 Ok(Ok(None) | Err(_)) | Err(_) => self.connection = None,
             }
         }
@@ -232,7 +232,7 @@ impl Watch {
         let opened = match self.opening.join_next().await {
             Some(Ok(opened)) => opened,
             Some(Err(error)) => Err(Cause::Invalid(format!("the connection attempt was aborted: {error}"))),
-            None => return Ok(()), // unreachable: a task was just spawned
+            None => return Ok(()), // unreachable: the task that connects the watch was just spawned
         };
         let (answer, endpoint) = opened.map_err(|cause| match cause.problem() {
             Some(problem) if problem.code == Code::Compacted => {
@@ -254,7 +254,7 @@ impl Watch {
     fn begin_to_connect(&mut self) {
         let pause = match self.idle_connections {
             0 => Duration::ZERO,
-            // Exponential backoff, with jitter between half and all of the delay.
+            // Delay the reconnect with exponential backoff, with jitter between half and all of the delay.
             times => PAUSE_MAX
                 .min(Duration::from_millis(50) * 2u32.saturating_pow(times))
                 .mul_f64(0.5 + f64::from(random()) / f64::from(u32::MAX) / 2.0),
@@ -300,7 +300,8 @@ impl Watch {
             _ => return Ok(()), // ignore unknown event types, which newer nodes may send
         };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
-        // A connection's first progress event only reports its starting revision, so it does not reset the backoff.
+        // A watch connection's first progress event only reports its starting revision, so it does not reset the
+        // reconnect backoff.
         if is_change || std::mem::replace(&mut connection.has_progress, true) {
             self.idle_connections = 0;
         }
@@ -329,7 +330,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Starts a server that sends one event on each connection and then goes silent.
+    /// Starts a test server that sends one watch event on each connection and then goes silent.
     async fn silent_server() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -14,7 +14,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// The number of bytes to receive between two progress messages.
+/// The number of backup bytes to receive between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
 
 /// Chooses the member to take the backup from, and returns its slot (Pod ordinal). Prefers a healthy follower, to keep

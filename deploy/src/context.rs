@@ -346,8 +346,8 @@ impl Context {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// Creates the PersistentVolumeClaim for `ordinal` from the StatefulSet's template unless it exists, and returns
-    /// its name.
+    /// Creates the PersistentVolumeClaim for the Pod with this ordinal from the StatefulSet's template, unless the
+    /// claim exists. Returns the claim's name.
     pub async fn ensure_claim(&self, ordinal: u32) -> Outcome<String> {
         let set = self.set().await?;
         let templates = set.spec.and_then(|spec| spec.volume_claim_templates).unwrap_or_default();
@@ -369,7 +369,7 @@ impl Context {
     pub async fn delete_pod(&self, ordinal: u32, by_force: bool) -> Outcome<()> {
         let grace = DeleteParams { grace_period_seconds: by_force.then_some(0), ..DeleteParams::default() };
         let (pods, pod) = (self.pods(), self.pod_name(ordinal));
-        // Deletion is not idempotent: a retry could delete the replacement Pod, which has the same name.
+        // Deleting a Pod is not idempotent: a retry could delete the replacement Pod, which has the same name.
         self.send_at_most_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(|_| ())
     }
 }

@@ -17,15 +17,16 @@ use tokio::io::AsyncWriteExt;
 /// The file that the maintenance command writes its report to. Kubernetes exposes the file as the Pod's termination
 /// message.
 const REPORT: &str = "/dev/termination-log";
-/// The chunk size for streaming a file to the Pod's standard input.
+/// The chunk size for streaming a file to the maintenance Pod's standard input.
 const SEND_BYTES: usize = 64 << 10;
-/// How long to wait for the Pod to exit and report its own error after a write to its standard input has failed.
+/// How long to wait for the maintenance Pod to exit and report its own error after a write to its standard input has
+/// failed.
 const SEND_FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the API server may be unreachable while this tool waits for a maintenance command that has no timeout.
 const API_OUTAGE_MAX: Duration = Duration::from_secs(300);
 /// The interval between two polls of the maintenance Pod's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// The number of bytes to send between two progress messages.
+/// The number of bytes to upload to the maintenance Pod between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
 /// Labels and annotations that disable sidecar injection by service meshes. A maintenance Pod needs no network.
 const NO_SIDECAR: [(&str, &str); 4] = [
@@ -74,8 +75,8 @@ impl<'a> MaintenancePod<'a> {
         outcome(&ended?)
     }
 
-    /// Streams `input` to the Pod and waits for the command to exit. If the command exits before it has read all input,
-    /// its report gives the reason.
+    /// Streams `input` to the maintenance Pod and waits for the Pod's command to exit. If the command exits before it
+    /// has read all input, its report gives the reason.
     async fn run_to_end(&self, input: &Path, timeout: Duration, progress: &mut Progress) -> Outcome<Pod> {
         let running = |phase: &str| matches!(phase, "Running" | "Succeeded" | "Failed");
         self.wait_until(Some(timeout), "start", running).await?;
@@ -85,7 +86,8 @@ impl<'a> MaintenancePod<'a> {
         };
         match sent {
             Ok(_attached) => {
-                // Wait without a timeout, because the command still has to read and process the buffered input.
+                // Wait without a timeout, because the maintenance Pod's command still has to read and process the
+                // buffered input.
                 progress.say("upload complete");
                 self.wait_until(None, "finish", has_ended).await
             }
@@ -107,7 +109,8 @@ impl<'a> MaintenancePod<'a> {
         let pods = self.context.pods();
         let made = self.context.create(&format!("create Pod {}", self.name), &pods, &pod).await;
         if made.is_err() {
-            // The Pod may have been created despite the error, and nothing else would delete it.
+            // The maintenance Pod may have been created although the create request failed, and nothing else would
+            // delete the Pod.
             let _ = self.remove(timeout).await;
         }
         made
@@ -175,7 +178,8 @@ impl<'a> MaintenancePod<'a> {
         let (started, pods) = (Instant::now(), self.context.pods());
         let mut last_response = started;
         loop {
-            // Tolerate API server errors until the timeout, because the Pod keeps running during an outage.
+            // Tolerate API server errors until the timeout, because the maintenance Pod keeps running during an API
+            // server outage.
             let pod = match self.send_idempotent("read", || pods.get_opt(&self.name)).await {
                 Ok(Some(pod)) => pod,
                 Ok(None) => return Err(Failure(format!("Pod {} was deleted by another client", self.name))),
@@ -230,14 +234,14 @@ impl<'a> MaintenancePod<'a> {
     }
 }
 
-/// Returns the state of the container that runs the command, ignoring any sidecars.
+/// Returns the state of the maintenance Pod's container that runs the `balsa-node` command, ignoring any sidecars.
 fn own_state(pod: &Pod) -> Option<&ContainerState> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     containers.iter().find(|container| container.name == CONTAINER)?.state.as_ref()
 }
 
-/// Returns the Pod's phase, ignoring sidecars. An injected sidecar would keep the Pod `Running` after the command has
-/// exited.
+/// Returns the maintenance Pod's phase, ignoring sidecars. An injected sidecar would keep the Pod `Running` after the
+/// `balsa-node` command has exited.
 fn phase(pod: &Pod) -> &str {
     match own_state(pod).and_then(|state| state.terminated.as_ref()) {
         Some(exit) if exit.exit_code == 0 => "Succeeded",
@@ -442,7 +446,7 @@ mod tests {
 
     #[tokio::test]
     async fn tolerates_transient_api_server_errors() {
-        // Responses in order: no Pod yet, Pod created, server error, Pod finished, Pod deleted.
+        // The fake API server's responses, in order: no Pod yet, Pod created, server error, Pod finished, Pod deleted.
         let (context, requests) = serve(|nth, _| match nth {
             1 | 3 => done(),
             2 => error_response(StatusCode::INTERNAL_SERVER_ERROR),
@@ -488,7 +492,8 @@ mod tests {
             MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
         assert_eq!(output, Ok("all done".to_owned()));
 
-        // A conflict on the first attempt means that another client created the Pod, which is an error.
+        // A conflict on the first attempt to create the maintenance Pod means that another client created it, which is
+        // an error.
         let (context, _) = serve(|_, method| match *method {
             Method::POST => error_response(StatusCode::CONFLICT),
             _ => error_response(StatusCode::NOT_FOUND),

@@ -139,7 +139,8 @@ impl Context {
         Err(Failure(format!("{} responded with {status}: {}", stream.pod, String::from_utf8_lossy(&output))))
     }
 
-    /// Sends a request through a port-forward. Returns `None` if Kubernetes does not open the port-forward.
+    /// Sends an HTTP request to the node in `pod` through a Kubernetes port-forward. Returns `None` if Kubernetes does
+    /// not open the port-forward.
     async fn forwarded(
         &self,
         pod: &str,
@@ -163,7 +164,7 @@ impl Context {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broke)?;
         tokio::spawn(async move {
-            // Ignore the connection's result, because its errors surface when the response is read.
+            // Ignore the HTTP connection's result, because its errors surface when the response is read.
             let _ = connection.await;
             drop(forwarder);
         });

@@ -204,7 +204,7 @@ impl Observed {
         bound.map(|claim| (claim.ordinal, claim.name.clone())).collect()
     }
 
-    /// Returns the slots of the voters in the most recent known member list.
+    /// Returns the slots (Pod ordinals) of the voters in the most recent known member list.
     pub fn voters(&self) -> Vec<u32> {
         let voters = self.members().iter().filter(|member| member.membership == MembershipKind::Voter);
         voters.map(|member| member.slot).collect()
@@ -251,8 +251,8 @@ mod tests {
         (deposed.last_index, deposed.members) = (900, installation(3, "0 1? 2?", Some(0)).members().to_vec());
         assert_eq!(seen.leader().map(|view| view.slot), Some(2));
         assert!(seen.is_healthy(3), "{}", seen.summary());
-        // When no node leads, the view with the higher Raft term still takes precedence over the view with the longer
-        // log.
+        // When no node leads, the member list comes from the node with the higher Raft term, even if another node has a
+        // longer log.
         for pod in &mut seen.pods {
             pod.view.as_mut().unwrap().role = Role::Follower;
         }

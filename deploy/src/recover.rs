@@ -392,20 +392,20 @@ mod tests {
                 (pod.view, pod.request_error) = (None, Some("pods/proxy is forbidden".into()));
             }
         };
-        // The cluster is healthy, but this tool's requests to the nodes are forbidden.
+        // Recovery is rejected if the cluster is healthy but this tool's requests to the nodes are forbidden.
         let mut unasked = installation(3, "0 1 2", Some(1));
         forbidden(&mut unasked);
         let why = refused(&unasked);
         assert!(why.contains("Pod 0 is ready") && why.contains("pods/proxy is forbidden"), "{why}");
-        // Requests to the nodes are forbidden, and no Pod is ready.
+        // Recovery is rejected if requests to the nodes are forbidden and no Pod is ready.
         let mut unknown = installation(3, "0 1 2", None);
         forbidden(&mut unknown);
         let why = refused(&unknown);
         assert!(why.contains("no node is reachable") && why.contains("forbidden"), "{why}");
-        // A quorum of nodes responds but none leads, so an election is in progress.
+        // Recovery is rejected if a quorum of nodes responds but none leads, because an election is in progress.
         let why = refused(&installation(3, "0 1 2?", None));
         assert!(why.contains("2 of 3 voters respond"), "{why}");
-        // The cluster was scaled up from zero to fewer Pods than a quorum needs.
+        // Recovery is rejected if the cluster was only scaled up from zero to fewer Pods than a quorum needs.
         let mut few = installation(3, "0 1? 2?", None);
         few.set.as_mut().unwrap().replicas = 1;
         few.pods.truncate(1);

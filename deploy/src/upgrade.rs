@@ -43,7 +43,8 @@ pub enum Step {
     },
     /// Reset the StatefulSet's rolling update partition to 0, because all Pods already run the new image.
     ResetPartition,
-    /// Wait for the described condition, because a Pod is being replaced or a member is unhealthy.
+    /// Wait for the condition that the string describes before the upgrade continues, because a Pod is being replaced
+    /// or a member is unhealthy.
     Wait(String),
     /// The upgrade is complete: all Pods run the new image.
     Done,
@@ -359,7 +360,7 @@ mod tests {
             assert_eq!(observed.set.unwrap().partition, 0, "Pods are still held back");
         }
         let mut two = stuck();
-        two.pods[1].ready = false; // Pod 1 has the old image, so the upgrade did not cause its failure.
+        two.pods[1].ready = false; // Pod 1 fails while it still has the old image, so the upgrade is not the cause.
         assert!(matches!(next(&two, "balsa:1"), Ok(Step::Wait(_))));
         // A rollback also waits if a second Pod fails after the image was reverted.
         let set = two.set.as_mut().unwrap();

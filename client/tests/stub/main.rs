@@ -306,7 +306,8 @@ async fn a_watch_delivers_buffered_events_before_its_error() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::Compacted { oldest_revision: 12 });
 }
 
-/// The TTL of a new lease or lock must not be counted from the response that granted it.
+/// The client must count the TTL of a new lease or lock from when it sent the request, not from when the response
+/// arrived.
 #[tokio::test]
 async fn a_new_lease_or_lock_ttl_counts_from_when_the_request_was_sent() {
     let (ttl, late) = (Duration::from_millis(1_200), Duration::from_millis(600));
@@ -428,7 +429,7 @@ async fn a_foreign_server_among_the_endpoints_is_skipped() {
         let stranger = Stub::start([Reply::Whole(page)]).await;
         let events = Reply::events("event: progress\ndata: {\"revision\":3}\n\n");
         let node = Stub::start([put_done(), put_done(), put_done(), put_done(), events]).await;
-        // Repeat the test, because the client starts at a random endpoint.
+        // Repeat the write with several new clients, because each client starts at a random endpoint.
         for _ in 0..4 {
             let addresses = [stranger.address(), node.address()];
             client(&addresses, LONG, ExactlyOnce::IdempotencyKey).put("a", &1).await.unwrap();

@@ -33,7 +33,7 @@ const KIND_END: u8 = 3;
 
 /// The maximum length of a backup frame, in bytes. The limit is far above the size of the store's largest row.
 const FRAME_BYTES_MAX: usize = 1 << 30;
-/// The maximum number of bytes to preallocate for a frame, because the frame's length field may be corrupt.
+/// The maximum number of bytes to preallocate for a backup frame, because the frame's length field may be corrupt.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// The metadata at the start of a backup.
@@ -92,7 +92,7 @@ impl Writer {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         let mut writer = Writer { checksum: xxh3_64(&bytes), totals: Totals::default() };
-        // The header contains only strings and numbers, so serialization cannot fail.
+        // The backup header contains only strings and numbers, so serializing it cannot fail.
         let header = serde_json::to_vec(header).unwrap_or_default();
         bytes.extend_from_slice(&writer.head(KIND_HEADER, &header));
         bytes.extend_from_slice(&header);
@@ -161,9 +161,9 @@ pub enum BackupError {
     },
     /// A frame of the backup is damaged.
     Damaged {
-        /// The byte offset of the damaged frame.
+        /// The byte offset of the damaged frame in the backup.
         at: u64,
-        /// A description of the integrity check that the frame failed.
+        /// A description of the integrity check that the backup frame failed.
         what: &'static str,
     },
     /// The backup is truncated.
@@ -229,7 +229,7 @@ pub struct Reader {
     part: Vec<u8>,
     /// The expected length of the part of the backup that is being parsed, in bytes.
     wanted: usize,
-    /// The checksum of the previous frame.
+    /// The checksum of the previous backup frame, which seeds the next frame's checksum.
     checksum: u64,
     /// The byte offset of the current frame in the backup.
     frame_at: u64,
@@ -263,8 +263,8 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// Consumes bytes from the front of `input` until a frame is complete. Returns `None` if `input` runs out first.
-    /// The reader must not be used after an error.
+    /// Consumes bytes from the front of `input` until a backup frame is complete. Returns `None` if `input` runs out
+    /// first. The reader must not be used after an error.
     pub fn take(&mut self, input: &mut &[u8]) -> Result<Option<Piece>, BackupError> {
         loop {
             if self.stage == Stage::Ended {
@@ -300,7 +300,7 @@ impl Reader {
         Ok(header)
     }
 
-    /// Returns the number of bytes consumed so far.
+    /// Returns the number of backup bytes that the reader has consumed so far.
     pub fn taken(&self) -> u64 {
         self.taken
     }

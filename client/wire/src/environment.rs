@@ -69,7 +69,7 @@ const KNOWN: [&str; 63] = [
     "WATCH_PROGRESS_MS",
     "WRITES_IN_FLIGHT_MAX",
     "WRITE_BYTES_IN_FLIGHT_MAX",
-    // The CLI's settings.
+    // The environment variables that configure the `balsa` CLI.
     "CA",
     "ENDPOINTS",
     "TOKEN",
@@ -191,7 +191,7 @@ mod tests {
             ("ENDPOINT", Some("ENDPOINTS")),
             ("LOG_LEVEL", Some("LOG_FILTER")),
             ("PORT", Some("LISTEN")),
-            ("TIMEOUT_MS", None), // no suggestion, because several settings match
+            ("TIMEOUT_MS", None), // no name is suggested for this unknown variable, because several settings match it
             ("PASSWORD", None),
         ] {
             assert_eq!(similar(name), meant, "{name}");

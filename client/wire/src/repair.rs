@@ -48,7 +48,7 @@ pub struct RecoveryAnswer {
     /// `outgoing`.
     #[serde(default)]
     pub outgoing: Vec<String>,
-    /// The ID of the new cluster, or `None` after a dry run.
+    /// The ID of the cluster that the recovery created, or `None` after a dry run.
     pub new_cluster: Option<String>,
     /// The recovered node's ID in the new cluster.
     pub new_node: Option<String>,
@@ -61,13 +61,13 @@ pub struct RestorationAnswer {
     pub backup: crate::backup::Header,
     /// The length of the backup, in bytes.
     pub bytes: u64,
-    /// The owner's name for each access token that restoring the backup makes valid again.
+    /// For each access token that restoring the backup makes valid again, the caller name that the token authenticates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub token_owners: Vec<String>,
-    /// The revision at which the new cluster begins.
+    /// The store revision at which the cluster restored from the backup begins.
     pub new_revision: u64,
-    /// The ID of the new cluster, or `None` after a dry run.
+    /// The ID of the cluster that the restore created, or `None` after a dry run.
     pub new_cluster: Option<String>,
-    /// The ID of the new cluster's only node.
+    /// The ID of the restored cluster's only node.
     pub new_node: Option<String>,
 }

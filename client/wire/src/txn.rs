@@ -108,13 +108,13 @@ pub struct RangeOp {
     /// The prefix of the keys to read.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The inclusive start of the range.
+    /// The inclusive start of the key range to read.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
-    /// The exclusive end of the range.
+    /// The exclusive end of the key range to read.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// The maximum number of items to return. Defaults to the highest allowed limit.
+    /// The maximum number of keys that the range read returns. Defaults to the highest allowed limit.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
 }
@@ -127,7 +127,7 @@ pub struct TxnAnswer {
     pub succeeded: bool,
     /// The store's revision after the transaction.
     pub revision: u64,
-    /// One result for each operation that was run.
+    /// One result for each operation that the transaction ran.
     pub results: Vec<OpResult>,
 }
 
@@ -142,7 +142,7 @@ pub enum OpResult {
     Put(KeyOp),
     /// The key was deleted, or did not exist.
     Delete(Deleted),
-    /// The contents of the range before the transaction.
+    /// The contents of the requested key range before the transaction.
     Range(Items),
 }
 
@@ -160,9 +160,9 @@ pub struct Deleted {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Items {
-    /// The items, in ascending order of their keys.
+    /// The key-value items in the requested range, in ascending order of their keys.
     pub items: Vec<Item>,
-    /// Whether the range has more keys than were returned.
+    /// Whether the requested key range has more keys than were returned.
     pub more: bool,
 }
 

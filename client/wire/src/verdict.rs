@@ -156,7 +156,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Describes the fault, as the predicate of a sentence about the member.
+    /// Describes a member's fault as a phrase that follows the member's name, such as "has a full disk and acknowledges
+    /// no writes".
     pub fn describe(self) -> &'static str {
         match self {
             Fault::DiskFull => "has a full disk and acknowledges no writes",
@@ -202,7 +203,7 @@ pub fn judge(seen: &ClusterAnswer, standing: &[Standing], place: &Place) -> (Ver
     assess(seen, standing, &Diagnostics::default(), place)
 }
 
-/// Derives the verdict and the findings from a node's view of the cluster.
+/// Derives the overall health verdict and the findings (detected problems) from a node's view of the cluster.
 ///
 /// Only healthy voters count towards fault tolerance, and towards calling an action safe.
 pub fn assess(
@@ -301,8 +302,8 @@ fn without_leader(
     (Verdict::new(Tone::Bad, "Writes have stopped: this node cannot reach a quorum.", text), findings)
 }
 
-/// Builds the verdict for a cluster that has no leader while the voters in `low` are short of disk space. A node that
-/// cannot write its log can neither lead nor vote.
+/// Builds the health verdict for a cluster that has no leader while the voters in `low` are short of disk space. A node
+/// that cannot write its log can neither lead nor vote.
 fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<Finding>) {
     let are = if low.len() == 1 { "disk is" } else { "disks are" };
     let text =
@@ -323,7 +324,7 @@ fn heard_ago(standing: &[Standing], member: &Member) -> Option<u64> {
     standing.iter().find(|standing| standing.id == member.id)?.heard_ms_ago
 }
 
-/// Counts of voters, as seen by a node that knows a leader.
+/// The voter counts that determine the cluster's fault tolerance, as seen by a node that knows a leader.
 struct VoterCounts {
     all: usize,
     /// The size of a quorum.
@@ -610,7 +611,8 @@ fn steps_for_unreachable(silent: &[&Member], place: &Place, answering: Option<&M
     steps
 }
 
-/// Returns the flags that make a node reachable at `address`. `prefix` selects the client port or the peer port.
+/// Returns the command-line flags that make a node reachable at `address`. `prefix` selects the client port or the peer
+/// port.
 fn address_flags(prefix: &str, address: &str) -> String {
     match host_and_port(address) {
         Some((host, port)) if address.parse::<SocketAddr>().is_err() => {
@@ -638,8 +640,8 @@ fn step_for_recovery(place: &Place) -> Step {
     }
 }
 
-/// Returns the steps that free disk space. `low` lists the members whose disks are nearly full, and is empty if only
-/// the quota is reached.
+/// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly full, and is
+/// empty if only the storage quota is reached.
 fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
     let step = |text: &str, run: &str| Step { text: text.to_owned(), run: run.to_owned() };
     let mut steps = steps_to_enlarge(low, place);

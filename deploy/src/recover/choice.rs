@@ -21,7 +21,7 @@ pub(super) struct Choice {
     pub(super) abandoned: Vec<String>,
     /// The slots (Pod ordinals) whose data is archived, so that their nodes join as new members.
     pub(super) aside: Vec<u32>,
-    /// The size of the old cluster, inferred from the volumes.
+    /// The number of members of the cluster that lost its quorum, inferred from the volumes.
     size: u32,
     /// The minimum replica count that gives each voter with a surviving volume its Pod.
     size_min: u32,
@@ -133,8 +133,8 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
         voters.iter().filter(there).count() > voters.len() / 2
     };
     let RecoveryAnswer { voters, outgoing, .. } = survivor.found;
-    // Always finish an interrupted recovery, even if the volumes form a quorum. Volumes with more recent data have
-    // already been ruled out.
+    // Always finish an interrupted recovery, even if the surviving volumes form a quorum. The earlier checks ensure
+    // that no volume has more recent data than the one that the recovery chose.
     let is_quorum = !survivor.begun && is_majority(voters) && (outgoing.is_empty() || is_majority(outgoing));
     let votes = |volume: &&Volume<'_>| {
         if is_quorum {

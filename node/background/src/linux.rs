@@ -56,7 +56,7 @@ pub fn preallocate(file: &File, len_bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Returns how often the calling thread has blocked.
+/// Returns the number of times that the calling thread has blocked (its voluntary context switches).
 pub(crate) fn times_blocked() -> u64 {
     sys::voluntary_switches()
 }

@@ -20,7 +20,7 @@ use balsa_raft::membership::Change;
 use balsa_raft::{Entry, Index, MembershipError, NodeId, Term};
 use std::collections::VecDeque;
 
-/// The source of an administrative request, which receives the response.
+/// The sender of an administrative request (a membership change or leadership transfer), who receives the response.
 enum Requester<T: Tickets> {
     /// A caller on this node. `failure` is the error to report if the administrative request times out while waiting
     /// for a retry.
@@ -73,7 +73,7 @@ const MAX_ADMIN_REQUESTS: usize = 64;
 /// A member counts as caught up if it is at most this many entries behind the leader's commit index.
 const NEARLY_ALL_ENTRIES: u64 = 256;
 
-/// The delay before retrying a request that ran into another membership change, in ms.
+/// The delay before retrying an administrative request that found another membership change in progress, in ms.
 const BUSY_RETRY_MS: u64 = 50;
 
 /// The catch-up target for members: the leader's commit index of one to two election timeouts ago. A member that has
@@ -220,8 +220,8 @@ impl<T: Tickets> Engine<T> {
         if !self.raft.is_leader() {
             return self.answer_admin(requester, AdminResult::NotLeader);
         }
-        // An uncommitted membership change may still be rolled back, so nothing is decided or reported as done until it
-        // commits.
+        // An uncommitted membership change may still be rolled back, so no further membership request is decided or
+        // reported as done until that change commits.
         let changes = !matches!(request, AdminRequest::TransferLeadership { .. });
         let outcome = match request.clone() {
             _ if changes && self.raft.is_changing_membership() => Decision::Rejected(AdminResult::Busy),

@@ -30,7 +30,7 @@ pub enum ApplyJob<T: Tickets> {
     Apply(VecDeque<Committed<T>>),
     /// Record that a flush has made the store durable up to this index.
     Flushed(u64),
-    /// Start a flush that deletes unreachable data, if there is any.
+    /// Start a flush of the store that deletes unreachable data (garbage collection), if there is any such data.
     Sweep,
     /// Renew the store's read view, so that data files replaced by compaction can be deleted.
     RenewView,
@@ -96,7 +96,7 @@ impl<T: Tickets> ApplyQueue<T> {
         }
     }
 
-    /// Returns whether the queue is empty.
+    /// Returns whether no job is queued for the store's writer.
     pub fn is_empty(&self) -> bool {
         self.urgent.is_empty() && self.others.is_empty()
     }
@@ -127,13 +127,13 @@ pub struct Outcome<T: Tickets> {
     pub receipt: Option<(NodeId, Answer)>,
     /// The reason why a snapshot offer or chunk was rejected.
     pub refused: Option<String>,
-    /// The number of snapshot bytes that were accepted.
+    /// The number of bytes of an incoming snapshot that the job accepted.
     pub taken_bytes: usize,
-    /// A follow-up job that must run before any other queued job.
+    /// A follow-up job for the store's writer, which must run before any other queued job.
     pub next: Option<ApplyJob<T>>,
 }
 
-/// The kind of change that a job made visible to readers.
+/// The kind of change that a job of the store's writer made visible to the store's readers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Published {
     /// Log entries were applied. Holds the lock requests whose state changed; see

@@ -137,8 +137,8 @@ impl ApplyStage {
         let mut messages = Vec::new();
         while let Some(Committed { entry, origin }) = committed.pop_front() {
             if entry.index.0 <= self.store.applied_index() {
-                // A snapshot installed since this entry was queued already covers the entry, so this node does not know
-                // the write's result.
+                // A snapshot that was installed while this log entry was queued already includes the entry, so this
+                // node does not know the result of the entry's write.
                 match origin {
                     Some(Origin::Local(ticket)) => {
                         let error = WriteError::Unknown {
@@ -190,7 +190,8 @@ impl ApplyStage {
     fn maybe_note_digest(&mut self, index: Index) {
         for (interval, checkpoint) in DIGEST_INTERVALS.iter().zip(&mut self.checkpoints) {
             if !index.0.is_multiple_of(*interval) {
-                break; // longer digest intervals are multiples of this one, so they cannot match either
+                // Longer digest intervals are multiples of this interval, so they cannot divide the log index either.
+                break;
             }
             *checkpoint = Some(Checkpoint { index, digest: self.store.position().digest });
         }

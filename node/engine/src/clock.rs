@@ -20,7 +20,8 @@ pub struct ClusterClock {
     leading: Option<Leading>,
 }
 
-/// The state with which a leader advances cluster time.
+/// The state that a leader needs to advance cluster time: when its leadership began, and the newest timestamp that it
+/// issued.
 #[derive(Debug)]
 struct Leading {
     /// The local monotonic time at which this node became leader. `base_ms` is the cluster time at that moment.
@@ -88,7 +89,7 @@ impl ClusterClock {
         self.leading = None;
     }
 
-    /// Returns the timestamp for a command that is proposed now.
+    /// Returns the cluster timestamp for a command that is proposed now.
     pub fn stamp(&mut self, now_ms: u64) -> u64 {
         // Re-read the log's newest timestamp, because the timestamps of entries that follow a snapshot may be recorded
         // only after this node has become leader.

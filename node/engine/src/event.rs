@@ -48,9 +48,9 @@ pub enum Event<T: Tickets> {
     },
     /// An operator has requested a membership change or leadership transfer.
     Admin {
-        /// Identifies the caller in the response.
+        /// Identifies the caller in the response to the administrative request.
         ticket: T::Admin,
-        /// The requested change.
+        /// The requested membership change or leadership transfer.
         request: AdminRequest,
         /// The request's deadline, in ms on the engine's clock.
         deadline_ms: u64,
@@ -88,7 +88,7 @@ pub enum Event<T: Tickets> {
         /// The store's hints about maintenance that a leader should propose, such as lease expiry and compaction.
         hints: LeaderHints,
     },
-    /// The store is durable up to this index, so recovery no longer needs the log up to there.
+    /// The store is durable up to this log index, so crash recovery no longer needs the log entries up to that index.
     Flushed(Index),
     /// The store has opened a snapshot to send to a peer.
     SnapshotBegun {
@@ -124,7 +124,8 @@ pub enum Event<T: Tickets> {
     },
     /// The driver has measured disk usage.
     Space(Space),
-    /// A synced test write to the disk has ended, or is still in progress.
+    /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or still be
+    /// in progress.
     DiskProbed {
         /// How long the test write to the disk has taken so far, in ms, or `u64::MAX` if it failed.
         took_ms: u64,
@@ -147,7 +148,7 @@ pub enum Effect<T: Tickets> {
     Log(LogJob),
     /// Apply these contiguous committed entries to the store, then respond to the callers that are waiting for them.
     Apply(Vec<Committed<T>>),
-    /// Respond to a write.
+    /// Respond to a client's write request.
     ReplyWrite(T::Write, Result<Reply, WriteError>),
     /// Respond to a read. `Ok` means that reading the local store is now linearizable.
     ReplyRead(T::Read, Result<(), ReadError>),
@@ -216,7 +217,7 @@ pub enum OfferDecision {
 pub enum LogJob {
     /// Append to the log. [`Event::Persisted`] reports when the write is durable.
     Persist {
-        /// Identifies this write in [`Event::Persisted`].
+        /// The token that identifies this log write when [`Event::Persisted`] reports it as durable.
         token: PersistToken,
         /// The Raft term and vote to persist, if they changed.
         hard_state: Option<HardState>,
@@ -230,7 +231,7 @@ pub enum LogJob {
 }
 
 impl LogJob {
-    /// Returns the number of entries that the job appends.
+    /// Returns the number of entries that the job appends to the Raft log.
     pub fn entries(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.len(),
@@ -238,7 +239,7 @@ impl LogJob {
         }
     }
 
-    /// Returns the total size of the entries that the job appends, in bytes.
+    /// Returns the total size of the entries that the job appends to the Raft log, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.iter().map(Entry::size_bytes).sum(),

@@ -57,7 +57,8 @@ struct LeaderView {
     /// The leader's last log index as of at least [`GRACE_MS`] ago. A member that has not reached this index counts as
     /// behind.
     overdue: Index,
-    /// The next log index that members must reach to not count as behind (`overdue`), and when it takes effect.
+    /// The log index that will replace `overdue` as the index that members must reach to not count as behind. The
+    /// replacement happens at `next_overdue_ms`.
     next_overdue: Index,
     next_overdue_ms: u64,
 }
@@ -106,7 +107,7 @@ impl Health {
         &self.own
     }
 
-    /// Drops the health reports of all nodes except `others`.
+    /// Drops the health reports of all nodes that are not in the set `others`.
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.reports.retain(|id, _| others.contains(id));
     }

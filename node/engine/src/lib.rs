@@ -127,7 +127,7 @@ pub struct EngineConfig {
 enum LeaderRoute {
     /// This node is the leader.
     Here,
-    /// This peer is the leader, and the connection to it is open.
+    /// The leader is the peer with this ID, and this node has an open connection to it.
     Peer(NodeId),
     /// No leader is known, or this node has no connection to the leader.
     None,
@@ -143,8 +143,8 @@ pub struct Engine<T: Tickets> {
     now_ms: u64,
     ticks: u64,
     applied: Index,
-    /// A leader's term, and its commit index when this node first heard from that leader. The node has caught up once
-    /// it has applied that index, and the field never changes afterwards.
+    /// The catch-up target: a leader's term, and its commit index when this node first heard from that leader. The node
+    /// has caught up once it has applied that index, and the target never changes afterwards.
     catch_up_to: Option<(Term, Index)>,
     /// The highest commit index that any leader has announced. It is ahead of the Raft core's commit index while this
     /// node lags, but can be lower on a leader, which receives no announcements.
@@ -165,7 +165,7 @@ pub struct Engine<T: Tickets> {
     storage: Storage,
     health: Health,
     expiry: Expiry,
-    /// Raft messages that may be sent only after the log write with this token is durable, oldest first.
+    /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest first.
     awaiting_persist: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
     writes: Writes<T>,
     reads: Reads<T>,
@@ -316,7 +316,8 @@ impl<T: Tickets> Engine<T> {
             self.maybe_promote();
             self.maybe_raise_level();
             self.maybe_transfer_for_disk_space();
-            self.status_changed = true; // log indexes and replication lag change constantly
+            // Republish the node's status, because its log indexes and replication lag change constantly.
+            self.status_changed = true;
         }
     }
 
@@ -389,8 +390,8 @@ impl<T: Tickets> Engine<T> {
         match message {
             PeerMessage::Raft(_) => self.raft.handle_unreachable(to),
             PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(id),
-            // Other unsent messages need no handling: read requests are retried on a timer, and if a response is lost,
-            // the requesting node times out.
+            // Only Raft messages and forwarded writes need handling when they cannot be sent: read requests are retried
+            // on a timer, and if a response is lost, the requesting node times out.
             _ => {}
         }
     }
@@ -406,8 +407,8 @@ impl<T: Tickets> Engine<T> {
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
         if index < self.applied {
-            // Ignore a late `Applied` event: later entries were already applied inline, and the store's hints from
-            // those entries are newer.
+            // Ignore a late `Applied` event: later entries were already applied without going through the job queue,
+            // and the store's maintenance hints from those entries are newer.
             return;
         }
         self.applied = index;
@@ -460,7 +461,8 @@ impl<T: Tickets> Engine<T> {
         self.stopping =
             Some(Stopping { deadline_ms: self.now_ms + self.config.handover_ms, handed_over: false });
         if self.raft.is_leader() {
-            // If no member can take over leadership, the handover deadline ends the wait.
+            // Ignore a failed leadership transfer: if no member can take over, the shutdown continues at the handover
+            // deadline.
             let _ = self.raft.transfer_leadership(None);
         }
     }

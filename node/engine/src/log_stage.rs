@@ -125,7 +125,8 @@ impl LogStage {
         Ok(())
     }
 
-    /// Marks the end of the log's durable data. The driver calls this when no job has arrived for a while.
+    /// Writes a marker at the end of the log's durable data. The driver calls this method when no log job has arrived
+    /// for a while.
     pub fn idle(&mut self) -> Result<(), LogError> {
         self.is_preallocation_paused = false;
         self.log.mark()

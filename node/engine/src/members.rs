@@ -44,7 +44,7 @@ pub(super) struct Members {
     builds: BTreeMap<NodeId, Build>,
     /// Nodes whose self-reported address is not in this node's membership. Bounded by [`MAX_INTRODUCED`].
     introduced: BTreeMap<NodeId, Introduced>,
-    /// Former members that are still connected.
+    /// Former members to which this node is still connected.
     leaving: BTreeMap<NodeId, Leaving>,
     /// The index of the last committed membership entry that has been processed.
     settled: Index,
@@ -65,7 +65,7 @@ pub(super) struct Members {
 struct Introduced {
     /// The peer address that the node reported.
     address: String,
-    /// Set after a vote request: the time until which the node is treated as a candidate.
+    /// The time until which the node is treated as an election candidate. Set when the node requests a vote.
     candidate_until_ms: Option<u64>,
 }
 
@@ -138,8 +138,8 @@ impl<T: Tickets> Engine<T> {
         }
         members.leaving.retain(|id, _| self.directory.get(*id).is_none());
         members.heard_ms.retain(|id, _| ids.contains(id));
-        // Keep the state of connected non-members too: they report their software build only once, and may be about to
-        // join.
+        // Keep the build, disk and health reports of connected nodes that are not members too: such nodes report their
+        // software build only once, and may be about to join.
         let known: BTreeSet<NodeId> = ids.union(&self.connected).copied().collect();
         members.builds.retain(|id, _| known.contains(id));
         self.storage.keep(&known);
@@ -310,7 +310,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_introduction(&mut self, from: NodeId, peer_address: String, build: Build) {
         let is_member = self.other_members().contains(&from);
         if is_member || self.members.builds.len() < BUILDS_MAX {
-            // Record the builds of non-members too, because a node with an empty log knows no members yet.
+            // Record the software builds of non-members too, because a node with an empty log knows no members yet.
             self.members.builds.insert(from, build);
         }
         if peer_address.is_empty() || self.directory.was_removed(from) {
