@@ -22,7 +22,7 @@ pub struct StoreConfig {
     /// How long to keep history, in milliseconds of cluster time. The leader proposes compaction of older revisions. 0 (the
     /// default): no limit.
     pub history_age_ms: u64,
-    /// The minimum number of rows that each flush sweeps for garbage. Default 10,000.
+    /// The minimum number of rows that each memtable flush scans for garbage left by compaction. Default 10,000.
     pub sweep_rows: usize,
     /// *Replicated.* How long the reply to an idempotency key is kept, in milliseconds of cluster time. Default 600,000.
     pub reply_ttl_ms: u64,

@@ -12,7 +12,7 @@ pub struct RowStoreError {
     pub call: &'static str,
     /// The row store's error message.
     pub message: String,
-    /// Whether the call failed because the disk is full. If so, nothing has changed.
+    /// Whether the row store call failed because the disk is full. If so, nothing has changed.
     pub no_room: bool,
 }
 
@@ -78,7 +78,7 @@ pub enum ApplyError {
     /// The entry is not a command that this build can decode.
     #[error("entry {index} cannot be applied: {source}")]
     Undecodable {
-        /// The entry's index.
+        /// The index of the log entry that could not be decoded.
         index: u64,
         /// The error from decoding the command.
         source: DecodeError,
@@ -86,7 +86,7 @@ pub enum ApplyError {
     /// The command contains a condition or a request id that this build does not know.
     #[error("entry {index} contains {what} that this build does not know: upgrade this node")]
     Unknown {
-        /// The entry's index.
+        /// The index of the log entry that could not be applied.
         index: u64,
         /// The part of the command that this build does not know.
         what: &'static str,
@@ -96,17 +96,17 @@ pub enum ApplyError {
         "entry {index} raises the feature level to {level}, but this build supports {known}: upgrade this node"
     )]
     FeatureLevel {
-        /// The entry's index.
+        /// The index of the log entry that raises the feature level.
         index: u64,
         /// The feature level that the command sets.
         level: u32,
         /// The highest feature level that this build supports.
         known: u32,
     },
-    /// The state could not be read.
+    /// The store's state could not be read while applying a log entry.
     #[error("entry {index} cannot be applied: {source}")]
     Store {
-        /// The entry's index.
+        /// The index of the log entry that was being applied.
         index: u64,
         /// The error from reading the state.
         source: StoreError,

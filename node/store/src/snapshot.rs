@@ -32,7 +32,8 @@ const TOTALS_BYTES: usize = 32;
 /// Received rows are passed to the row store in batches of about this size.
 const STAGE_BYTES: usize = 16 << 20;
 
-/// The totals of a snapshot, which both the sender and the receiver compute.
+/// The running totals of a snapshot's chunks. The sender and the receiver both compute them, so that the receiver can
+/// verify the transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Totals {
     rows: u64,
@@ -97,7 +98,7 @@ impl SnapshotSource {
         self.starts.len() as u32
     }
 
-    /// Returns the position of the state in the snapshot.
+    /// Returns the log index, revision and other counters of the state in the snapshot.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -193,7 +194,7 @@ pub struct SnapshotSink {
     pending: Vec<(Bytes, Bytes)>,
     pending_bytes: usize,
     meta: Option<Bytes>,
-    /// The owner of each access token received so far in the snapshot.
+    /// The caller name of each access token received so far in the snapshot.
     token_owners: Vec<String>,
     drops_tokens: bool,
     /// The snapshot's log index, which arrives in the last chunk.
@@ -220,7 +221,7 @@ impl SnapshotSink {
         Self { drops_tokens: true, ..self }
     }
 
-    /// Returns the owner's name for each access token received so far in the snapshot.
+    /// Returns the caller name of each access token received so far in the snapshot.
     pub fn token_owners(&self) -> &[String] {
         &self.token_owners
     }
@@ -230,7 +231,7 @@ impl SnapshotSink {
         Self::new(Box::new(Discarded))
     }
 
-    /// Returns the sequence number of the chunk to send next, from 0.
+    /// Returns the sequence number of the snapshot chunk that the receiver expects next, from 0.
     pub fn wanted_sequence(&self) -> u32 {
         self.sequence
     }
@@ -244,7 +245,7 @@ impl SnapshotSink {
         Ok(Some((durable.position, durable.live_keys)))
     }
 
-    /// Returns whether the last chunk has arrived.
+    /// Returns whether the snapshot's last chunk has arrived.
     pub fn is_complete(&self) -> bool {
         self.index.is_some()
     }

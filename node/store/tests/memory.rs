@@ -94,7 +94,7 @@ fn expired_leases_and_locks_leak_no_memory() {
         bench.round();
         *in_use = pieces();
     }
-    // Lock-free maps free memory with a delay.
+    // Allow a little growth in live allocations, because lock-free maps free memory with a delay.
     let grown = after[3] - after[1];
     assert!(grown < KEYS as i64 / 10, "{grown} more pieces of memory after two rounds: {after:?}");
 }

@@ -136,7 +136,7 @@ async fn a_token_works_as_basic_or_bearer_until_it_is_revoked_or_expires() {
     assert_eq!(closed.ask(&caller, "GET", "/v1/kv/a/1", "").await, (401, "credentials_invalid".into()));
 }
 
-/// The error is the same whether or not the key exists, so that it does not reveal the key's existence.
+/// The permission error is the same whether or not the key exists, so that it does not reveal the key's existence.
 #[tokio::test]
 async fn requests_outside_the_callers_prefix_are_forbidden() {
     let closed = SecureServer::start().await;
@@ -333,7 +333,7 @@ async fn deleting_a_built_in_role_only_resets_it() {
     let closed = SecureServer::start().await;
     let role: Value = closed.as_admin("GET", "/v1/roles/anonymous", "").await.json();
     assert_eq!(role, json!({ "role": "anonymous", "allow": [], "members": [] }));
-    // Read, modify and write the role, as `balsa role put admin --member ops` does.
+    // Read, modify and write the `admin` role, as `balsa role put admin --member ops` does.
     let read: Value = closed.as_admin("GET", "/v1/roles/admin", "").await.json();
     let changed = json!({ "allow": read["allow"], "members": ["ops"] }).to_string();
     assert_eq!(closed.as_admin("PUT", "/v1/roles/admin", &changed).await.status, 200);

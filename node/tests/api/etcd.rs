@@ -252,7 +252,7 @@ async fn large_reads_are_rejected_while_earlier_responses_are_unread() {
     assert_eq!(put.status, 200, "the outcome of a write is always told");
 }
 
-/// A put that returns the previous value.
+/// A protobuf request for a put that returns the key's previous value.
 #[derive(Clone, PartialEq, Message)]
 struct Swap {
     #[prost(string, tag = "1")]
@@ -379,7 +379,7 @@ async fn an_idle_http2_connection_acknowledges_pings() {
     let server = start().await;
     let mut stream = TcpStream::connect(server.etcd).await.unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    // Ping several times, because the first ack may be flushed together with the SETTINGS frame.
+    // Send several HTTP/2 pings, because the server may flush the first ack together with its SETTINGS frame.
     for number in 0..3 {
         let ping = |flags| [&[0, 0, 8, 6, flags, 0, 0, 0, 0][..], &[number; 8]].concat();
         stream.write_all(&ping(0)).await.unwrap();

@@ -24,7 +24,7 @@ pub use txn::*;
 /// The size of an encoded command's header: the feature level and the timestamp.
 const HEADER_BYTES: usize = 9;
 
-/// Encodes a command for the log, with the time not yet stamped.
+/// Encodes a command for the Raft log. The leader fills in the timestamp later.
 pub fn encode(command: &Command) -> Bytes {
     encode_at(command.required_level(), command)
 }
@@ -59,7 +59,7 @@ pub fn stamp_of(encoded: &[u8]) -> u64 {
     }
 }
 
-/// Returns the feature level that an encoded command needs; 0 if the bytes are not a command.
+/// Returns the feature level (state machine version) that an encoded command needs; 0 if the bytes are not a command.
 pub fn level_of(encoded: &[u8]) -> u32 {
     encoded.first().copied().unwrap_or_default().into()
 }
@@ -281,7 +281,7 @@ impl Operation {
         }
     }
 
-    /// Returns whether the cluster proposes this operation itself.
+    /// Returns whether the cluster proposes this operation itself, rather than on behalf of a client.
     pub(crate) fn is_internal(&self) -> bool {
         matches!(self, Operation::Compact(_) | Operation::SetFeatureLevel(_) | Operation::Expire(_))
     }
@@ -362,7 +362,7 @@ pub struct Delete {
 /// A precondition, from `If-Match` or `If-None-Match`. It compares the revision of the key's last change.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Condition {
-    /// The kind of condition. After decoding, `None` means that this build does not know it.
+    /// The kind of precondition. After decoding, `None` means that this build does not know the kind.
     #[prost(oneof = "ConditionKind", tags = "1, 2, 3")]
     pub kind: Option<ConditionKind>,
 }
@@ -447,7 +447,7 @@ pub enum CommandResult {
     /// All keys were deleted.
     #[prost(message, tag = "3")]
     Clear(ClearDone),
-    /// The condition was not met; nothing was changed.
+    /// The write's precondition was not met; nothing was changed.
     #[prost(message, tag = "4")]
     PreconditionFailed(PreconditionFailed),
     /// A session was opened.
@@ -462,7 +462,7 @@ pub enum CommandResult {
     /// Rejected: the table of replies recorded for retries is full. No reply was evicted.
     #[prost(message, tag = "8")]
     ReplyTableFull(Nothing),
-    /// History is compacted up to this revision.
+    /// History is compacted up to the revision that this reply contains.
     #[prost(message, tag = "9")]
     Compacted(Compact),
     /// The current feature level.
@@ -607,7 +607,7 @@ pub struct ClearDone {
     pub revision: u64,
 }
 
-/// The condition was not met.
+/// The precondition of a put or delete was not met.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PreconditionFailed {
     /// The key's revision, or 0 if the key does not exist.

@@ -94,7 +94,7 @@ pub enum TxnTest {
 /// A value that a transaction's condition compares with a key's value.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnValue {
-    /// The expected bytes.
+    /// The bytes that the key's value must equal.
     #[prost(bytes = "bytes", tag = "1")]
     pub value: Bytes,
     /// `true`: only a JSON value matches. `false`: only a raw value matches, of any content type.
@@ -105,7 +105,7 @@ pub struct TxnValue {
 /// An operation of a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnOp {
-    /// The kind of operation. After decoding, `None` means that this build does not know it.
+    /// The kind of operation. After decoding, `None` means that this build does not know the operation.
     #[prost(oneof = "TxnOpKind", tags = "1, 2, 3, 4")]
     pub kind: Option<TxnOpKind>,
 }
@@ -178,7 +178,7 @@ pub struct RangeDeleted {
     /// The number of deleted keys.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
-    /// The first key of the range that was not deleted, if any.
+    /// The first key of the range that was not deleted because the deletion reached its limit, if any.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub next: Option<Bytes>,
     /// The store's revision.
@@ -203,7 +203,7 @@ pub struct TxnDone {
 /// The result of one operation of a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnResult {
-    /// The kind of result. After decoding, `None` means that this build does not know it.
+    /// The kind of result. After decoding, `None` means that this build does not know the result.
     #[prost(oneof = "TxnResultKind", tags = "1, 2, 3, 4")]
     pub kind: Option<TxnResultKind>,
 }
@@ -220,7 +220,7 @@ pub enum TxnResultKind {
     /// Whether the key to delete existed.
     #[prost(bool, tag = "3")]
     Delete(bool),
-    /// The items in the range.
+    /// The keys and values that a range read returned.
     #[prost(message, tag = "4")]
     Range(TxnItems),
 }
@@ -239,7 +239,7 @@ pub struct TxnItems {
     /// The items, in ascending key order.
     #[prost(message, repeated, tag = "1")]
     pub items: Vec<TxnItem>,
-    /// Whether the range has more items.
+    /// Whether the key range has more items than the read returned.
     #[prost(bool, tag = "2")]
     pub more: bool,
 }

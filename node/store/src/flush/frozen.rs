@@ -26,7 +26,7 @@ pub(crate) struct Frozen {
     pub(crate) guesses: Vec<Bytes>,
     pub(crate) clears: Vec<ClearChange>,
     pub(crate) key_count: KeyCountDelta,
-    /// The position of the state after the memtable's last log entry.
+    /// The store's log index, revision and other counters after the memtable's last log entry.
     pub(crate) position: Position,
     /// The approximate memory usage, in bytes.
     pub(crate) bytes: usize,
@@ -83,7 +83,7 @@ impl Frozen {
     }
 }
 
-/// Counts the keys that were assumed to be new, but already existed.
+/// Counts the keys that a put assumed to be new without looking them up, but that already existed.
 pub(crate) fn wrong_guesses(
     guesses: &[Bytes],
     floor: u64,

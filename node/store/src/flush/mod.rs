@@ -49,7 +49,7 @@ pub struct FlushJob {
     pub(crate) frozen: Arc<Frozen>,
     /// Memory from the previous flush, which this job frees.
     pub(crate) retired: Cell<Option<Retired>>,
-    /// The minimum number of rows to check for removal.
+    /// The minimum number of rows that this flush scans for garbage.
     pub(crate) sweep_rows: usize,
 }
 
@@ -98,7 +98,7 @@ impl FlushJob {
         // Take the row store snapshot only now: a flush that waits for disk space must not pin obsolete files.
         let beneath = &*self.row_store.snapshot();
         let changes = self.resolve(beneath)?;
-        // Remove rows at least as fast as new ones arrive, or history would grow.
+        // Remove garbage rows at least as fast as new rows arrive, or the history on disk would keep growing.
         let budget = Budget {
             rows: self.sweep_rows.max(2 * self.frozen.changes),
             bytes: SWEEP_BYTES.max(2 * self.frozen.bytes),
@@ -116,7 +116,7 @@ impl FlushJob {
             changes.keys.iter().map(KeyChange::row).chain(changes.history.iter().map(HistoryChange::row));
         let mut rows = Merge { keyspace: keyspace.peekable(), system: system.into_iter().peekable() };
         self.row_store.ingest(&mut rows)?;
-        // The rows have been ingested, so a failure from here on must not be retried.
+        // The flushed rows are already in the row store, so the flush must not be retried if a later step fails.
         self.row_store.persist().map_err(|error| RowStoreError { no_room: false, ..error })?;
         if let Some((clear, _)) = &durable.sweep.clear {
             self.row_store

@@ -19,7 +19,7 @@ pub(super) enum Stage {
     /// The flush has ended with this new durable state, or with `None` if it failed. The writer does not read this
     /// state back from the row store, because that could block on an fsync.
     Ended(Option<Durable>),
-    /// The flush must not run, because a snapshot is replacing the state.
+    /// The flush must not run, because a received snapshot is replacing the store's state.
     Abandoned,
 }
 

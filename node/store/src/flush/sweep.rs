@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     pub(crate) removed: Vec<Bytes>,
 }
 
-/// The approximate number of rows and bytes that one flush may scan.
+/// The approximate number of rows and bytes that one flush may scan for garbage.
 #[derive(Clone, Copy)]
 pub(crate) struct Budget {
     pub(crate) rows: usize,
@@ -53,7 +53,7 @@ pub(crate) fn plan(
     mut budget: Budget,
 ) -> Result<Plan, StoreError> {
     let mut plan = Plan { done: durable.sweep.clone(), removed: Vec::new() };
-    // History beyond the row store's revision cannot be scanned yet.
+    // Garbage collection scans only flushed history, so it cannot go beyond the row store's revision.
     let reachable = compacted.min(durable.position.revision);
     if plan.done.swept < reachable {
         plan.scan_history(row_store, reachable, &mut budget)?;
@@ -110,7 +110,7 @@ impl Plan {
         for row in row_store.scan(Bound::Included(&start), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let revision = rows::read_number(&row_key[1..])?;
-            // Never stop the scan between two changes of the same revision.
+            // Never stop the garbage scan between two changes of the same revision.
             if budget.is_spent() && revision > self.done.swept {
                 return Ok(());
             }
@@ -294,8 +294,8 @@ mod tests {
             let (row_key, row) = row.unwrap();
             let revision = rows::read_number(&row_key[1..]).unwrap();
             let row: HistoryRow = rows::decode(&row_key, row).unwrap();
-            // A change has no link to a previous deletion that was removed from both the key table and the history
-            // table.
+            // A change may lack the link to its key's previous change if that was a deletion which garbage collection
+            // has removed from both the key table and the history table.
             let at = (revision, row.key.clone());
             assert_eq!(row_key.len() > 9, history.shared.contains(&revision));
             let mut wanted = history.rows[&at].clone();
@@ -313,7 +313,7 @@ mod tests {
         late.extend(above.map(|(_, row)| (row.previous, row.key.clone())));
         assert!(found.is_superset(&readable) && found.is_subset(&late), "{found:?}, wanted are {readable:?}");
 
-        // A key has a row as long as any of its changes is readable.
+        // A key keeps its row in the key table as long as any of its changes is readable.
         let (start, end) = ([TABLE_KEYS], [TABLE_KEYS + 1]);
         let keys = snapshot.scan(Bound::Included(&start), Bound::Excluded(&end));
         let keys: BTreeSet<Bytes> = keys.map(|row| row.unwrap().0.slice(1..)).collect();

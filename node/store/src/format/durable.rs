@@ -13,7 +13,7 @@ use crate::position::Position;
 /// digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Sweep {
-    /// Everything superseded by changes up to this revision has been removed.
+    /// Garbage collection has removed all rows that were superseded by changes up to this revision.
     pub(crate) swept: u64,
     /// The rows hidden by the clear (delete-all) at this revision, and by earlier clears, have been removed.
     pub(crate) clear_swept: u64,

@@ -70,7 +70,7 @@ pub(crate) const TABLE_TOKENS: u8 = b'v';
 /// The key of the metadata row.
 pub(crate) const META_KEY: &[u8] = b"m";
 
-/// Returns the table with the bodies of the replies in `table`.
+/// Returns the table that holds the bodies of the large recorded replies in `table`.
 pub(crate) const fn body_table(table: u8) -> u8 {
     if table == TABLE_REPLIES { TABLE_REPLY_BODIES } else { TABLE_SESSION_BODIES }
 }
@@ -237,7 +237,7 @@ impl HistoryRow {
 /// A reply that is recorded for retries.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ReplyRow {
-    /// The fingerprint of the request.
+    /// A hash of the request, to detect a different request that reuses its ID.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) fingerprint: Bytes,
     /// The cluster time at which the reply was recorded, in milliseconds.

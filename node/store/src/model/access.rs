@@ -1,4 +1,4 @@
-//! The reference model of authorization, which tries every rule for every key.
+//! The reference model of authorization, which checks every permission rule against every key.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,8 @@ impl Model {
         if caller.token.is_empty() || is_valid { &caller.name } else { ANONYMOUS }
     }
 
-    /// Returns the first permission that the caller lacks on the keys and locks that would end with a lease or lock.
+    /// Returns the first permission that the caller lacks on the keys and locks that ending a lease or lock would
+    /// delete or release.
     pub(super) fn missing_for_effects(&self, command: &Command) -> Option<Forbidden> {
         let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
         let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));

@@ -24,7 +24,7 @@ pub struct ModelLease {
     pub of_key: bool,
     /// Whether the lease has expired or been revoked, but still has keys.
     pub ended: bool,
-    /// The name of the owner, or empty if the lease has no owner yet.
+    /// The name of the caller that owns the lease, or empty if the lease has no owner yet.
     pub owner: String,
     /// The lease's keys, with the revisions at which they were attached. A later clear (delete-all) makes an attachment
     /// stale.
@@ -34,7 +34,7 @@ pub struct ModelLease {
 /// A request in a lock's queue.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ModelLockRequest {
-    /// The lease that the request is attached to.
+    /// The lease that the lock request is attached to.
     pub lease: u64,
     /// The time to live of the lock request's lease.
     pub ttl_ms: u64,
@@ -46,9 +46,9 @@ pub struct ModelLockRequest {
     pub value: Bytes,
     /// Whether the request holds the lock.
     pub held: bool,
-    /// The name of the caller.
+    /// The name of the caller that requested the lock.
     pub owner: String,
-    /// The ID of the access token that the owner presented; empty: unknown.
+    /// The ID of the access token that the caller presented when it requested the lock; empty if unknown.
     pub token_id: String,
 }
 
@@ -305,7 +305,7 @@ impl Model {
         }
     }
 
-    /// Returns all lock requests in token order.
+    /// Returns all lock requests, ordered by fencing token.
     fn requests(&self) -> impl Iterator<Item = (u64, ModelLockRequest)> + use<> {
         let all = self.locks.values().flatten().map(|(token, request)| (*token, request.clone()));
         all.collect::<BTreeMap<_, _>>().into_iter()
@@ -491,7 +491,7 @@ impl Model {
         CommandResult::Txn(TxnDone { succeeded, revision: self.revision, results })
     }
 
-    /// Returns the tokens in a lock's queue, in order. The first one holds the lock.
+    /// Returns the fencing tokens in a lock's queue, in order. The first one holds the lock.
     pub fn lock(&self, name: &Bytes) -> Vec<u64> {
         self.locks.get(name).map(|queue| queue.keys().copied().collect()).unwrap_or_default()
     }

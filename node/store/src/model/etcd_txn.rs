@@ -69,7 +69,7 @@ fn unfit(why: RejectReason) -> CommandResult {
 }
 
 impl Executor<'_> {
-    /// Validates the operations of the chosen branch against the state before the transaction.
+    /// Validates the operations of the transaction's chosen branch against the state before the transaction.
     fn check(&self, steps: &[EtcdOp]) -> Result<(), CommandResult> {
         let Model { revision, compacted, keys, .. } = self.before;
         for step in steps {

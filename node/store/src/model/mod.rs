@@ -34,7 +34,7 @@ pub struct Model {
     pub cleared: u64,
     /// Leases by number.
     pub leases: BTreeMap<u64, ModelLease>,
-    /// The queues of locks by name and token. The first request holds the lock.
+    /// The lock queues, by lock name and fencing token. The first request in a queue holds the lock.
     pub locks: BTreeMap<Bytes, BTreeMap<u64, ModelLockRequest>>,
     /// The oldest readable revision.
     pub compacted: u64,
@@ -44,7 +44,7 @@ pub struct Model {
     pub feature_level: u32,
     /// Roles by name.
     pub roles: BTreeMap<String, Role>,
-    /// Tokens by ID.
+    /// Access tokens by ID.
     pub tokens: BTreeMap<String, ModelToken>,
     /// The index of the last log entry that changed roles or tokens.
     pub access: u64,
@@ -59,7 +59,7 @@ pub struct Model {
 /// A reply that is recorded for retries.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Recorded {
-    /// The fingerprint of the request.
+    /// A hash of the request, to detect a different request that reuses its ID.
     pub fingerprint: Bytes,
     /// The time at which the reply was recorded, in milliseconds of cluster time.
     pub recorded_ms: u64,
@@ -72,7 +72,7 @@ pub struct Recorded {
 pub struct ModelSession {
     /// The name of the caller that opened the session.
     pub owner: String,
-    /// The time of the last request, in milliseconds of cluster time.
+    /// The time of the session's last request, in milliseconds of cluster time.
     pub used_ms: u64,
     /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence number.
     pub lowest_unfinished: u64,

@@ -17,7 +17,8 @@ use crate::command::Span;
 const RANGES_MAX: usize = 256;
 /// A range's key count is not cached if the range's two bounds together exceed this size.
 const SPAN_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of changes to replay when updating a cached count. Beyond that, the keys are counted again.
+/// The maximum number of changes to replay when updating a range's cached key count. With more changes, the keys are
+/// counted again.
 const CHANGES_MAX: usize = 10_000;
 
 /// Cached key counts of ranges, oldest first. All views of a store share them.
@@ -76,7 +77,7 @@ impl CountCache {
         if all.len() >= RANGES_MAX {
             all.pop_front();
         }
-        // Copy the keys, which may be parts of a larger buffer.
+        // Copy the range's bounds, because they may be slices that keep a larger buffer in memory.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let span = Span { start: own(&span.start), end: span.end.as_ref().map(own) };
         all.push_back(CachedCount { span, revision, keys });

@@ -50,7 +50,7 @@ pub(crate) struct Resolved {
 }
 
 impl Values {
-    /// Returns `Wanted` if the flag is set, and `LeftOut` otherwise.
+    /// Converts a flag that says whether a read returns values: `Wanted` if it is set, and `LeftOut` otherwise.
     pub(crate) fn if_wanted(wanted: bool) -> Values {
         if wanted { Values::Wanted } else { Values::LeftOut }
     }
@@ -266,7 +266,8 @@ fn change_before(
     values: Values,
 ) -> Result<Option<Resolved>, StoreError> {
     while from.revision > revision {
-        // Only changes at or below the compacted revision are removed.
+        // Garbage collection removes only changes at or below the compacted revision, so a missing newer change means
+        // corruption.
         let row = change_row(row_store, from, key)?.ok_or_else(|| {
             StoreError::corrupt(format!("the change at revision {} is missing", from.revision))
         })?;
@@ -321,7 +322,7 @@ pub(crate) fn resolve(
     })
 }
 
-/// Returns the `create_revision` and `version` of a change, given the key's row in the layers beneath.
+/// Returns the `create_revision` and `version` of a memtable change, given the key's row in the older layers.
 pub(crate) fn resolve_counters(counters: Counters, beneath: Option<&KeyRow>) -> (u64, u64) {
     match counters {
         Counters::Known { create_revision, version } => (create_revision, version),

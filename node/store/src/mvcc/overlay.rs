@@ -60,8 +60,8 @@ impl Newest {
 #[derive(Default)]
 pub(crate) struct Overlay {
     keys: SkipMap<OverlayKey, Chain>,
-    /// For each key's version [`Chain`], the position of its newest link. The position is updated after the link has
-    /// been pushed.
+    /// For each key, the position of the newest link in its version [`Chain`]. The position is updated after the link
+    /// has been pushed.
     chains: boxcar::Vec<AtomicUsize>,
     /// The links of all version chains. Each link is boxed, because the vector doubles its capacity.
     links: boxcar::Vec<Box<Link>>,
@@ -89,7 +89,7 @@ struct Link {
 /// An element of the list of changes in revision order.
 #[derive(Debug, Clone)]
 pub(crate) enum Ordered {
-    /// A change of a key. The two fields identify its row.
+    /// A change of a key. The key and the revision identify the change's row in the memtable.
     Key {
         /// The key.
         key: Bytes,
@@ -157,7 +157,7 @@ pub(crate) enum Counters {
         first: u64,
         delta: u64,
         floor: u64,
-        /// Whether this row increased the key count, on the assumption that the key did not exist.
+        /// Whether this put increased the store's key count, on the unchecked assumption that its key did not exist.
         guessed_new: bool,
     },
 }
@@ -268,8 +268,8 @@ impl Overlay {
     }
 }
 
-/// Returns the first bytes of a key as a number with the same order. This decides most comparisons in a search without
-/// dereferencing the key.
+/// Returns the first bytes of a key as a number that sorts like those bytes. Comparing these numbers decides most
+/// comparisons in a skip list search without dereferencing the key.
 fn prefix(key: &[u8]) -> u128 {
     let mut bytes = [0; PREFIX_BYTES];
     let count = key.len().min(PREFIX_BYTES);
@@ -373,7 +373,7 @@ impl<'a> Borrow<dyn AsKeyRef + 'a> for OverlayKey {
     }
 }
 
-/// Allocates small byte strings from chunks.
+/// An arena that allocates small byte strings from larger chunks of memory.
 #[derive(Default)]
 pub(crate) struct Arena {
     chunk: BytesMut,

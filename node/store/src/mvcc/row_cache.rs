@@ -67,18 +67,19 @@ impl CachedRows {
         Ok(row)
     }
 
-    /// Returns the snapshot for a read that may block on the disk.
+    /// Returns the row store snapshot for a read that may block on the disk.
     fn on_disk(&self) -> &dyn RowSnapshot {
         balsa_background::may_block();
         &*self.row_store
     }
 
-    /// Returns the snapshot without the cache, for long-lived readers.
+    /// Returns the row store snapshot without its row cache, for long-lived readers.
     pub(crate) fn snapshot(&self) -> Arc<dyn RowSnapshot> {
         Arc::clone(&self.row_store)
     }
 
-    /// Returns the cache, so that the flush thread can free it. Freeing it is too slow for the writer.
+    /// Returns the row cache, so that the flush thread can free it. Freeing the cache is too slow for the thread that
+    /// applies log entries.
     pub(crate) fn cache(&self) -> RowCache {
         Arc::clone(&self.cache)
     }

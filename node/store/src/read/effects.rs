@@ -13,7 +13,9 @@ impl View {
         Effects::new(&self.state.table, self.access(), &self.state.position, caller).check(operation)
     }
 
-    /// Returns whether an operation that passed [`View::check_effects`] is authorized correctly only from [`EFFECTS_LEVEL`] on.
+    /// Returns whether an operation that passed [`View::check_effects`] needs the cluster at feature level
+    /// [`EFFECTS_LEVEL`], because only then does the store correctly authorize its indirect effects through leases,
+    /// locks and sessions.
     pub fn needs_effects_level(&self, caller: Option<&Caller>, operation: &Operation) -> bool {
         let (table, access, position) = (&self.state.table, self.access(), &self.state.position);
         if position.level() >= EFFECTS_LEVEL {
@@ -44,7 +46,7 @@ impl View {
                     request.owner != effects.name && may_delete_more
                 })
             }
-            // An entry without a caller is always authorized again when it is applied.
+            // A log entry that names no caller is always authorized again when it is applied.
             Operation::GrantLease(_) => caller.is_none() && !may_write(Scope::Any),
             Operation::OpenSession(_) => {
                 !effects.rights.is_admin() && 2 * self.stats().sessions >= self.stats().session_limit

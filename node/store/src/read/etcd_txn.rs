@@ -26,7 +26,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// The memory limit for the keys that a transaction writes, or reads after a write. Every node needs this memory at the
 /// same time, and again when it replays the log.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
-/// The memory overhead of each buffered key.
+/// The memory overhead of each key that a transaction buffers.
 const BUFFERED_KEY_BYTES: usize = 256;
 /// A transaction in the Raft log may not start another range after scanning this many keys. That is about a second of
 /// work, during which all later entries wait.
@@ -45,7 +45,7 @@ fn buffered_bytes(key: &[u8], value: Option<&Value>) -> usize {
 /// An error that prevented an etcd transaction's operations from running.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdTxnError {
-    /// The operations are not valid in the current state.
+    /// The transaction's operations are not valid in the store's current state.
     #[error("the transaction is invalid in the current state: {0:?}")]
     RejectReason(RejectReason),
     /// The lease does not exist, or the caller may not use it.
@@ -145,12 +145,12 @@ pub(crate) fn compare_key(relation: Relation, given: &CompareTarget, value: Opti
 struct Pages<'a> {
     view: &'a View,
     revision: u64,
-    /// The remaining range, or `None` when the scan is complete.
+    /// The key range that remains to be scanned, or `None` when the scan is complete.
     left: Option<(Bound<Bytes>, Bound<&'a [u8]>)>,
 }
 
 impl<'a> Pages<'a> {
-    /// Returns the next page of at most `keys_max` keys. An empty page marks the end.
+    /// Returns the scan's next page of at most `keys_max` keys. An empty page marks the end of the scan.
     fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, HistoryError> {
         let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
         let scan = Scan { values, ..Scan::new(start.as_ref().map(|key| &key[..]), *end) };
@@ -161,7 +161,7 @@ impl<'a> Pages<'a> {
         Ok(page.items)
     }
 
-    /// Counts the remaining keys.
+    /// Counts the keys that the scan has not returned yet.
     fn count(self) -> Result<u64, HistoryError> {
         let Some((start, end)) = &self.left else { return Ok(0) };
         let scan = Scan::new(start.as_ref().map(|key| &key[..]), *end);
@@ -169,7 +169,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// Returns the bounds of a span, or `None` if it is empty.
+/// Returns the bounds of a key range, or `None` if the range is empty.
 fn bounds(span: &Span) -> Option<(Bound<Bytes>, Bound<&[u8]>)> {
     let start = Bound::Included(span.start.clone());
     match &span.end {
@@ -187,7 +187,7 @@ struct Executor<'a> {
     /// The memory usage of `written`, as counted by [`buffered_bytes`].
     buffered_bytes: usize,
     has_changed: bool,
-    /// The number of operations that have started.
+    /// The number of the transaction's operations that have started.
     steps: u32,
     /// The number of bytes that the transaction's results may still take.
     bytes_left: usize,
@@ -305,7 +305,7 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Returns the buffered writes within a span.
+    /// Returns the transaction's buffered writes within a key range.
     fn written_in<'s>(&'s self, span: &'s Span) -> impl Iterator<Item = (&'s Bytes, &'s Option<Value>)> {
         let from = self.written.range::<Bytes, _>(&span.start..);
         from.take_while(|(key, _)| span.contains(key)).map(|(key, write)| (key, &write.value))
@@ -389,7 +389,7 @@ impl<'a> Executor<'a> {
         Ok(EtcdDeleteDone { deleted, previous })
     }
 
-    /// Returns the keys of a span, including the buffered writes.
+    /// Returns the keys in a range, including the effects of the transaction's buffered writes.
     fn keys_in(&mut self, span: &Span, values: Values) -> Result<BTreeMap<Bytes, Value>, EtcdTxnError> {
         let mut found = BTreeMap::new();
         let mut bytes = self.buffered_bytes;
@@ -415,7 +415,7 @@ impl<'a> Executor<'a> {
         Ok(found)
     }
 
-    /// Counts the keys in a span, given that `seen` keys have been scanned and `rest` have not.
+    /// Counts the keys in a range, given that `seen` keys have been scanned and `rest` have not.
     fn count(&self, span: &Span, revision: u64, seen: u64, rest: Pages<'_>) -> Result<u64, EtcdTxnError> {
         if rest.left.is_none() {
             return Ok(seen);
@@ -428,7 +428,7 @@ impl<'a> Executor<'a> {
         Ok(count)
     }
 
-    /// Reads a range that has no buffered writes, page by page.
+    /// Reads a key range that the transaction has not written to, page by page.
     fn read_unchanged(&mut self, select: &Select) -> Result<Selection, EtcdTxnError> {
         let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
         let mut selector = Selector::new(select);
@@ -452,7 +452,8 @@ impl<'a> Executor<'a> {
         selector.count = self.count(&select.span, revision, selector.count, pages)?;
         self.charge_keys(selector.count);
         if let Some((last, _)) = selector.last_of_page() {
-            // The client will probably request the next page from this key.
+            // Cache the key count of the rest of the range, because the client will probably request the next page of
+            // results.
             let next = Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
             self.before.state.counts.insert(next, revision, selector.count - selector.limit as u64);
         }
@@ -487,9 +488,9 @@ pub(crate) struct Selection {
 /// Evaluates a [`Select`]: filters keys as they are scanned, then sorts them and applies the limit.
 pub(crate) struct Selector<'a> {
     select: &'a Select,
-    /// The number of items to collect before sorting.
+    /// The number of items that the range read collects before sorting them.
     first: usize,
-    /// The number of items to return after sorting.
+    /// The number of items that the range read returns after sorting them.
     limit: usize,
     /// The collected items, in key order.
     items: Vec<(Bytes, Value)>,
@@ -503,7 +504,7 @@ impl<'a> Selector<'a> {
         let limit = usize::try_from(select.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let is_sorted_later =
             !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
-        // Collecting one item beyond the limit shows whether the range has more items.
+        // Collecting one item beyond the read's limit shows whether the key range has more items.
         let first = if is_sorted_later { usize::MAX } else { limit.saturating_add(1) };
         Selector {
             select,
@@ -540,7 +541,8 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Drops the collected items that sort beyond the read's limit, once they are the majority.
+    /// Drops the collected items that sort beyond the range read's limit, once they make up more than half of the
+    /// collected items.
     fn prune(&mut self) {
         if self.items.len() / 2 > self.limit {
             self.sort();
@@ -550,7 +552,7 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Lowers the limit to the number of items that fit into `bytes_max`, but keeps at least one.
+    /// Lowers the range read's item limit to the number of items that fit into `bytes_max`, but keeps at least one.
     fn limit_to_bytes(&mut self, bytes_max: usize) {
         let mut bytes = self.bytes;
         for (at, (key, value)) in self.items.iter().enumerate().skip(1).rev() {
@@ -638,7 +640,8 @@ mod tests {
     fn comparisons_match_their_truth_table() {
         let present = value("b", 5, 3, 2);
         let own = lease_id(7);
-        // Each row has an operand, and how an existing key and an absent key compare with that operand.
+        // Each test case has a comparison's operand, and how an existing key and an absent key compare with that
+        // operand.
         let table = [
             (CompareTarget::Version(2), Some(0), Some(-1)),
             (CompareTarget::Version(-1), Some(1), Some(1)),
@@ -699,7 +702,8 @@ mod tests {
             (select(SortBy::Created, down, 4), "dbca", false),
             (select(SortBy::Revision, up, 2), "dc", true),
             (select(SortBy::Value, up, 0), "bdca", false),
-            // If the request gives no sort direction, only the first `limit + 1` keys are sorted.
+            // If a range request names a sort field but no direction, only the `limit + 1` lowest keys are read and
+            // then sorted by that field.
             (select(SortBy::Revision, unsaid, 1), "b", true),
             (Select { revision_from: 7, revision_to: 8, ..select(SortBy::Key, unsaid, 1) }, "b", true),
             (Select { created_from: 2, created_to: 4, ..Select::default() }, "bc", false),

@@ -22,13 +22,13 @@ use crate::row_store::RowSnapshot;
 /// An error from a historical read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The revision has been compacted.
+    /// The requested revision has been compacted, so it can no longer be read.
     #[error("the revision has been compacted; the oldest readable one is {oldest}")]
     Compacted {
         /// The oldest readable revision.
         oldest: u64,
     },
-    /// The revision does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("the revision does not exist yet; the newest one is {newest}")]
     Future {
         /// The store's revision.
@@ -89,13 +89,13 @@ pub enum Order {
 /// The range and options of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scan<'a> {
-    /// The lower bound.
+    /// The lower bound of the keys to scan.
     pub start: Bound<&'a [u8]>,
-    /// The upper bound.
+    /// The upper bound of the keys to scan.
     pub end: Bound<&'a [u8]>,
     /// The order of the keys.
     pub order: Order,
-    /// Whether to include values.
+    /// Whether the scan returns values as well as keys.
     pub values: Values,
 }
 
@@ -109,7 +109,7 @@ impl<'a> Scan<'a> {
 /// A page of changes in revision order. A revision is never split between pages.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes {
-    /// The changes to matching keys, and every clear (delete-all).
+    /// The changes to the keys that match the reader's filter, and every clear (delete-all).
     pub items: Vec<Change>,
     /// The last revision that this page of changes covers.
     pub through: u64,
@@ -284,8 +284,8 @@ impl<W: Fn(&[u8]) -> bool> ChangePage<W> {
         is_full && revision > self.through
     }
 
-    /// Adds a change to the page if its key matches. An empty key stands for a clear (delete-all), which always
-    /// matches.
+    /// Adds a change to the page of results if its key matches the reader's filter. An empty key stands for a clear
+    /// (delete-all), which always matches.
     fn add(
         &mut self,
         revision: u64,

@@ -16,7 +16,7 @@ pub struct LeaseInfo {
     pub ttl_ms: u64,
     /// The expiry time, in milliseconds of cluster time.
     pub deadline_ms: u64,
-    /// The lease's purpose.
+    /// The lease's purpose: requested explicitly, or created for one key or lock request.
     pub kind: LeaseKind,
 }
 
@@ -25,7 +25,7 @@ pub struct LeaseInfo {
 pub struct LockInfo {
     /// The request's fencing token.
     pub token: u64,
-    /// The lease that the request is attached to.
+    /// The lease that the lock request is attached to.
     pub lease: u64,
     /// The time to live of the lock request's lease, in milliseconds of cluster time.
     pub ttl_ms: u64,
@@ -40,7 +40,7 @@ pub struct LockInfo {
 /// The status of a lock request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockStatus {
-    /// The request is first in the queue, and holds the lock.
+    /// The lock request is first in the lock's queue, and holds the lock.
     Held,
     /// The request is waiting behind other requests in the lock's queue.
     Waits,
@@ -55,7 +55,7 @@ impl View {
         (!lease.ended).then(|| info(number, &lease))
     }
 
-    /// Returns the name of a lease's owner, or `None` if it has no owner yet.
+    /// Returns the name of the caller that owns a lease, or `None` if the lease has no owner yet.
     pub fn owner_of_lease(&self, number: u64) -> Option<String> {
         self.state.table.lease(number).map(|lease| lease.owner).filter(|owner| !owner.is_empty())
     }

@@ -83,7 +83,7 @@ pub struct View {
 }
 
 impl View {
-    /// Creates a view of the writer's state before it is published.
+    /// Creates a view of the store's applied state, including changes that are not yet visible to readers.
     pub(crate) fn of(
         layers: Layers,
         position: Position,
@@ -173,7 +173,7 @@ impl View {
 pub struct Page {
     /// Keys and values, in ascending order of the keys.
     pub items: Vec<(Bytes, Value)>,
-    /// Whether the range has more keys.
+    /// Whether the range has more keys after this page of results.
     pub more: bool,
 }
 
@@ -184,7 +184,7 @@ pub struct Count {
     pub keys: usize,
     /// The last key counted.
     pub last: Option<Bytes>,
-    /// Whether the range has more keys.
+    /// Whether the range has more keys than were counted.
     pub more: bool,
 }
 

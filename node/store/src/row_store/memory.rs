@@ -68,7 +68,7 @@ impl Image {
         self.leaves.retain(|name, leaf| name.is_empty() || !leaf.is_empty());
     }
 
-    /// Returns the first row within these bounds, which must not cross.
+    /// Returns the first row within these bounds. The start must not be after the end.
     fn first(&self, start: &Bound<Bytes>, end: &Bound<Bytes>) -> Option<(Bytes, Bytes)> {
         let from = match start {
             Bound::Included(key) | Bound::Excluded(key) => key.as_ref(),
@@ -80,7 +80,7 @@ impl Image {
         leaves.find_map(|leaf| leaf.range::<Bytes, _>(bounds).next()).map(|(k, v)| (k.clone(), v.clone()))
     }
 
-    /// Returns the last row within these bounds, which must not cross.
+    /// Returns the last row within these bounds. The start must not be after the end.
     fn last(&self, start: &Bound<Bytes>, end: &Bound<Bytes>) -> Option<(Bytes, Bytes)> {
         let bounds = (start.as_ref(), end.as_ref());
         let upper = match end {
@@ -124,7 +124,7 @@ impl MemoryRows {
         Self::default()
     }
 
-    /// Loses everything that was not persisted, as a power failure would. Also cancels any injected failure.
+    /// Discards all rows that were not persisted, as a power failure would. Also cancels any injected failure.
     pub fn crash(&self) {
         let mut images = self.lock();
         images.visible = images.durable.clone();
@@ -187,7 +187,7 @@ impl RowStore for MemoryRows {
     }
 
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
-        // Collect the rows before taking the lock, because the iterator may read a snapshot.
+        // Collect the rows before taking the lock, because their iterator may read a snapshot of this row store.
         let rows: Vec<Change> = rows.collect();
         if let Some(pair) = rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
             panic!("ingested rows are not in ascending order: {:?} before {:?}", pair[0].0, pair[1].0);
@@ -210,7 +210,7 @@ impl RowStore for MemoryRows {
         Ok(())
     }
 
-    /// Drops the abandoned rows immediately.
+    /// Immediately drops a range of rows that will never be read again.
     fn abandon(&self, rows: Range<Bytes>) {
         let mut images = self.lock();
         let image = Arc::make_mut(&mut images.visible);
@@ -283,7 +283,7 @@ impl MemoryScan {
         }
     }
 
-    /// Returns whether the bounds cross, which would make `BTreeMap::range` panic.
+    /// Returns whether a range's bounds cross (its start is after its end), which would make `BTreeMap::range` panic.
     fn is_empty(&self) -> bool {
         match (&self.start, &self.end) {
             (Bound::Included(start), Bound::Included(end)) => start > end,

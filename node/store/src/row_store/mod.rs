@@ -79,7 +79,7 @@ pub trait RowSnapshot: Send + Sync {
 
 /// A new set of rows under construction, which will replace all rows of the row store.
 pub trait Replacement: Send {
-    /// Adds rows in ascending order, above all those added before.
+    /// Adds rows to the replacement. Their keys must be in ascending order, and above all keys added before.
     fn add(&mut self, rows: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), RowStoreError>;
 
     /// Atomically replaces all rows with the staged rows; durable on return. Dropping the replacement instead discards

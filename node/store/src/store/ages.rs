@@ -13,7 +13,7 @@ const SAMPLES: u64 = 32;
 pub(crate) struct RevisionAges {
     /// Pairs of a time and the revision at that time, oldest first.
     samples: VecDeque<(u64, u64)>,
-    /// The time of the next sample, in milliseconds.
+    /// The time at which the store's revision is next sampled, in milliseconds.
     due_ms: u64,
 }
 
@@ -25,7 +25,7 @@ impl RevisionAges {
         }
         self.due_ms = now_ms + (age_ms / SAMPLES).max(1);
         self.samples.push_back((now_ms, revision));
-        // Of the samples that are older than the retention time, only the newest is needed.
+        // Of the revision samples that are older than the history retention time, only the newest is needed.
         while self.samples.get(1).is_some_and(|(at, _)| at + age_ms <= now_ms) {
             self.samples.pop_front();
         }

@@ -55,7 +55,8 @@ impl Store {
         Effects::new(&self.leases.table, &self.access, &self.position, caller).check(operation).err()
     }
 
-    /// Returns whether the cluster has reached [`EFFECTS_LEVEL`].
+    /// Returns whether the cluster has reached [`EFFECTS_LEVEL`], the feature level from which a command's indirect
+    /// effects are authorized.
     pub(crate) fn checks_effects(&self) -> bool {
         self.position.level() >= EFFECTS_LEVEL
     }
@@ -181,7 +182,8 @@ impl Store {
             Counters::Known { create_revision, version } => {
                 (Counters::Known { create_revision, version: version + 1 }, 0)
             }
-            // Deferred version counters are passed through; the caller of this closure updates them.
+            // If the key's `create_revision` and `version` have not been computed yet, leave them deferred; the caller
+            // of this closure updates them.
             deferred @ Counters::Deferred { .. } => (deferred, 0),
         };
         let (counters, previous, delta) = if let Some(newest) = self.active.index.get(&put.key) {
@@ -235,7 +237,7 @@ impl Store {
         self.insert(&put.key, row);
     }
 
-    /// Adds a change at the next revision.
+    /// Adds a key's change to the memtable at the next revision.
     fn insert(&mut self, key: &[u8], row: OverlayRow) {
         let (revision, key) = (self.position.revision + 1, self.active.arena.copy(key));
         self.update_attachment(revision, &key, row.lease);
@@ -400,7 +402,7 @@ impl Store {
                 for (id, _) in &revoked {
                     system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
                 }
-                // All tokens that one log entry revokes belong to the same owner.
+                // All access tokens that one log entry revokes belong to the same caller.
                 if let Some((_, token)) = revoked.first()
                     && checks_effects
                     && access.valid_tokens(&token.name, now_ms).next().is_none()

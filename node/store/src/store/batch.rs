@@ -32,10 +32,10 @@ impl Staged {
     }
 }
 
-/// Staged changes by key.
+/// The pending changes of a write batch, by key.
 pub(crate) type Staging = BTreeMap<Bytes, Staged>;
 
-/// A staged change that has an effect, with the state of its key.
+/// A pending change in a write batch that does modify its key, with the key's state before the change.
 struct Effective {
     key: Bytes,
     staged: Staged,

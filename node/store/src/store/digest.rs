@@ -140,7 +140,8 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
     }
 }
 
-/// Hashes a previous value by its revisions, version and length. Its bytes entered the digest when it was set.
+/// Hashes the previous value in a reply by its revisions, version and length. The value's bytes entered the state
+/// digest when it was set.
 fn add_value(out: &mut Vec<u8>, value: Option<&Value>) {
     match value {
         None => out.push(0),

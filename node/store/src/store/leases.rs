@@ -104,7 +104,8 @@ impl Store {
         *key_budget -= attached.len();
         for (key, revision) in attached {
             if revision > last_clear {
-                // A key with a staged put belongs to the lease of that put.
+                // Do not delete a key with the ending lease if a put in the same write batch detaches the key from that
+                // lease.
                 match staged.get(&key) {
                     Some(Staged::Put { lease: next, .. }) if *next != lease => {}
                     _ => drop(staged.insert(key, Staged::Delete)),
@@ -120,7 +121,7 @@ impl Store {
         } else {
             leases.mark_ended(&mut system, lease);
         }
-        // The lease's locks are released at once, even if keys are left.
+        // The ending lease's locks are released at once, even if some of its keys remain to be deleted.
         self.remove_lock_requests_of(lease, staged);
         is_complete
     }

@@ -56,7 +56,7 @@ use crate::tables::system_rows::{SystemRows, SystemTables};
 pub struct Store {
     row_store: Arc<dyn RowStore>,
     config: StoreConfig,
-    /// The position of the applied state.
+    /// The log index, revision and other counters of the applied state.
     position: Position,
     layers: Layers,
     active: Active,
@@ -176,7 +176,7 @@ impl Store {
         self.position.feature_level
     }
 
-    /// Returns the position of the applied state.
+    /// Returns the log index, revision and other counters of the applied state.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -311,7 +311,7 @@ impl Store {
         Ok(reply)
     }
 
-    /// Makes everything applied so far visible to readers. Call this once per batch.
+    /// Makes everything applied so far visible to readers. Call this once per batch of log entries.
     pub fn publish(&mut self) {
         self.active.batches += 1;
         self.publish_state(self.position, Arc::clone(&self.access));
@@ -393,7 +393,7 @@ impl Store {
     /// result to [`Store::handle_flushed`]. Any other failure is fatal to the node.
     pub fn maybe_rotate(&mut self) -> Option<FlushJob> {
         let full = self.active_bytes() >= self.config.overlay_bytes;
-        // Even entries that change nothing stay in the log and in the leader's memory until a flush.
+        // Even log entries that change nothing stay in the log and in the leader's memory until a memtable flush.
         let old = self.applied_index() - self.durable_index() >= self.config.overlay_entries
             || self.active.batches >= self.config.overlay_batches
             || self.active.entry_bytes >= LOG_TO_OVERLAY * self.config.overlay_bytes;

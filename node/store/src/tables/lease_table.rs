@@ -42,7 +42,7 @@ pub(crate) struct Lease {
     /// Whether the lease has expired or been revoked, but still has keys to delete.
     #[prost(bool, tag = "4")]
     pub(crate) ended: bool,
-    /// The name of the owner, or empty if the lease has no owner yet.
+    /// The name of the caller that owns the lease, or empty if the lease has no owner yet.
     #[prost(string, tag = "5")]
     pub(crate) owner: String,
 }
@@ -66,7 +66,7 @@ pub(crate) struct LockRequest {
     pub(crate) value: Bytes,
     #[prost(bool, tag = "7")]
     pub(crate) held: bool,
-    /// The name of the caller, or empty if it was anonymous.
+    /// The name of the caller that requested the lock, or empty if the caller was anonymous.
     #[prost(string, tag = "8")]
     pub(crate) owner: String,
     /// The lock holder's description of itself. May be empty.
@@ -76,8 +76,8 @@ pub(crate) struct LockRequest {
     /// was not recorded.
     #[prost(uint64, tag = "10")]
     pub(crate) held_since_ms: u64,
-    /// The ID of the access token that the lock request's owner presented; empty if there was none, or if the feature
-    /// level was below [`crate::EFFECTS_LEVEL`].
+    /// The ID of the access token that the caller presented when it requested the lock; empty if there was none, or if
+    /// the feature level was below [`crate::EFFECTS_LEVEL`].
     #[prost(string, tag = "11")]
     pub(crate) token_id: String,
 }
@@ -176,9 +176,9 @@ pub(crate) struct LeaseTable {
     pub(crate) leases: SkipMap<u64, SharedLease>,
     /// The revision at which each key was attached to its lease, by lease and key.
     pub(crate) keys: SkipMap<(u64, Bytes), AtomicU64>,
-    /// Lock requests by lock name and token, which is queue order.
+    /// Lock requests by lock name and fencing token, which is queue order.
     pub(crate) requests: SkipMap<(Bytes, u64), SharedLockRequest>,
-    /// The lock name of each request, by lease and token.
+    /// The lock name of each lock request, by lease and fencing token.
     by_lease: SkipMap<(u64, u64), Bytes>,
     /// The length of each non-empty lock queue, by lock name.
     lengths: SkipMap<Bytes, AtomicU64>,
@@ -271,14 +271,14 @@ impl LeaseTable {
         self.requests.get(&(name.clone(), token)).map(|entry| entry.value().request())
     }
 
-    /// Returns the token and lock name of each request that is attached to a lease, in token order.
+    /// Returns the fencing token and lock name of each lock request that is attached to a lease, in token order.
     pub(crate) fn requests_of(&self, lease: u64) -> impl Iterator<Item = (u64, Bytes)> + '_ {
         let all = entries_from(&self.by_lease, Bound::Included((lease, 0)));
         all.take_while(move |entry| entry.key().0 == lease)
             .map(|entry| (entry.key().1, entry.value().clone()))
     }
 
-    /// Returns whether this owner has a waiting request for any lock. Scans all lock queues.
+    /// Returns whether the caller named `owner` has a waiting request for any lock. Scans all lock queues.
     pub(crate) fn is_waiting(&self, owner: &str) -> bool {
         entries_from(&self.requests, Bound::Unbounded)
             .any(|entry| entry.value().request.owner == owner && !entry.value().held.load(Ordering::Relaxed))

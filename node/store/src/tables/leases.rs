@@ -37,7 +37,7 @@ pub(crate) struct LeaseLimits {
 pub(crate) enum Due {
     /// A lease, by its number.
     Lease(u64),
-    /// A waiting lock request, by its token.
+    /// A waiting lock request, by its fencing token.
     Wait(u64),
 }
 
@@ -237,7 +237,8 @@ impl Leases {
 
     fn attach(&mut self, system: &mut SystemTables<'_>, key: &Bytes, lease: u64, revision: u64) {
         let row_key = rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key));
-        // If the key already had this lease, an older layer may already contain the attachment's row.
+        // If the key already had this lease, the frozen memtable or the row store may already contain the row that
+        // attaches the key to the lease.
         system.put(row_key, revision.to_be_bytes().to_vec(), false);
         // Copy the key: the memtable's copy would keep its whole arena chunk in memory.
         let key = Bytes::copy_from_slice(key);
@@ -268,7 +269,7 @@ impl Leases {
         }
     }
 
-    /// Returns the tokens of the lock requests that are attached to a lease.
+    /// Returns the fencing tokens of the lock requests that are attached to a lease.
     pub(crate) fn tokens_of(&self, lease: u64) -> Vec<u64> {
         self.table.requests_of(lease).map(|(token, _)| token).collect()
     }
@@ -279,12 +280,12 @@ impl Leases {
         request.is_some_and(|request| request.value().request().held)
     }
 
-    /// Returns the name of the lock that a token belongs to.
+    /// Returns the name of the lock that a fencing token belongs to.
     pub(crate) fn lock_of(&self, token: u64) -> Option<Bytes> {
         self.lock_of.get(&token).cloned()
     }
 
-    /// Appends a request to its lock's queue. Tokens only increase.
+    /// Appends a request to its lock's queue. Fencing tokens only increase.
     pub(crate) fn add_request(&mut self, system: &mut SystemTables<'_>, token: u64, request: LockRequest) {
         system.put(rows::number_key(TABLE_LOCKS, token), request.encode_to_vec(), true);
         self.index_request(token, request);

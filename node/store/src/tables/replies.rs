@@ -25,7 +25,7 @@ pub(crate) const EXPIRED_PER_ENTRY: usize = 64;
 /// The result of the duplicate check for a request with an ID.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Admission {
-    /// The request is unknown. It must be applied, and its reply recorded.
+    /// The request has not been seen before. It must be applied, and its reply recorded.
     New,
     /// The request is a retry, and this is its recorded reply.
     Replay(Reply),
@@ -38,7 +38,7 @@ pub(crate) enum Admission {
 }
 
 impl Admission {
-    /// Compares the fingerprint of a recorded request with that of a new one.
+    /// Compares the fingerprint (hash) of a recorded request with that of a new request that has the same ID.
     pub(crate) fn of(recorded: (Bytes, Reply), fingerprint: &Bytes) -> Self {
         let (recorded_fingerprint, reply) = recorded;
         if recorded_fingerprint == fingerprint { Admission::Replay(reply) } else { Admission::Mismatch }
@@ -74,7 +74,7 @@ impl Replies {
         self.order.len()
     }
 
-    /// Removes some expired replies.
+    /// Removes a limited number of expired replies from the table that deduplicates retries.
     pub(crate) fn expire(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<(), StoreError> {
         for _ in 0..EXPIRED_PER_ENTRY {
             if !self.expire_one(system, now_ms)? {

@@ -36,7 +36,8 @@ pub(crate) struct Sessions {
     order: BTreeSet<(u64, u64)>,
     /// The number of recorded replies in all sessions.
     replies: usize,
-    /// The numbers of the open sessions, by owner. Owners without sessions are omitted.
+    /// The numbers of the open sessions, by the name of the caller that opened them. Callers without sessions are
+    /// omitted.
     by_owner: BTreeMap<Box<str>, BTreeSet<u64>>,
 }
 
@@ -143,7 +144,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Closes all sessions of one owner.
+    /// Closes all client sessions that the caller named `owner` opened.
     pub(crate) fn close_all_of(
         &mut self,
         system: &mut SystemTables<'_>,
@@ -154,7 +155,7 @@ impl Sessions {
     }
 
     /// Opens a session with a number that was never used. Returns `false` if there are too many sessions. With
-    /// `has_quota`, the owner must hold fewer sessions than are still free, so that one owner cannot take them all.
+    /// `has_quota`, the caller must hold fewer sessions than are still free, so that one caller cannot take them all.
     pub(crate) fn open_session(
         &mut self,
         system: &mut SystemTables<'_>,
@@ -237,7 +238,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Records the reply to a request that was admitted as new.
+    /// Records the reply to a new request of a session, so that a retry gets the same reply.
     pub(crate) fn record(
         &mut self,
         system: &mut SystemTables<'_>,

@@ -99,7 +99,7 @@ fn readers_see_only_published_changes() {
     assert_eq!(reader.view().get(b"a").unwrap(), None);
     bench.store.publish();
     bench.do_all([put("a", "2"), put("b", "2")]);
-    // Even two flushes do not reveal unpublished changes.
+    // Even after two memtable flushes, readers do not see changes that the store has not published.
     for _ in 0..2 {
         bench.flush().unwrap();
         assert_eq!(reader.view().get(b"a").unwrap().unwrap().value, text("1"));
@@ -179,7 +179,7 @@ fn expired_replies_are_invisible_before_they_are_removed() {
         ));
     }
     bench.flush().unwrap();
-    // Use the last of many sessions that expire at the same time.
+    // Send a request in the last of many sessions that expire at the same time. The session must count as expired.
     let last = with_session(first + 2 * 299, 1, 1, put("a", "1"));
     assert_eq!(bench.apply(1000, &last), CommandResult::SessionExpired(Nothing {}));
     assert!(!bench.reply(1000, &request(299)).replayed);
@@ -410,7 +410,7 @@ fn a_snapshot_is_installed_atomically() {
     assert_eq!(source.index(), 100);
     let mut chunks = Vec::new();
     while let Some(chunk) = source.next_chunk(600).unwrap() {
-        // Writes, flushes and clears during the transfer have no effect on the snapshot.
+        // Writes, flushes and clears (delete-all) during a snapshot transfer do not change the snapshot.
         bench.do_all([put("k1", "changed"), clear()]);
         bench.flush().unwrap();
         chunks.push(chunk);
@@ -624,7 +624,7 @@ fn all_overlay_contents_count_until_they_are_flushed() {
     assert!(bench.store.stats().overlay_bytes >= before + 4_000);
 }
 
-/// Each batch takes one disk block of the log, which cannot be released until the next flush.
+/// Each batch of log entries takes one disk block of the log, which cannot be released until the next memtable flush.
 #[test]
 fn many_small_batches_trigger_a_flush() {
     let mut bench = Bench::new(StoreConfig { overlay_batches: 5, ..StoreConfig::default() });
@@ -689,7 +689,7 @@ fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
     while bench.rows().contains_key(&'d') {
         bench.flush().unwrap();
         bench.store.publish();
-        // Count the flushes after which the clear's own row is the only history left.
+        // Count the flushes after which the row that records the clear (delete-all) is the only history row left.
         without_history += usize::from(bench.rows().get(&'h') == Some(&1));
         let view = bench.store.reader().view();
         assert!((0..20).all(|number| view.get(format!("k{number}").as_bytes()).unwrap().is_none()));
@@ -745,7 +745,7 @@ fn chunks_of_two_snapshots_cannot_be_mixed() {
         let mut source = bench.store.begin_snapshot();
         std::iter::from_fn(|| source.next_chunk(400).unwrap()).collect::<Vec<_>>()
     };
-    // The two senders' snapshots have equally many rows and bytes, and each chunk is valid on its own.
+    // Create two different snapshots with equally many rows and bytes, in which each chunk is valid on its own.
     let (one, other) = (sender("1"), sender("2"));
     assert!(one.len() == other.len() && one.len() > 3);
     let receiver = Bench::new(StoreConfig::default());
@@ -777,7 +777,8 @@ fn the_session_reply_limit_rejects_until_a_session_expires() {
     );
 }
 
-/// If a restart changed the expiry order, the reply table could be full on this node while other nodes accept writes.
+/// If a restart changed the order in which recorded replies expire, the reply table could be full on this node while
+/// other nodes accept writes.
 #[test]
 fn replies_expire_in_time_order_after_a_restart() {
     let mut bench = Bench::new(small_config());

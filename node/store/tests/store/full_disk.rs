@@ -83,7 +83,7 @@ fn a_snapshot_cancels_a_flush_that_waits_for_space() {
         sink.add_chunk(&chunk).unwrap();
     }
     store.install_snapshot(sink.stage().unwrap()).unwrap();
-    // The result of the flush that the snapshot cancelled may be reported after the next flush has begun.
+    // The result of a flush that a snapshot installation cancelled may be reported after the next flush has begun.
     put(&mut store, "next", "new");
     let next = store.force_rotate().unwrap();
     for (job, durable) in [(job, 10), (next, 11)] {

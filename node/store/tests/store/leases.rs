@@ -444,7 +444,7 @@ fn concurrent_readers_never_miss_an_entry_that_is_being_updated() {
     });
 }
 
-/// Sets the flag when it is dropped, even by a panic.
+/// A guard that sets a boolean flag when it is dropped, even during a panic.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {

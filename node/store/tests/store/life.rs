@@ -80,8 +80,8 @@ fn setting(name: &str, default: u32) -> u32 {
     std::env::var(name).map_or(default, |text| text.parse().expect("the setting is a number"))
 }
 
-/// Only sequences of the maximum length are run: shorter ones are their prefixes, and the store is checked after every
-/// event.
+/// Only event sequences of the maximum length are run: shorter ones are their prefixes, and the store is checked after
+/// every event.
 #[test]
 fn every_short_sequence_of_events_matches_the_model() {
     let depth = setting("BALSA_LIFE_DEPTH", 3);

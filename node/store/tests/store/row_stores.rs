@@ -43,7 +43,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Clients may read keys that are too long to be written.
+/// A key that is too long to be written. Clients may still try to read such a key.
 static LONG: [u8; 70_000] = [1; 70_000];
 
 /// Returns the bounds of the test scans. A start beyond the end means an empty scan.

@@ -65,7 +65,7 @@ fn a_later_succession_starts_above_all_numbers_of_an_earlier_one() {
     const IN_2026_MS: u64 = 1_780_000_000_000;
     let earlier = Succession::of(7, 6, IN_2026_MS).unwrap();
     let later = Succession::of(7, 6, IN_2026_MS + 60_000).unwrap();
-    let used = 60 * 100_000; // The revisions used by a hundred thousand writes a second, for a minute.
+    let used = 60 * 100_000; // The revisions that a cluster uses in a minute at 100,000 writes a second.
     assert!(later.revision > earlier.revision + used && later.applied_index > earlier.applied_index + used);
     // The new cluster's revision is higher even with a clock that stands still, or is completely wrong.
     for now_ms in [0, IN_2026_MS, u64::MAX] {

@@ -106,7 +106,7 @@ fn history() -> BTreeMap<u64, Shown> {
     flushes().map(|index| (index, shown_at(index))).collect()
 }
 
-/// The files of a closed store, and the damage to apply.
+/// The files of a closed store, and the kinds of corruption to apply to each file.
 struct Base {
     files: BTreeMap<PathBuf, Vec<u8>>,
     damages: Vec<(PathBuf, Damage)>,
@@ -185,7 +185,8 @@ fn read_all(root: &Path, below: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -
 const DIRECTORY: &str = "BALSA_STORE_TORTURE_FOLDER";
 const FROM: &str = "BALSA_STORE_TORTURE_FROM";
 
-/// Checks the store with each kind of file damage in turn, and prints each result. The row store may end the process.
+/// Checks the store with each kind of file damage in turn, and prints each result. A panic in the row store may end the
+/// process.
 fn look_at_damages(directory: &Path) {
     let history = history();
     let base = Base::read(directory);

@@ -54,7 +54,7 @@ impl Bench {
         reply.answer.unwrap()
     }
 
-    /// Checks that none of the values has been read since the last call.
+    /// Checks that the store has not read any of the large test values from the row store since the last call.
     fn check(&self, what: &str) {
         let read = self.read.swap(0, Ordering::Relaxed);
         assert!(read < VALUE_BYTES, "{what} read {read} bytes");
@@ -75,7 +75,8 @@ fn counts_and_lists_of_keys_read_no_values() {
         let count = view.count_at(revision, back, keys - 1).unwrap();
         assert_eq!((count.keys, count.last, count.more), (keys - 1, Some(text("k01")), true));
         if revision < 20 {
-            // Skip the check for unread values: a key with later changes is found by reading its version chain.
+            // Skip the check that no values were read: at an old revision, finding a key with later changes reads its
+            // version chain, values included.
             continue;
         }
         bench.check("a count");

@@ -28,12 +28,13 @@ const GARBAGE_PERCENT: u64 = 25;
 /// The percentage of garbage at which a key range is rewritten while disk space is scarce and writes have paused.
 /// Deleting a few keys must then be enough to free space.
 const GARBAGE_PERCENT_SCARCE: u64 = 5;
-/// Space is scarce when the disk has less than this free, or when the store exceeds a percentage of its quota.
+/// Compaction treats disk space as scarce when fewer than this many bytes are free, or when the store exceeds a
+/// percentage of its quota.
 const SCARCE_FREE_BYTES: u64 = 1 << 30;
 const SCARCE_QUOTA_PERCENT: u64 = 80;
 /// The free disk space that compaction leaves to flushes and the log, but at most half of all free space.
 const RESERVED_BYTES: u64 = 32 << 20;
-/// Writes count as paused after this time without a flush.
+/// Compaction treats writes as paused after this time without a memtable flush.
 const PAUSE: Duration = Duration::from_secs(1);
 /// After this time without a flush, garbage is measured exactly instead of by sampling.
 const IDLE: Duration = Duration::from_secs(10);
@@ -94,7 +95,7 @@ impl Compactor {
         self.shared.quota_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns whether the last round skipped a compaction of level 0 for lack of disk space.
+    /// Returns whether the compaction thread's last round skipped a compaction of LSM level 0 for lack of disk space.
     pub(super) fn lacks_space(&self) -> bool {
         self.shared.lacks_space.load(Ordering::Relaxed)
     }

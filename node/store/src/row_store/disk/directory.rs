@@ -35,12 +35,13 @@ pub(super) const POINTER_KEY: &str = "current";
 const ROWS_PREFIX: &str = "rows-";
 const CATALOG_ID: KeyspaceId = 0;
 const LOCK_FILE: &str = "lock";
-/// The prefix of a keyspace directory that has been moved out of [`KEYSPACES`].
+/// The name prefix of a quarantined keyspace directory, which has been moved out of [`KEYSPACES`] so that fjall cannot
+/// delete it.
 const QUARANTINE_PREFIX: &str = "quarantined-";
 /// The name of the file that marks a directory as being initialised. fjall cannot open a half-initialised directory,
 /// which never contains data.
 const INITIALISING_MARKER: &str = "being-made";
-/// File systems create a directory with this name in their root directory.
+/// The name of a directory that file systems create in their root directory, and that is not part of the row store.
 const LOST_AND_FOUND: &str = "lost+found";
 const MEMTABLE_BYTES: u64 = 1 << 20;
 const JOURNAL_BYTES: u64 = 64 << 20;
@@ -82,7 +83,7 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
     Ok(LockedKeyspace { path: keyspace_path(directory, current), _lock: lock })
 }
 
-/// The keyspaces that fjall finds.
+/// The keyspaces that the fjall storage library finds in the row store's directory.
 struct Keyspaces {
     pointer_id: KeyspaceId,
     /// The number stored in the `pointer` keyspace, if no `rows-N` keyspace has that number.
@@ -194,7 +195,8 @@ pub(super) fn open_database(directory: &Path) -> fjall::Result<Database> {
 
 /// Returns the keyspace options that a released build reads from fjall's catalog after a rollback.
 pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
-    // Released builds compact on their own thread, so this strategy leaves fjall's workers almost nothing to do.
+    // Released builds of Balsa compact on their own thread, so this compaction strategy leaves the fjall library's
+    // workers almost nothing to do.
     let strategy = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(1 << 40);
     KeyspaceCreateOptions::default()
         .max_memtable_size(MEMTABLE_BYTES)

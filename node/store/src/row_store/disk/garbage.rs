@@ -24,7 +24,7 @@ pub(super) enum Precision {
     Exact,
 }
 
-/// The garbage of each table above the last level.
+/// The reclaimable garbage of each table file above the last level of the LSM tree.
 #[derive(Default)]
 pub(super) struct Garbage {
     tables: HashMap<TableId, Measurement>,
@@ -32,7 +32,7 @@ pub(super) struct Garbage {
 
 struct Measurement {
     precision: Precision,
-    /// The measured chunks of the table, sorted by key.
+    /// The chunks of a table file whose garbage has been measured, sorted by key.
     chunks: Vec<Chunk>,
 }
 
@@ -94,9 +94,10 @@ impl Garbage {
     }
 }
 
-/// Returns the garbage within a table of the last level. Only released builds leave tombstones there.
+/// Returns the garbage within a table of the LSM tree's last level. Only earlier releases of Balsa leave tombstones in
+/// that level.
 pub(super) fn within(table: &Table) -> u64 {
-    // A dead row counts twice: as itself and as its tombstone.
+    // A deleted row counts twice as garbage: once for the row and once for its tombstone.
     row_bytes(table) * (2 * table.tombstone_count()).min(table.metadata.item_count)
 }
 

@@ -66,7 +66,8 @@ impl PendingManifest {
 impl Drop for PendingManifest {
     fn drop(&mut self) {
         for path in self.paths().iter().take(self.files.len()) {
-            let _ = fs::remove_file(path); // If removing the file fails, the next start removes it.
+            // If removing the uncommitted file fails, the row store removes it at the next start.
+            let _ = fs::remove_file(path);
         }
     }
 }

@@ -49,7 +49,7 @@ const TABLE_BYTES: u64 = 16 << 20;
 const LEVEL_0_RUNS_SLOW: usize = 20;
 /// The longest that a flush waits for compaction when level 0 has [`LEVEL_0_RUNS_SLOW`] runs.
 const SLOWDOWN_MAX: Duration = Duration::from_secs(1);
-/// With this many runs in level 0 and no space to compact them, the store counts as full.
+/// With this many sorted runs in LSM level 0 and no disk space to compact them, the store counts as full.
 const LEVEL_0_RUNS_FULL: usize = 100;
 /// The maximum number of runs in level 0. The manifest stores the number in one byte.
 const LEVEL_0_RUNS_MAX: usize = 200;
@@ -126,7 +126,7 @@ impl RowStore for DiskRows {
         Ok(())
     }
 
-    /// An ingestion is durable on return, so this only reports a failure of the compaction thread.
+    /// Only reports a failure of the compaction thread: ingested rows are already durable, so there is nothing to sync.
     fn persist(&self) -> Result<(), RowStoreError> {
         self.compactor.check()
     }
@@ -180,7 +180,8 @@ fn detach_row(row: lsm_tree::Result<InternalValue>) -> Result<(Bytes, Bytes), Ro
     Ok((Bytes::copy_from_slice(&row.key.user_key), detach(row.value)))
 }
 
-/// Copies a small value out of its block. A slice would keep the whole block in memory, which may end with a large value.
+/// Copies a small value out of its table file block. A slice would keep the whole block in memory, and the block may
+/// end with a large value.
 fn detach(value: Slice) -> Bytes {
     if value.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&value) } else { value.into() }
 }

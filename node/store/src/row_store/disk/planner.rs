@@ -17,13 +17,14 @@ use super::version::{KeySpan, LAST_LEVEL, Run, Version, max_key, min_key, total_
 
 /// Level 0 is compacted when a section (the keys with the same first byte) has this many tables there.
 const LEVEL_0_TABLES: usize = 4;
-/// The size ratio between adjacent levels.
+/// The size ratio between adjacent levels of the LSM tree.
 const LEVEL_RATIO: u64 = 8;
 /// Level 0 is merged into the deepest level that is at most this many times as large as level 0.
 const LEVEL_0_RATIO: u64 = 4;
 /// A compaction step takes at most this many full tables from each level.
 const STEP_TABLES: u64 = 10;
-/// A table below this fraction of the usual size is merged with its neighbour when the neighbour is rewritten.
+/// A table file below this fraction of the usual size is merged with its neighbour when compaction rewrites the
+/// neighbour.
 const SMALL_DIVISOR: u64 = 4;
 /// Garbage below this fraction of a table does not justify a compaction step.
 const NEGLIGIBLE_DIVISOR: u64 = 256;
@@ -45,7 +46,8 @@ pub(super) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans to merge the level 0 tables of this section of the keys, if there are enough of them.
+    /// Plans to merge the level 0 tables of this section (the keys with the same first byte), if there are enough such
+    /// tables.
     pub(super) fn level_0(&self) -> Plan {
         let tables: Vec<_> =
             self.version.level_0().iter().flat_map(|run| self.section.tables_in(run)).collect();
@@ -59,7 +61,7 @@ impl Planner<'_> {
         // starve it.
         let oldest = tables.last().expect("level 0 has tables");
         let from_oldest = self.within_section(KeySpan { start: min_key(oldest).clone(), end: None });
-        // Shallower levels are smaller, so they are the fallback target of the merge on a nearly full disk.
+        // Shallower LSM levels are smaller, so on a nearly full disk level 0 is merged into one of them instead.
         self.first_that_fits((1..=deepest).rev().map(|level| {
             let whole = self.step(self.section.clone(), 0, level);
             if whole.span.end == self.section.end { whole } else { self.step(from_oldest.clone(), 0, level) }
@@ -98,14 +100,15 @@ impl Planner<'_> {
         self.first_that_fits(steps.into_iter().map(|(_, step)| step))
     }
 
-    /// Plans to remove the tombstones around a key.
+    /// Plans a compaction step that removes the tombstones around a key.
     pub(super) fn around(&self, key: &Slice) -> Plan {
         let span = self.last_level_spans().into_iter().find(|span| span.contains(key));
         let step = span.map(|span| self.step(span, 0, LAST_LEVEL));
         self.first_that_fits(step.into_iter().filter(|step| step.input_bytes() > 0))
     }
 
-    /// Divides this section of the keys into one key range for each of its tables in the last level.
+    /// Divides this section (the keys with the same first byte) into one key range for each of its tables in the last
+    /// level.
     fn last_level_spans(&self) -> Vec<KeySpan> {
         let mut spans = vec![self.section.clone()];
         for table in self.section.tables_in(self.version.level(LAST_LEVEL)).iter().skip(1) {
@@ -117,8 +120,8 @@ impl Planner<'_> {
         spans
     }
 
-    /// Returns the key ranges of the last level with enough garbage. Adjacent ranges are joined up to the size of one
-    /// compaction step.
+    /// Returns the key ranges of the last level with enough garbage to be worth compacting. Adjacent ranges are joined
+    /// up to the size of one compaction step.
     fn spans_with_garbage(&self, percent: u64) -> Vec<KeySpan> {
         let last_level = self.version.level(LAST_LEVEL);
         let mut spans: Vec<KeySpan> = Vec::new();
@@ -221,7 +224,7 @@ impl Planner<'_> {
         KeySpan { start: span.start.max(self.section.start.clone()), end }
     }
 
-    /// Returns the size that this section of the keys may have in a level.
+    /// Returns the size that this section (the keys with the same first byte) may have in a level of the LSM tree.
     fn capacity(&self, level: usize) -> u64 {
         let last = total_bytes(self.section.tables_in(self.version.level(LAST_LEVEL)));
         (level..LAST_LEVEL).fold(last, |bytes, _| bytes / LEVEL_RATIO)

@@ -91,7 +91,7 @@ impl Step {
         let upper =
             self.upper.iter().map(|run| select(scan(run), |row| self.span.contains(&row.key.user_key)));
         let rows = newest_only(Box::new(Merger::new(upper.chain([scan(&self.target)]).collect())));
-        // In the last level, a tombstone has nothing left to hide.
+        // Drop tombstones in the LSM tree's last level, where no older rows are left for them to hide.
         select(rows, |row| !(row.is_tombstone() && self.target_level == LAST_LEVEL))
     }
 }
@@ -106,7 +106,7 @@ fn scan(run: &[Arc<Table>]) -> Rows<'_> {
     }))
 }
 
-/// Filters rows, and passes errors on.
+/// Keeps the rows that `keep` accepts, and passes read errors through.
 fn select<'a>(rows: Rows<'a>, mut keep: impl FnMut(&InternalValue) -> bool + 'a) -> Rows<'a> {
     Box::new(rows.filter(move |row| row.as_ref().map_or(true, &mut keep)))
 }

@@ -67,7 +67,7 @@ impl TableFiles {
 /// The tables are durable but marked as deleted, so they disappear unless a manifest that lists them is committed.
 pub(super) struct TableWriter<'a> {
     files: &'a TableFiles,
-    /// The disk space that further tables may take.
+    /// The disk space left for the table files that this writer has yet to write.
     space_bytes: u64,
     previous_key: Option<Slice>,
     open: Option<OpenTable>,
@@ -186,7 +186,8 @@ struct RemoveOnDrop {
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {
         if !self.is_kept {
-            let _ = fs::remove_file(&self.path); // If removing the file fails, the next start removes it.
+            // If removing the unfinished table file fails, the row store removes it at the next start.
+            let _ = fs::remove_file(&self.path);
         }
     }
 }

@@ -39,7 +39,8 @@ pub(super) struct Tree {
 struct Committed {
     /// The ID of the manifest that lists the tree's current tables.
     manifest_id: u64,
-    /// Replaced tables. They are kept here so that a reader never drops the last reference, which deletes a file.
+    /// Tables that are no longer in the tree. They are kept here so that a reader never drops a table's last reference,
+    /// which deletes its file.
     obsolete: Run,
 }
 
@@ -75,7 +76,8 @@ impl Tree {
         self.current.load_full()
     }
 
-    /// Returns a sequence number above those of all rows. Merges use it to find the newest row of a key.
+    /// Returns a sequence number above those of all stored rows. Compaction uses sequence numbers to find the newest
+    /// row of a key.
     pub(super) fn next_seqno(&self) -> SeqNo {
         self.next_seqno.fetch_add(1, Ordering::Relaxed)
     }

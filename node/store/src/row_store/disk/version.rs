@@ -17,7 +17,7 @@ use lsm_tree::{InternalValue, SeqNo, Slice, Table};
 
 use super::table_writer::TableFiles;
 
-/// The deepest level. The manifest format fixes the number of levels.
+/// The deepest level of the LSM tree. The manifest format fixes the number of levels.
 pub(super) const LAST_LEVEL: usize = 6;
 
 /// Sorted tables whose key ranges do not overlap. The reference count shows when a replaced table has no readers left.
@@ -41,7 +41,7 @@ impl Version {
     ) -> Self {
         let mut runs: Vec<Run> = Vec::new();
         for table in level_0 {
-            // In level 0, a table goes into a run below every newer table that it overlaps.
+            // In level 0, a table goes into a sorted run that is searched after every newer table that it overlaps.
             let span = KeySpan::of(&table);
             let depth = runs.iter().rposition(|run| !span.tables_in(run).is_empty()).map_or(0, |run| run + 1);
             if depth == runs.len() {
@@ -171,7 +171,7 @@ pub(super) fn total_bytes<'a>(tables: impl IntoIterator<Item = &'a Arc<Table>>) 
 #[derive(Debug, Clone)]
 pub(super) struct KeySpan {
     pub(super) start: Slice,
-    /// The first key after the span. `None`: the span has no upper bound.
+    /// The exclusive end of the key range, or `None` if the range has no upper bound.
     pub(super) end: Option<Slice>,
 }
 
@@ -212,12 +212,12 @@ impl KeySpan {
         self.end.as_ref().is_none_or(|end| key < end)
     }
 
-    /// Returns the tables of a run that overlap this span.
+    /// Returns the tables of a sorted run that overlap this key range.
     pub(super) fn tables_in<'a>(&self, run: &'a [Arc<Table>]) -> &'a [Arc<Table>] {
         &run[self.indexes_in(run)]
     }
 
-    /// Returns the positions of the tables of a run that overlap this span.
+    /// Returns the positions of the tables in a sorted run that overlap this key range.
     pub(super) fn indexes_in(&self, run: &[Arc<Table>]) -> std::ops::Range<usize> {
         let first = run.partition_point(|table| *max_key(table) < self.start);
         if !self.ends_after(&self.start) {

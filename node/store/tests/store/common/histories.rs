@@ -36,7 +36,7 @@ pub(crate) enum Step {
     FlushAndCrash,
     /// Lose power. A flush that was planned does not happen.
     Crash,
-    /// Send the durable state to another node, which replaces this one.
+    /// Send the store's durable state as a snapshot to another node, which then becomes the store under test.
     Transfer {
         chunk_bytes: usize,
     },
@@ -290,7 +290,7 @@ pub(crate) fn any_step() -> impl Strategy<Value = Step> {
         40 => (0u64..120, any_request(), any_operation(), any_caller()).prop_map(|(after_ms, request, operation, caller)| {
             Step::Apply { after_ms, command: Command { request, operation: Some(operation), caller } }
         }),
-        // A long pause, so that everything expires.
+        // Apply a command after a long pause in cluster time, so that everything with a time limit expires.
         1 => any_operation().prop_map(|operation| Step::Apply { after_ms: 5000, command: command(operation) }),
         1 => Just(Step::ApplyEmpty),
         8 => Just(Step::Publish),

@@ -267,8 +267,8 @@ impl<D: Disk> Rig<D> {
 
     fn start(&mut self, durable: u64) {
         let store = Store::open(self.disk.open(), self.config.clone()).unwrap();
-        // Check before replaying the log, because the replay would hide lost rows. A real log has already released the
-        // durable entries.
+        // Check the reopened store's applied index before replaying the log, because the replay would hide lost rows. A
+        // real log has already released the durable entries.
         assert!(store.applied_index() >= durable, "durable entries are lost");
         self.replay(store);
     }

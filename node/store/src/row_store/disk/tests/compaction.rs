@@ -162,7 +162,8 @@ fn on_a_full_disk_abandoned_rows_free_space_without_taking_any() {
     assert_eq!(present(&*before), [true, true]);
 }
 
-/// A clear (delete-all) deletes each key with a tombstone, which takes disk space before it frees any.
+/// The rows hidden by a clear (delete-all) are removed with one tombstone each, which takes disk space before it frees
+/// any.
 #[test]
 fn a_nearly_full_disk_has_space_again_after_a_clear() {
     let directory = tempfile::tempdir().unwrap();
@@ -173,7 +174,7 @@ fn a_nearly_full_disk_has_space_again_after_a_clear() {
     };
     let apply = |store: &mut Store, operation| {
         store.apply(store.applied_index() + 1, &command::encode(&Command::of(operation))).unwrap();
-        store.publish(); // Publish the new state, or readers would keep the files of an old state on disk.
+        store.publish(); // Publish the store's new state, or readers would keep the files of an old state on disk.
     };
     let flush = |store: &mut Store, mut next: Option<FlushJob>| {
         while let Some(job) = next {

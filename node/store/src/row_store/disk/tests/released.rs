@@ -131,7 +131,8 @@ fn every_directory_that_a_released_build_leaves_opens_whole_and_can_go_back() {
         (0..4usize.pow(length))
             .map(move |number| (0..length).map(|at| all[number / 4usize.pow(at) % 4]).collect())
     });
-    // In this sequence, two keyspace IDs are reused, and both have had the name of the keyspace with the current rows.
+    // In this sequence of events, fjall reuses two keyspace IDs, and each has at some time had the name of the keyspace
+    // with the current rows.
     let ambiguous = vec![Abort, Abort, Restart, Install, KillWhileStaging];
     for events in exhaustive.chain([ambiguous]) {
         // Put the directory in memory if possible, where the many syncs cost nothing.
@@ -227,7 +228,8 @@ fn both_builds_take_turns_on_one_directory() {
     }
 }
 
-/// One table of tombstones spans the whole last level, and the disk has space for only a few tables.
+/// Checks that compaction reclaims space when one table of tombstones spans the whole last level, and the disk has
+/// space for only a few tables.
 #[test]
 fn garbage_that_a_released_build_left_is_reclaimed_in_small_steps() {
     const TABLE_BYTES: u64 = 256 << 10;
