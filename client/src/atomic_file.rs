@@ -33,9 +33,10 @@ pub struct AtomicFile {
     file: File,
     /// The number of bytes written to the file so far.
     written: u64,
-    /// Holds one chunk, with spare capacity so that the chunk can be aligned.
+    /// The buffer for the next chunk to write to the file, with spare capacity so that the chunk can be aligned for
+    /// `O_DIRECT`.
     buffer: Vec<u8>,
-    /// The number of bytes of the next chunk that are in `buffer`.
+    /// The number of bytes in `buffer` that wait to be written to the file.
     buffered: usize,
     finished: bool,
 }
@@ -70,7 +71,8 @@ impl AtomicFile {
                 let partial = PathBuf::from(partial);
                 let file = take_partial(&partial, mode)?;
                 if let Some(former) = former {
-                    file.set_permissions(former.permissions())?; // never widen access to the replaced file
+                    // Never grant more permissions than the replaced file had.
+                    file.set_permissions(former.permissions())?;
                 }
                 // Falls back to the page cache if `O_DIRECT` is unsupported.
                 let _ = balsa_background::set_direct(&file, true);
@@ -144,8 +146,8 @@ fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
         let named = std::fs::metadata(path);
         if named.is_ok_and(|named| named.ino() == file.metadata().map_or(0, |opened| opened.ino())) {
             file.set_len(0)?;
-            // An interrupted process may have left the file with wider permissions. Errors are ignored, because some
-            // file systems have no permissions.
+            // An interrupted process may have left the temporary file with wider permissions than intended. Errors from
+            // resetting them are ignored, because some file systems have no permissions.
             let _ = file.set_permissions(Permissions::from_mode(file.metadata()?.mode() & mode));
             return Ok(file);
         }
@@ -265,7 +267,8 @@ mod tests {
         std::fs::remove_dir_all(&directory).unwrap();
     }
 
-    /// Uses a pipe rather than a device, because a failing test would replace the device.
+    /// Tests that a special file is written to directly instead of being replaced. Uses a pipe rather than a device,
+    /// because a failing test would replace the device.
     #[test]
     fn a_pipe_stays_and_gets_the_bytes() {
         let directory = std::env::temp_dir().join(format!("whole-file-pipe-{}", std::process::id()));

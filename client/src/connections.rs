@@ -24,7 +24,8 @@ use tower::{BoxError, Service, ServiceExt, service_fn};
 /// The maximum number of calls per endpoint that may open a new connection at once. A pool therefore grows by at most
 /// this many connections per round trip.
 const FIRST_CALLS_MAX: usize = 4;
-/// The maximum number of urgent calls per endpoint that may bypass the queue for connections at once.
+/// The maximum number of urgent calls (whose delay could cost a lease or a lock) per endpoint that may bypass the queue
+/// for connections at once.
 const URGENT_CALLS_MAX: usize = 8;
 /// The maximum number of endpoints with a connection pool. When it is reached, all pools are discarded.
 const POOLS_MAX: usize = 64;
@@ -146,8 +147,8 @@ impl Connections {
         let first_call = tokio::select! {
             biased;
             Ok(urgent) = Arc::clone(&pool.urgent_calls).acquire_owned(), if is_urgent => {
-                // An urgent call may borrow an idle connection that is already counted, so it adds no idle permit when
-                // it finishes.
+                // An urgent call bypasses the queue, and may reuse an idle connection that the pool already has a
+                // permit for. To avoid counting that connection twice, the call adds no permit when it finishes.
                 return Permit { pool: None, until_answered: Some(urgent) };
             }
             Ok(free) = pool.free.acquire() => {

@@ -36,8 +36,8 @@ pub(crate) struct Connector {
 #[derive(Debug)]
 struct Backoff {
     timeout: Duration,
-    /// When the connect timeout last expired. Connection attempts that were in progress at that time count as the same
-    /// failure.
+    /// The time at which the connect timeout last expired. Connection attempts that were in progress at that time count
+    /// as one failure, so that the timeout doubles only once.
     expired: Option<Instant>,
 }
 

@@ -78,8 +78,8 @@ pub enum EndpointFault {
 pub struct RetryState {
     /// Whether the request is safe to send twice: it is idempotent, or the cluster deduplicates it.
     repeatable: bool,
-    /// The number of endpoints left to try, as long as every response has come from a server that is not a Balsa node.
-    /// After any other kind of result, the number is unlimited.
+    /// The number of endpoints that the call may still try, as long as every response has come from a server that is
+    /// not a Balsa node. After any other kind of result, the number is unlimited.
     other_endpoints: usize,
     /// An error code that ends the call without a retry.
     gives_up_at: Option<Code>,
@@ -103,7 +103,7 @@ impl RetryState {
         }
     }
 
-    /// Makes an error with this code end the call without a retry.
+    /// Disables retries for errors with the given code: such an error ends the call at once.
     pub fn giving_up_at(self, code: Code) -> RetryState {
         RetryState { gives_up_at: Some(code), ..self }
     }
@@ -123,13 +123,13 @@ impl RetryState {
             Attempt::Queued(cause) => self.retry(cause, EndpointFault::Declined, random),
             Attempt::Broken(cause) => self.retry_in_doubt(cause, EndpointFault::Failed, random),
             Attempt::Foreign { status, cause } if status >= 500 => {
-                // Probably a proxy that cannot reach its node.
+                // A 5xx response that is not from a Balsa node probably comes from a proxy that cannot reach its node.
                 self.retry_in_doubt(cause, EndpointFault::Declined, random)
             }
             Attempt::Foreign { cause: cause @ Cause::Invalid(_), .. } => self.fail(cause),
             Attempt::Foreign { status, cause } => {
                 if status < 400 {
-                    self.note_doubt(); // a proxy may have forwarded the request
+                    self.note_doubt(); // a proxy may have forwarded the request, so its outcome is unknown
                 }
                 if self.other_endpoints == 0 {
                     return self.fail(cause);

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Debug)]
 pub struct Session {
     number: u64,
-    // A std Mutex, since nothing awaits while it is held.
+    // A std `Mutex` suffices for the window of sequence numbers, because the lock is never held across an `.await`.
     window: Mutex<Window>,
 }
 

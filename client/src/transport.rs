@@ -51,7 +51,8 @@ pub(crate) struct Request {
     pub(crate) retry: Retry,
     /// How long the node may hold the request, as when it waits for a lock. This time is added to the attempt timeout.
     pub(crate) server_wait: Duration,
-    /// Whether the request may stay unfinished for a long time, and must therefore use `Transport::waiting_session`.
+    /// Whether the request may stay unfinished for a long time, and must therefore use the separate deduplication
+    /// session `Transport::waiting_session`.
     pub(crate) is_long_running: bool,
     /// Whether the request bypasses the connection queue, because a delay could cost a lease or a lock.
     pub(crate) is_urgent: bool,
@@ -85,17 +86,18 @@ pub(crate) type CallFailure = (Outcome, Cause);
 pub(crate) struct Transport {
     connections: Connections,
     token: Token,
-    // A std Mutex, since nothing awaits while it is held.
+    // A std `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
     endpoints: Mutex<Endpoints>,
     exactly_once: ExactlyOnce,
     session: OpenSession,
-    /// A separate session for long-running requests. While a request is unfinished, the cluster must retain the
-    /// responses to all later requests in the same session.
+    /// A separate deduplication session for long-running requests, such as lock waits. While a request is unfinished,
+    /// the cluster must retain the responses to all later requests in the same session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
 }
 
-/// A session that is opened on first use. The mutex is held while opening, so that concurrent writes open only one.
+/// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that concurrent
+/// writes open only one session.
 type OpenSession = tokio::sync::Mutex<Option<Arc<Session>>>;
 
 /// The state that is kept between the retries of a request.
@@ -180,7 +182,7 @@ impl Transport {
                 return Err(retry_state.at_deadline());
             }
             let limit = match request.retry {
-                Retry::Unsafe => left, // cannot be retried after a timeout, so use all remaining time
+                Retry::Unsafe => left, // this request cannot be retried after a timeout, so use all remaining time
                 _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
             };
             let (attempt, answer) = self.attempt(&endpoint, request, write_id, limit, left).await;
@@ -287,8 +289,8 @@ impl Transport {
 
     /// Sends a request, waits for the response headers, and records the leader address that they name.
     async fn begin(self: &Arc<Self>, builder: RequestBuilder, endpoint: &str) -> Result<Response, Attempt> {
-        // Validate the request before sending it. After `execute`, reqwest's `is_builder` error does not prove that
-        // nothing was sent, because a redirect can also cause that error.
+        // Validate the request before sending it. Once reqwest's `execute` has run, an error with `is_builder()` does
+        // not prove that nothing was sent, because a redirect can also cause such an error.
         let (client, request) = builder.build_split();
         let request =
             request.map_err(|error| invalid(format!("the request cannot be sent: {}", describe(&error))))?;
@@ -614,7 +616,8 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 /// Returns 32 random bits from the operating system.
 pub(crate) fn random() -> u32 {
-    // Jitter would work with a fixed fallback, but idempotency keys must be unique, so a failure is fatal.
+    // A failure to get random bits is fatal: a fixed fallback would do for retry jitter, but idempotency keys must be
+    // unique.
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
 }
 

@@ -19,13 +19,13 @@ pub struct Options {
     pub keys: u64,
     /// The number of concurrent clients; at least 1.
     pub clients: usize,
-    /// The share of operations without a response, in thousandths. Half of them take effect.
+    /// The share of generated operations that get no response, in thousandths. Half of those operations take effect.
     pub unknown_per_mille: u64,
-    /// Whether responses contain revisions, and conditions may name them.
+    /// Whether generated responses contain revisions, and generated preconditions may compare a key's revision.
     pub revisions: bool,
     /// How many operations in a thousand are clears, which delete all keys.
     pub clears_per_mille: u64,
-    /// How many operations in a thousand are transactions.
+    /// How many generated operations in a thousand are transactions.
     pub txns_per_mille: u64,
 }
 

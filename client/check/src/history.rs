@@ -12,7 +12,8 @@ pub type Text = Arc<str>;
 pub struct History {
     /// The revision at which the history begins. The store was empty then.
     pub from_revision: u64,
-    /// All operations that may have changed the store since `from_revision`, and any number of reads.
+    /// All operations that may have changed the store since the history began at `from_revision`, and any number of
+    /// reads.
     pub operations: Vec<Operation>,
 }
 
@@ -33,7 +34,7 @@ pub struct Operation {
     pub outcome: Outcome,
     /// The store's revision right after the operation. A write that changed the store created this revision.
     pub revision: Option<u64>,
-    /// The revision of the key as seen by a read or a failed condition; 0: the key did not exist.
+    /// The key's revision as seen by a read or by a write whose precondition failed; 0 if the key did not exist.
     pub key_revision: Option<u64>,
 }
 

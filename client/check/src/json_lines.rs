@@ -45,7 +45,7 @@ struct Line {
     otherwise: Vec<Part>,
     #[serde(skip_serializing_if = "Option::is_none")]
     succeeded: Option<bool>,
-    /// For a delete or clear, the number of keys that existed.
+    /// For an operation that deletes one key or all keys, the number of keys that it deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<u64>,
     call_ns: u64,
@@ -114,7 +114,7 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<RawValue>>, 
     Box::<RawValue>::deserialize(from).map(Some)
 }
 
-/// Reads a history; empty lines are skipped.
+/// Parses a recorded history of operations from JSON lines; empty lines are skipped.
 pub fn read(text: &str) -> Result<History, FormatError> {
     let mut history = History::default();
     for (at, line) in text.lines().enumerate() {

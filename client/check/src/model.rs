@@ -23,7 +23,7 @@ pub trait Model {
     /// Returns whether two operations have the same effect and response in every state.
     fn is_same(&self, one: usize, other: usize) -> bool;
 
-    /// Formats a state for display.
+    /// Formats a state of the model store for display.
     fn show(&self, state: &Self::State) -> String;
 }
 
@@ -161,14 +161,14 @@ pub struct KeyModel {
     steps: Vec<Step>,
     interner: Interner,
     /// The longest value that a read returned, if the key is only read and appended to. Values before that read must be
-    /// a prefix of it, and later values must start with it. The search can thus skip orders of appends that the read
-    /// rules out anyway.
+    /// a prefix of the longest value, and later values must start with it. The linearizability search can thus skip
+    /// orders of appends that the read rules out anyway.
     longest: Option<Text>,
 }
 
 impl KeyModel {
-    /// Creates the model for operations that are all on the same key. Returns `None` if one of them needs [`StoreModel`] or
-    /// a replay.
+    /// Creates the sequential model for operations that are all on the same key. Returns `None` if an operation affects
+    /// several keys (which needs [`StoreModel`]) or has a condition on a revision (which needs a replay).
     pub fn new<'a>(operations: impl Iterator<Item = &'a Operation>) -> Option<KeyModel> {
         let mut interner = Interner::default();
         let steps: Vec<Step> =
@@ -347,7 +347,8 @@ impl Model for StoreModel {
     }
 
     fn overwrites(&self, operation: usize) -> bool {
-        // Only a clear can overwrite the whole state: a write of one key leaves all other keys unchanged.
+        // Only a clear (a deletion of all keys) can overwrite the store's whole state: a write of one key leaves all
+        // other keys unchanged.
         matches!(self.steps[operation], StoreStep::Clear(told, outcome) if outcome != Outcome::Ok || told.is_none())
     }
 

@@ -78,7 +78,7 @@ mod tests {
         };
         let with = |get: String| why(&format!("{put}\n{get}\n"));
         assert_eq!(with(get("1", 30)), None);
-        assert_eq!(with(get("1", 1)), None); // read too early, but this module ignores timing
+        assert_eq!(with(get("1", 1)), None); // a read before its write is accepted: this check ignores timing
         assert!(with(get("2", 30)).unwrap().contains("no operation"));
     }
 }

@@ -11,7 +11,8 @@ use std::fmt::Write as _;
 
 /// The maximum number of already linearized operations that the diagram shows before the violation.
 const DRAWN_BEFORE: usize = 60;
-/// The maximum number of operations outside the valid order that the diagram shows near the violation.
+/// The maximum number of operations that the diagram shows near a linearizability violation although they are not part
+/// of the longest valid order.
 const DRAWN_BESIDE: usize = 60;
 const LANE_HEIGHT: usize = 44;
 const BAR_HEIGHT: usize = 26;
@@ -78,7 +79,7 @@ fn choose(history: &History, violation: &Violation) -> Vec<usize> {
             && operation.return_ns.is_none_or(|returned| returned >= culprit.call_ns);
         operation.counts() && overlaps && of_key(operation) && !drawn.contains(at)
     });
-    // Prefer the operations that are nearest to the violation.
+    // Prefer to draw the operations that are nearest to the linearizability violation.
     let mut beside: Vec<usize> = beside.map(|(at, _)| at).collect();
     beside.sort_by_key(|&at| history.operations[at].call_ns.abs_diff(culprit.call_ns));
     drawn.extend(beside.into_iter().take(DRAWN_BESIDE));

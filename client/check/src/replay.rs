@@ -63,7 +63,8 @@ pub fn check(history: &History) -> Verdict {
     }
 }
 
-/// Returns the changes at each revision if the history is linearizable, and the verdict otherwise.
+/// Replays a history in revision order. Returns the key changes at each revision if the history is linearizable, and
+/// the checker's verdict otherwise.
 pub fn changes(history: &History) -> Result<Changes<Text, Text>, Verdict> {
     let found = Plan::new(history).and_then(|plan| walk::run(&plan));
     found.map_err(|verdict| *verdict)

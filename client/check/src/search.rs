@@ -49,7 +49,8 @@ const HEAD: usize = 0;
 
 /// Calls and responses in order of time, as a doubly linked list, so that removing an operation is cheap to undo.
 struct Events {
-    /// Each event's operation, and whether the event is its response. Index 0 is the sentinel.
+    /// For each event in the linked list, its operation and whether the event is a response rather than a call. Index 0
+    /// is the list's sentinel.
     events: Vec<(usize, bool)>,
     times: Vec<u64>,
     next: Vec<usize>,
@@ -115,15 +116,16 @@ impl Events {
 enum Cursor {
     /// An index into the list of call and response events.
     Completed(usize),
-    /// An index into the open operations (those without a response), and the response event that their calls must
-    /// precede.
+    /// An index into the open operations (those without a response), and the earliest remaining response event. Only an
+    /// open operation that was called before that event may be linearized next.
     Open(usize, usize),
 }
 
 /// An operation in the candidate linearization that the search is trying.
 struct Choice<S> {
     operation: usize,
-    /// The model's state before the operation. Backtracking restores it together with `top` and `after_open`.
+    /// The model's state before the operation was linearized. Backtracking restores this state, and the search's saved
+    /// fields `top` and `after_open`.
     state: S,
     top: usize,
     after_open: bool,
@@ -140,14 +142,14 @@ struct Search<'a, M: Model> {
     open: Vec<(u64, usize)>,
     /// For each open operation (one without a response), the closest earlier open operation that is equivalent to it.
     equal_before: Vec<Option<usize>>,
-    /// Each operation's bit index in the bitset `done` (assigned in order of call) or, if it has no response, in
-    /// `open_done`.
+    /// For each operation, its bit in the search's bitsets of linearized operations: in `done` (bits assigned in order
+    /// of call) or, if the operation has no response, in `open_done`.
     bit: Vec<usize>,
     /// Bitsets of the operations in the candidate linearization: the completed ones, and the open ones (without a
     /// response).
     done: Vec<u64>,
     open_done: Vec<u64>,
-    /// The index of the highest bit that is set in the bitset `done`.
+    /// The index of the highest set bit in `done`, the bitset of completed operations that have been linearized.
     top: usize,
     state: M::State,
     after_open: bool,
@@ -155,7 +157,7 @@ struct Search<'a, M: Model> {
     /// The memoization table: for a set of completed operations and a model state, the minimal sets of open operations
     /// (without a response) that led to that state.
     seen: HashMap<(Set, M::State), Vec<Set>>,
-    /// The total number of sets in the memoization table `seen`.
+    /// The total number of operation sets in the search's memoization table `seen`.
     states: usize,
 }
 
@@ -320,10 +322,12 @@ impl<M: Model> Search<'_, M> {
         })
     }
 
-    /// Records the current set of operations with `state`. Returns `false` if the same completed operations have reached
-    /// this state before, with a subset of these open operations.
+    /// Memoizes the set of operations linearized so far, together with the resulting model `state`. Returns `false` if
+    /// the search has reached this state before with the same completed operations and a subset of the current open
+    /// operations (those without a response).
     ///
-    /// All operations before the first remaining one are in the set, so only the words from there up to `top` are stored.
+    /// All operations before the first one that is not yet linearized are in the set, so only the bitset's words from
+    /// that operation up to the highest set bit, `top`, are stored.
     fn is_new(&mut self, top: usize, state: &M::State) -> bool {
         let first = self.events.next[HEAD];
         let until = self.done.len().min(top / 64 + 1);

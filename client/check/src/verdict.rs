@@ -9,7 +9,7 @@ pub enum Verdict {
     Linearizable {
         /// The method that found the linearization.
         how: CheckMethod,
-        /// The number of operations checked.
+        /// The number of operations that were checked for linearizability.
         operations: usize,
     },
     /// The history is not linearizable: its operations have no valid order.
@@ -25,7 +25,7 @@ pub enum CheckMethod {
     Replay,
     /// A backtracking search over the possible orders of operations.
     Search {
-        /// The number of keys that were searched separately.
+        /// The number of keys whose operations were searched separately for a linearization.
         keys: usize,
     },
 }

@@ -27,7 +27,8 @@ macro_rules! wrong {
 /// The checker's state for one watcher, kept across its reconnections.
 #[derive(Debug)]
 pub struct Watcher<K> {
-    /// The watcher has received every change up to and including this revision, and the revision's end marker.
+    /// The revision up to which (inclusive) the watcher has received every change, including the event that marks the
+    /// end of that revision.
     complete: u64,
     /// A revision whose changes the watcher has received only in part, and the keys received for it.
     open: Option<(u64, BTreeSet<K>)>,
@@ -78,7 +79,8 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// Checks that the watcher has received all changes of a revision, once an event has carried the revision's number.
+    /// Checks that the watcher has received all changes of a revision. Call this when an event carries the revision's
+    /// number, which marks the revision's last change.
     pub fn end<V>(
         &mut self,
         changes: &Changes<K, V>,

@@ -95,7 +95,8 @@ async fn speak(stream: TcpStream, router: Router) {
     let mut http = http1::Builder::new();
     http.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
     let service = TowerToHyperService::new(router);
-    let _ = http.serve_connection(TokioIo::new(stream), service).await; // the load generator reports any error
+    // Ignore connection errors: the load generator reports them.
+    let _ = http.serve_connection(TokioIo::new(stream), service).await;
 }
 
 /// Returns the baseline server's fixed response. The `Bytes` extractor makes axum read the whole request body first.

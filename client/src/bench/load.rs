@@ -45,8 +45,8 @@ struct Tally {
     first_error: Option<String>,
 }
 
-/// Runs `load` against `target`. The first connection goes to the endpoint with the index `leader`, as a leader-aware
-/// client's would.
+/// Runs and measures the workload `load` against the servers of `target`. The first connection goes to the Raft leader
+/// (the endpoint with the index `leader`), as a leader-aware client's would.
 pub(super) async fn run(
     plan: &Plan,
     target: &Target,
@@ -122,7 +122,7 @@ async fn fill_some(
     }
 }
 
-/// Assigns connections to endpoint indexes round-robin, starting at `first`.
+/// Assigns the benchmark's connections to endpoints round-robin, starting at the endpoint with the index `first`.
 fn spread(connections: usize, endpoints: usize, first: usize) -> impl Iterator<Item = usize> {
     (0..connections).map(move |connection| (first + connection) % endpoints)
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 pub struct Plan {
     /// The systems to benchmark, measured in turn.
     pub targets: Vec<Target>,
-    /// The workloads to run, one after another.
+    /// The benchmark workloads to run, one after another.
     pub loads: Vec<Load>,
     /// The number of times that every workload is measured on every benchmark target.
     pub rounds: u32,
@@ -39,9 +39,9 @@ pub struct Plan {
     pub warmup: Duration,
     /// How long each benchmark workload is measured.
     pub duration: Duration,
-    /// The number of distinct keys.
+    /// The number of distinct keys that the benchmark reads and writes.
     pub keys: usize,
-    /// The size of values, in bytes of JSON.
+    /// The size of each value that the benchmark writes, in bytes of JSON.
     pub value_bytes: usize,
 }
 
@@ -63,7 +63,7 @@ impl Plan {
 /// A workload: one operation at one level of concurrency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 pub struct Load {
-    /// The operation that every request performs.
+    /// The operation, put or get, that every request of the workload performs.
     pub op: Op,
     /// The number of concurrent connections.
     pub connections: usize,
@@ -85,8 +85,8 @@ pub struct Target {
 #[error("{0}")]
 pub struct Failure(pub String);
 
-/// Runs all measurements of `plan`, and passes each result to `tell` as soon as it is known. This function blocks and
-/// runs its own runtime, so do not call it from an async task.
+/// Runs all benchmark measurements of `plan`, and passes each result to the callback `tell` as soon as it is known.
+/// This function blocks and runs its own runtime, so do not call it from an async task.
 pub fn run(plan: &Plan, mut tell: impl FnMut(&Figures)) -> Result<Report, Failure> {
     if plan.keys == 0 || plan.loads.iter().any(|load| load.connections == 0) {
         return Err(Failure("a benchmark needs at least one key and one connection".to_owned()));

@@ -17,7 +17,7 @@ pub struct Case {
     pub target: Kind,
 }
 
-/// The results of one measurement, or the medians over several rounds.
+/// The throughput, latency and CPU time of one benchmark measurement, or their medians over several rounds.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Figures {
     /// The workload and the kind of server that were measured.
@@ -33,9 +33,9 @@ pub struct Figures {
     pub p99_us: u64,
     /// The 99.9th percentile latency, in microseconds.
     pub p999_us: u64,
-    /// The maximum latency in microseconds, across all rounds if several are combined.
+    /// The maximum request latency in microseconds, across all benchmark rounds if several are combined.
     pub max_us: u64,
-    /// The number of failed requests, summed if several rounds are combined.
+    /// The number of failed requests, summed if several benchmark rounds are combined.
     pub errors: u64,
     /// The error of the first failed request.
     pub first_error: Option<String>,
@@ -107,7 +107,7 @@ pub fn median(numbers: impl Iterator<Item = f64>) -> f64 {
 pub struct Report {
     /// Medians over the benchmark rounds, by operation, connection count and kind of server.
     pub medians: Vec<Figures>,
-    /// The individual measurements, in the order in which they ran.
+    /// The individual benchmark measurements, in the order in which they ran.
     pub rounds: Vec<Figures>,
 }
 

@@ -76,7 +76,8 @@ pub(super) fn headers(kind: Kind, endpoint: &str) -> Result<HeaderMap, hyper::ht
     Ok(headers)
 }
 
-/// Builds the request for key number `key`. A put gets a value of `value_bytes` bytes.
+/// Builds the benchmark's put or get request for the key with the number `key`. A put writes a value of `value_bytes`
+/// bytes.
 pub(super) fn prepare(
     kind: Kind,
     op: Op,

@@ -50,7 +50,7 @@ pub(super) fn is_same(one: &Item, other: &Item) -> bool {
         == (value(other), &other.value_base64, &other.content_type)
 }
 
-/// Returns the puts and deletes that turn `now` into `wanted`.
+/// Returns the puts and deletes that turn the current keys and values, `now`, into the desired ones, `wanted`.
 pub(super) fn changes(now: &BTreeMap<String, Item>, wanted: BTreeMap<String, Item>) -> Vec<Change> {
     let gone = now.keys().filter(|key| !wanted.contains_key(*key));
     let gone = gone.map(|key| (key.clone(), Op::Delete(KeyOp { key: key.clone() }))).collect::<Vec<_>>();
@@ -75,7 +75,8 @@ fn put(key: String, item: Item) -> PutOp {
     }
 }
 
-/// Warns if the changes delete keys that only happen to share the prefix, as `apple/y` does with `app`.
+/// Warns if the changes delete keys that start with `prefix` but lie outside its folder, such as `apple/y` for the
+/// prefix `app`.
 pub(super) fn warn_about_siblings(output: &Output, prefix: &str, changes: &[Change]) {
     let deleted = changes.iter().filter(|change| change.is_delete());
     let mut siblings = deleted.filter(|change| !change.key[prefix.len()..].starts_with(DELIMITER));
@@ -107,7 +108,7 @@ pub(super) async fn replace(
     write_batch(client, output, &[change]).await
 }
 
-/// Applies puts and deletes in batches. With `dry_run`, only prints them.
+/// Applies puts and deletes in batches. With `dry_run`, only prints the changes.
 pub(super) async fn write(
     client: &Client,
     output: &Output,
@@ -185,7 +186,8 @@ fn into_batches(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
     parts
 }
 
-/// Applies changes at one revision, and returns that revision, or `None` if a key has changed meanwhile.
+/// Writes one batch of puts and deletes atomically, and returns the new revision, or `None` if one of the keys has
+/// changed since it was read.
 async fn write_batch(client: &Client, output: &Output, part: &[Change]) -> Result<Option<u64>, WriteError> {
     let [change @ Change { op: Op::Put(put), lease: Some(lease), .. }] = part else {
         return transact(client, part).await;

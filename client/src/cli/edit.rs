@@ -109,7 +109,7 @@ fn without_reasons(text: &str) -> &str {
     &text[reasons.map(str::len).sum()..]
 }
 
-/// Validates edited JSON. A value that was on one line stays on one line.
+/// Validates the JSON that the user edited, and minifies it if the original value was on one line.
 fn checked(text: &str, old: &str) -> Result<Box<RawValue>, serde_json::Error> {
     let value: Box<RawValue> = serde_json::from_str(text.trim())?;
     if old.contains('\n') { Ok(value) } else { RawValue::from_string(compact(value.get())) }

@@ -24,7 +24,7 @@ pub(super) enum CliError {
     #[error("{}", no_key(key, *at))]
     NoKey {
         key: String,
-        /// The revision that was read, or `None` for the current state.
+        /// The revision at which the missing key was looked up, or `None` for the current state.
         at: Option<u64>,
     },
     /// A change to many keys failed after some of its batches were applied.
@@ -37,7 +37,8 @@ pub(super) enum CliError {
         /// The error of the first batch of key changes that failed.
         why: String,
     },
-    /// Wraps an error so that it exits with [`EXIT_UNKNOWN`], because `balsa diff` uses exit code 1 for differences.
+    /// An error of `balsa diff`, wrapped so that the command exits with [`EXIT_UNKNOWN`]: its exit code 1 means that
+    /// there are differences.
     #[error("{0}")]
     Indeterminate(Box<CliError>),
     #[error(transparent)]
@@ -80,7 +81,8 @@ impl CliError {
             | CliError::Backup(_)
             | CliError::Watch(_)
             | CliError::OutputClosed => EXIT_NOT_APPLIED,
-            // A rejection is a definite result, unlike a read that no node could serve.
+            // A read that a node rejected has a definite result, so it exits with "not applied". A read that no node
+            // could serve exits with "unknown".
             CliError::Read(error) if is_rejection(&error.cause) => EXIT_NOT_APPLIED,
             CliError::Read(_) | CliError::PartiallyApplied { .. } | CliError::Indeterminate(_) => {
                 EXIT_UNKNOWN

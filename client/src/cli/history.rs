@@ -60,7 +60,7 @@ fn ago(samples: Option<&SamplesAnswer>, revision: u64) -> String {
     let when = samples.and_then(|samples| {
         let at = samples.revision.partition_point(|reached| *reached < revision);
         let at_ms = samples.at_ms.get(at).copied().unwrap_or(samples.now_ms);
-        // A revision older than the node's first time sample has no known age.
+        // A revision has no known age if it is older than the node's first sample of a revision and its time.
         (at > 0).then(|| samples.now_ms.saturating_sub(at_ms))
     });
     when.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", spoken(ms)))
@@ -113,8 +113,9 @@ fn before_and_after(event: &WatchEvent) -> [Option<&Item>; 2] {
     }
 }
 
-/// Returns the two texts to compare. Strings are compared as text, unless that would hide the difference. In a pipe,
-/// one-line strings keep their quotes, which scripts may expect.
+/// Converts an old and a new value to the two texts that a diff compares. JSON strings are compared without their
+/// quotes, unless that would hide the difference. In a pipe, one-line strings keep their quotes, which scripts may
+/// expect.
 fn comparable(output: &Output, sides: [Option<&Item>; 2]) -> [String; 2] {
     let strings = sides.map(|side| side.map_or_else(|| Ok(String::new()), Item::json::<String>));
     match strings {
@@ -205,7 +206,8 @@ pub(super) async fn items(
     Ok(items)
 }
 
-/// Prints the differences, and returns the exit code: 1 if there are any, and 0 otherwise.
+/// Runs `balsa diff`: prints the differences between two keys, folders or revisions, and returns the exit code, which
+/// is 1 if there are any and 0 otherwise.
 pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
     let other = args.b.as_deref().unwrap_or(&args.a);
     if args.a.ends_with(tree::DELIMITER) != other.ends_with(tree::DELIMITER) {

@@ -17,8 +17,9 @@ use tokio::signal::unix::{self, SignalKind};
 
 /// How long the child command may take to exit after SIGTERM before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
-/// The child command gets SIGTERM once the lock's remaining validity drops to its TTL divided by this number, or to
-/// [`GRACE`] if that is shorter. It gets SIGKILL when the validity ends.
+/// Sets when the child command gets SIGTERM: once the time for which the lock is still certainly held drops to the
+/// lock's TTL divided by this number, or to [`GRACE`] if that is shorter. The command gets SIGKILL when no time is
+/// left.
 const SIGTERM_TTL_DIVISOR: u32 = 6;
 /// How often to check whether the child command's process group has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -125,7 +125,7 @@ impl Output {
     /// Prints a line to standard error, masking any token or cluster key in it.
     pub(super) fn to_stderr(&self, text: &str) {
         let masked = balsa_wire::secrets::masked(text);
-        // Messages may quote keys and values, so control characters are escaped.
+        // Error messages and notes may quote stored keys and values, so their control characters are escaped.
         let _ = writeln!(io::stderr(), "{}", terminal::visible_lines(&masked)); // a closed standard error is harmless
     }
 

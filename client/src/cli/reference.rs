@@ -47,7 +47,8 @@ fn visible_subcommands(command: &Command) -> Vec<&Command> {
     command.get_subcommands().filter(|child| !child.is_hide_set() && child.get_name() != "help").collect()
 }
 
-/// Appends the section of `command` and those of its subcommands. `heading` is the Markdown heading marker.
+/// Appends the Markdown sections for `command` and its subcommands to the CLI reference page. `heading` is the Markdown
+/// heading marker.
 fn write_command(page: &mut String, command: &Command, parent: &str, heading: &str) {
     let name = format!("{parent} {}", command.get_name());
     let usage = command.clone().render_usage().to_string();

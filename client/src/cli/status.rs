@@ -74,9 +74,10 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
     }
 }
 
-/// Returns a node's explanation if it knows that the cluster cannot serve requests.
+/// Asks the nodes why the cluster cannot serve requests, and returns a node's explanation if there is one.
 ///
-/// A request with a short timeout ends before the node rejects it, so its error alone would blame a node that is healthy.
+/// A request with a short timeout ends before the node rejects it, so the timeout error alone would blame a node that
+/// is healthy.
 pub(super) async fn outage(endpoints: &str) -> Option<String> {
     let client =
         Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
@@ -85,7 +86,7 @@ pub(super) async fn outage(endpoints: &str) -> Option<String> {
     (tone == Tone::Bad).then(|| format!("slot {} is running, and reports: {title} {text}", report.state.slot))
 }
 
-/// The results of querying all nodes once.
+/// The results of querying all nodes once for their status.
 #[derive(Default)]
 struct Poll {
     answers: Vec<NodeStatus>,
@@ -167,7 +168,8 @@ fn keys_of(NodeStatus { state, raw }: &NodeStatus) -> Option<(String, Vec<String
     Some((state.node.clone()?, keys.unwrap_or_default()))
 }
 
-/// Describes which members have which cluster keys. Returns `None` if no member is known to have one.
+/// Describes which members have loaded which cluster keys (the cluster's shared secrets). Returns `None` if no member
+/// is known to have one.
 fn describe_keys(members: &[Member], keys: &Keys) -> Option<String> {
     members.iter().filter_map(|member| keys.get(&member.id)).find(|keys| !keys.is_empty())?;
     let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();

@@ -26,7 +26,8 @@ pub(super) fn visible_lines(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
 }
 
-/// Escapes each control character and bidirectional mark, unless `keep` accepts the text that starts with it.
+/// Escapes each control character and bidirectional mark in `text`, unless the predicate `keep` returns `true` for the
+/// rest of the text from that character on.
 fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
     let is_hidden = |c: char| {
         c.is_control()

@@ -26,7 +26,8 @@ pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result
     }
     let mut is_empty = true;
     while let Some(page) = request.level(DELIMITER).await? {
-        // The response has one sorted list of folders and one of keys, so merge the two lists.
+        // The response has a sorted list of folders and a sorted list of keys. Merge the two lists to print all entries
+        // in name order.
         let (mut folders, mut items) = (page.folders.iter().peekable(), page.items.iter().peekable());
         loop {
             let is_folder = match (folders.peek(), items.peek()) {

@@ -17,8 +17,8 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let wanted = args.value.map(|value| value::json(value.into_bytes(), value::QUOTE_IT)).transpose()?;
-    // The last connection error, or `None` while the key's state is known. On timeout, it tells a cluster outage from a
-    // key that never met the awaited condition.
+    // The last connection error, or `None` while the key's state is known. When `balsa wait` times out, this error
+    // distinguishes a cluster outage from a key that never met the awaited condition.
     let last_failure = RefCell::new(Some(Cause::Deadline));
     let waiting = until(client, &args.key, wanted.as_deref(), args.absent, &last_failure);
     let waited = tokio::time::timeout(timeout, waiting).await;
@@ -51,7 +51,8 @@ fn has_value(item: &Item, wanted: &RawValue) -> bool {
         || (item.content_type.is_some() && item.json::<String>().is_ok_and(|text| text == wanted.get()))
 }
 
-/// Waits until the key meets the condition, and returns its item at that moment, or `None` if the key is absent.
+/// Waits until the key exists, has the value `wanted`, or with `absent` is deleted. Returns the key's item at that
+/// moment, or `None` if the key is absent.
 async fn until(
     client: &Client,
     key: &str,

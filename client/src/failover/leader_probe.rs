@@ -22,7 +22,8 @@ pub struct LeaderProbe {
 }
 
 impl LeaderProbe {
-    /// Records the leader's state. Call this before the fault: the connection stays open, and outlives the node's DNS name.
+    /// Connects to the leader and records its status. Call this before injecting the fault: the connection stays open,
+    /// so the probe still works once the node's DNS name no longer resolves.
     pub async fn connect(client: &Client, leader: &Member) -> Result<LeaderProbe, Failure> {
         let before = status(client, &leader.client_address).await?;
         Ok(LeaderProbe { client: client.clone(), address: leader.client_address.clone(), before })

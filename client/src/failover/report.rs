@@ -11,9 +11,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// The measurements and violations of a failover test. In JSON, times are in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// The number of writes by outcome.
+    /// The number of writes in the failover test, by outcome.
     pub writes: Counts,
-    /// The number of reads by outcome.
+    /// The number of reads in the failover test, by outcome.
     pub reads: Counts,
     /// The write outage after each injected fault: the longest time between two acknowledged writes before the next
     /// fault.
@@ -156,7 +156,7 @@ impl Report {
         }
     }
 
-    /// Returns the median of [`Report::gaps`].
+    /// Returns the median write outage after an injected fault, from [`Report::gaps`].
     pub fn gap_median(&self) -> Duration {
         let mut gaps = self.gaps.clone();
         gaps.sort_unstable();

@@ -24,7 +24,7 @@ pub(super) struct Findings {
     pub(super) unknown_applied: u64,
 }
 
-/// Smoke-tests put, get and delete on a separate key.
+/// Smoke-tests put, get and delete on a key that the failover test's load does not use.
 pub(super) async fn basics(client: &Client, prefix: &str) -> Result<(), Failure> {
     let key = format!("{prefix}/basics");
     let put = client.put(key.as_str(), "exampleValue").await.map_err(write_failed)?;

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 
 /// The default TTL of a lock's lease.
 const TTL: Duration = Duration::from_secs(10);
-/// The time that a lock request may take in addition to its wait for the lock.
+/// The extra time that a lock request gets before it times out, on top of the time that it may wait for the lock.
 const GRACE: Duration = Duration::from_secs(5);
-/// The pause before a failed background request is retried.
+/// The pause before a failed background request to acquire or release a lock is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest time between two checks that a lock is still held.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -92,7 +92,8 @@ impl LockRequest {
         self
     }
 
-    /// Ties the lock to a lease that the caller uses for nothing else, and revokes if the request fails or is cancelled.
+    /// Ties the lock to a lease that the caller uses for nothing else. The caller revokes that lease if the lock
+    /// request fails or is cancelled.
     #[cfg(feature = "cli")]
     pub(crate) fn dedicated_session(self, lease: &KeptLease) -> LockRequest {
         LockRequest { is_lease_dedicated: true, ..self.session(lease) }
@@ -172,8 +173,8 @@ impl LockRequest {
             request.headers.push((header::OWNER, percent::encode_segment(short)));
         }
         request.server_wait = wait.min(REQUEST_WAIT_MAX);
-        // With a shared lease, even a lock request that does not wait can stay unfinished for a long time, while
-        // `release_if_granted` retries it.
+        // With a lease that the caller also uses for other things, even a lock request that does not wait for the lock
+        // can stay unfinished for a long time: `release_if_granted` retries the request if its response is lost.
         request.is_long_running = self.given_lease.is_some() || !wait.is_zero();
         let deadline = deadline(&self.client, request.server_wait);
         let transport = self.client.transport();
@@ -219,7 +220,7 @@ async fn release_if_granted(
                 .await
             {
                 Ok(answer) => return parse::<LockAnswer>(&answer).ok(),
-                // The lock request was rejected.
+                // The lock request was rejected, so there is no lock to release.
                 Err((_, Cause::Problem(problem))) if problem.status < 500 => return None,
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
@@ -343,12 +344,13 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if self.is_released || self.own.is_some() {
-            return; // the lock is already released, or dropping its lease `own` releases it
+            return; // the lock is already released, or dropping its own lease releases it
         }
         let (client, name, token) = (self.client.clone(), std::mem::take(&mut self.name), self.token);
         let lost = self.keep_alive.lost();
         self.keep_alive.in_background(async move {
-            // The shared lease stays alive and would hold the lock indefinitely, so retry until the release succeeds.
+            // The lock's lease belongs to the caller and stays alive, so it would hold the lock indefinitely. Retry
+            // until the release succeeds.
             let releasing = async {
                 while client.release_lock(&name, token).await.is_err() {
                     tokio::time::sleep(PAUSE).await;

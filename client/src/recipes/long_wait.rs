@@ -40,7 +40,7 @@ pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
         };
         let is_rejected = error.cause().problem().is_some_and(|problem| problem.status == 400);
         match (&error, dedicated_lease) {
-            // No longer in the lock's queue.
+            // This client is no longer in the lock's queue, so there is no point in polling the lock.
             _ if matches!(error.cause().code(), Some(Code::LockBusy | Code::LockLost)) => {}
             (WriteError::NotApplied(_), _) if is_rejected && wait > REQUEST_WAIT_MAX => {
                 wait_max = REQUEST_WAIT_MAX;

@@ -68,9 +68,10 @@ impl Validity {
                 let until = deadline.borrow().map(|until| until.before(time));
                 let Some(until) = until.filter(|until| !until.left().is_zero()) else { return };
                 tokio::select! {
-                    // Also returns if the channel's sender was dropped.
+                    // Return when the lease or lock is marked as lost, or when the sender of the deadline channel is
+                    // dropped.
                     _ = deadline.wait_for(Option::is_none) => return,
-                    () = until.wait() => {} // a renewal may have moved the deadline
+                    () = until.wait() => {} // check again: a renewal may have extended the lease or lock
                 }
             }
         }

@@ -7,14 +7,16 @@
 use super::walk::{Contradiction, Mark, Walk};
 use crate::history::{Condition, Kind, Operation, Step};
 
-/// A sentinel candidate, which means that no further unknown-outcome write took effect.
+/// A sentinel in the list of writes that may have created a revision. It means that no further unknown-outcome write
+/// took effect.
 const NONE: usize = usize::MAX;
 
 /// A revision that appears in no response, and the unknown-outcome writes that may have created it.
 #[derive(Debug)]
 pub(super) struct Choice {
     mark: Mark,
-    /// The candidate writes that have not been tried yet, as a stack: the last one is tried next.
+    /// The unknown-outcome writes that have not been tried yet as the creator of this revision, as a stack: the last
+    /// one is tried next.
     left: Vec<usize>,
 }
 
@@ -61,8 +63,8 @@ impl Walk<'_> {
         }
         let key = plan.key_of[at];
         match &plan.operation(at).kind {
-            // No remaining unknown-outcome transaction deletes a key that was seen absent, so only a transaction's puts
-            // can matter.
+            // No remaining unknown-outcome transaction deletes a key that was seen absent. A transaction can therefore
+            // help to explain the key's absence only through a put that enables a conditional delete.
             Kind::Txn(txn) => txn.steps().any(|step| match step {
                 Step::Put { key, .. } => {
                     let key = plan.key(key);
@@ -84,8 +86,9 @@ impl Walk<'_> {
             && !self.used.contains(&at)
     }
 
-    /// Backtracks to the last missing revision that has an untried candidate write, and tries that write. Returns
-    /// `None` if there is no such revision. On success, the replay continues with the next revision.
+    /// Backtracks to the last revision that no response mentions and that an untried unknown-outcome write may have
+    /// created, and tries that write. Returns `None` if there is no such revision. On success, the replay continues
+    /// with the next revision.
     pub(super) fn backtrack(&mut self) -> Option<Result<(), Contradiction>> {
         while let Some(mut choice) = self.choices.pop() {
             self.backtracked_at = self.backtracked_at.max(self.position);

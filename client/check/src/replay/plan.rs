@@ -19,20 +19,20 @@ pub(super) struct Observers {
 #[derive(Debug)]
 pub(super) struct Plan<'a> {
     pub(super) history: &'a History,
-    /// The key index of each operation; `usize::MAX` if the operation has several keys.
+    /// For each operation, the interned index of its key; `usize::MAX` if the operation has several keys.
     pub(super) key_of: Vec<usize>,
     pub(super) keys: Vec<Text>,
     pub(super) numbers: HashMap<&'a Text, usize>,
     /// For each position (relative revision), the write that created it, if a response says so. Position 0 is the
     /// initial state.
     pub(super) writes: Vec<Option<usize>>,
-    /// For each position (relative revision), the operations that returned exactly that revision.
+    /// For each position (relative revision), the operations whose response reports exactly that revision of the store.
     pub(super) exact: Vec<Vec<usize>>,
     /// The operations that observed a key's state, indexed by the key and the position (relative revision) that created
     /// the state.
     pub(super) observers: HashMap<(usize, usize), Observers>,
-    /// For each position (relative revision), the keys whose state created there was observed. Only a transaction can
-    /// account for several keys.
+    /// For each position (relative revision), the keys that were written at that position and whose new state some
+    /// operation observed. Only a transaction can account for several keys.
     pub(super) seen_keys: Vec<Vec<usize>>,
     /// For each key, the operations that found it absent and returned no revision, sorted by call time.
     pub(super) absent: Vec<Vec<usize>>,
@@ -53,7 +53,8 @@ pub(super) struct Plan<'a> {
     pub(super) deletions: Vec<Vec<usize>>,
     /// The positions (relative revisions) at which all keys were deleted, ascending.
     pub(super) clears: Vec<usize>,
-    /// The number of revisions that no known write created.
+    /// The number of revisions in the history that no acknowledged write created, so that unknown-outcome writes must
+    /// account for them.
     pub(super) gaps: usize,
     /// The first position (relative revision) after all those that responses mention. It is followed by one position
     /// for each remaining unknown-outcome write, which is used only if a deletion must explain why a key is absent at

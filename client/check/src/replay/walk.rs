@@ -25,14 +25,15 @@ pub(super) struct Contradiction {
 /// The state of a key: its value, and the position (relative revision) that wrote the value.
 type KeyState = Option<(Text, usize)>;
 
-/// An entry of the undo log.
+/// An entry of the undo log, which lets the replay backtrack.
 #[derive(Debug)]
 enum Undo {
     Key(usize, KeyState, u64),
     /// A key, and how many of the reads that found it absent had been placed in the replay order.
     Settled(usize, usize),
     Early(usize),
-    /// A read that was deferred to a later revision, and its previous entry in `Walk::deferred_at`.
+    /// A read of an absent key that the replay deferred to a later revision, and the read's previous entry in
+    /// `Walk::deferred_at`.
     Deferred(usize, Option<usize>),
     Used(usize),
 }
@@ -60,9 +61,11 @@ pub(super) struct Walk<'a> {
     present: u64,
     /// All changes replayed so far, each as position (relative revision), key, and new value.
     changed: Vec<(usize, usize, Option<Text>)>,
-    /// For each key, how many leading reads of [`Plan::absent`] have been placed in the replay order.
+    /// For each key, how many of the reads that found it absent ([`Plan::absent`], in order of call time) have been
+    /// placed in the replay order.
     settled: Vec<usize>,
-    /// Reads of absent keys that were placed in the replay order early, beyond the prefix that `settled` counts.
+    /// Reads that found their key absent and were placed in the replay order ahead of their turn, so that the per-key
+    /// count `settled` does not include them.
     early: HashSet<usize>,
     /// For each deferred read of an absent key, the latest position (relative revision) that it could have taken.
     deferred_at: HashMap<usize, usize>,
@@ -288,7 +291,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Changes several keys atomically. The time of the change is known only after all keys have been checked.
+    /// Applies a write's changes to several keys of the replayed state atomically. The time at which the write took
+    /// effect is known only after the reads of all its keys have been checked.
     pub(super) fn change(
         &mut self,
         at: usize,
@@ -462,7 +466,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Returns all changes by revision and key.
+    /// Returns all key changes that the replay has made, indexed by revision and key.
     fn changes_made(&self) -> Changes<Text, Text> {
         let mut changes = Changes::new();
         for (position, key, value) in &self.changed {
@@ -473,7 +477,8 @@ impl<'a> Walk<'a> {
     }
 
     /// Rewinds the replay to a position (relative revision), as if it had just been reached. Returns `false` if the
-    /// replay must restart instead, because an earlier choice was abandoned for a reason that may no longer hold.
+    /// replay must restart instead, because an earlier choice of unknown-outcome write was abandoned for a reason that
+    /// may no longer hold.
     fn go_back(&mut self, position: usize) -> bool {
         if position <= self.backtracked_at {
             return false;
@@ -494,7 +499,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Undoes everything since the checkpoint, and removes the checkpoint.
+    /// Undoes all changes of the replay since a backtracking checkpoint, and removes the checkpoint.
     pub(super) fn return_to(&mut self, mark: Mark) {
         self.undo_to(mark.undo_len);
         self.order.truncate(mark.order);
@@ -509,7 +514,7 @@ impl<'a> Walk<'a> {
         self.undo.push(Undo::Used(at));
     }
 
-    /// Unwinds the undo log to this length.
+    /// Undoes the replay's latest changes until the undo log has `undo_len` entries.
     fn undo_to(&mut self, undo_len: usize) {
         while self.undo.len() > undo_len {
             match self.undo.pop() {

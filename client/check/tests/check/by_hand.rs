@@ -164,8 +164,8 @@ fn missing_revisions_are_the_work_of_unknown_writes() {
     holds(&[PUT, put_3, &lost("a", 15), &lost("b", 15), clear]);
 }
 
-/// The second candidate write for a missing revision is the right one, but only if a read that found its key absent is
-/// ordered early.
+/// Tests backtracking: of two unknown-outcome writes that may have created a revision, only the one tried second fits,
+/// and only if a read that found its key absent is ordered early.
 #[test]
 fn a_second_guess_and_an_early_place() {
     holds(&[

@@ -37,7 +37,7 @@ Examples:
     AddMember {
         /// Name of the role
         name: String,
-        /// The members to add
+        /// The members to add to the role
         #[arg(required = true)]
         members: Vec<String>,
     },
@@ -45,7 +45,7 @@ Examples:
     RemoveMember {
         /// Name of the role
         name: String,
-        /// The members to remove
+        /// The members to remove from the role
         #[arg(required = true)]
         members: Vec<String>,
     },

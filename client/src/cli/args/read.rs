@@ -83,7 +83,7 @@ fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
     })
 }
 
-/// Returns whether `error` reports `argument` as missing.
+/// Returns whether a clap error reports that the required command line argument `argument` is missing.
 fn lacks(error: &Error, argument: &str) -> bool {
     matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::Strings(missing)) if missing.iter().any(|name| name == argument))
 }

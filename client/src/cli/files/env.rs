@@ -22,7 +22,7 @@ pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     items.iter().map(line).collect()
 }
 
-/// Returns the text that stands for a value: the contents of a string, or any other value as JSON.
+/// Returns an item's value as it appears in an env file: the contents of a string, or any other value as JSON.
 pub(super) fn text_of(item: &Item) -> String {
     item.json::<String>().unwrap_or_else(|_| value_json(item))
 }
@@ -100,7 +100,8 @@ fn without_comment(line: &str) -> &str {
     comment.map_or(line, |(at, _)| &line[..at]).trim()
 }
 
-/// Checks an unquoted value. Backslashes are literal, as in Windows paths, unless they were clearly meant as escapes.
+/// Validates an unquoted value of an env file. Backslashes are literal, as in Windows paths, unless they were clearly
+/// meant as escapes.
 fn bare(value: &str) -> Result<&str, &'static str> {
     let is_escape = |after: &str| match after.as_bytes() {
         [b'u', digits @ ..] => digits.get(..4).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)),
@@ -117,7 +118,7 @@ fn bare(value: &str) -> Result<&str, &'static str> {
     }
 }
 
-/// Returns the text before the closing quote, and the text after it.
+/// Splits a quoted value of an env file at its closing quote, and returns the value and the remaining text.
 fn unquoted(text: &str, quote: char) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut chars = text.chars();

@@ -58,7 +58,8 @@ fn item(line: &str) -> anyhow::Result<Item> {
     if let Some(name) = fields.keys().find(|name| !METADATA.contains(&name.as_str())) {
         bail!("the field `{name}` cannot be imported");
     }
-    // `value_text` applies only if it matches `value`. If they differ, the user has edited `value`, which wins.
+    // An exported line's `value_text` (the JSON value with its original line breaks) applies only if it matches the
+    // field `value`. If the two differ, the user has edited `value`, which wins.
     if let Some(exact) = value_text
         && value.as_ref().is_some_and(|value| value.get() == on_one_line(exact.clone()))
     {
