@@ -40,7 +40,8 @@ pub struct Node {
     pub process: Process,
     /// The node's client address, as `host:port`.
     pub address: String,
-    // Declared after the process, so that the process is killed before its file system is unmounted.
+    // This field is declared after the node's process, so that the process is killed before its file system is
+    // unmounted.
     small_disk: Option<SmallDisk>,
 }
 
@@ -67,7 +68,8 @@ pub struct Cluster {
     disks: Disks,
     /// The namespaced network, or `None` if all nodes are on loopback.
     network: Option<Network>,
-    // Declared after the nodes, so that their processes are killed before the directory is removed.
+    // This field is declared after the nodes, so that their processes are killed before the cluster's directory is
+    // removed.
     folder: TempDir,
     /// The admin token for requests to nodes that are added later. If `None`, a token is signed with the cluster key.
     token: Option<String>,
@@ -418,7 +420,8 @@ impl Cluster {
     /// Returns a node's view of the cluster, or `None` if the node does not respond.
     pub async fn cluster_view(&self, node: usize) -> Outcome<Option<ClusterAnswer>> {
         match send(self.address(node), Request::get("/v1/cluster"), Duration::from_secs(1)).await {
-            Ok(response) if response.status == 503 => Ok(None), // The node has not loaded its access rules yet.
+            // A 503 means that the node has not loaded its access rules yet.
+            Ok(response) if response.status == 503 => Ok(None),
             Ok(response) => response.json().map(Some),
             Err(_) => Ok(None),
         }

@@ -88,7 +88,7 @@ impl FaultyDisk {
     }
 
     fn tell(&self, order: &str) -> Outcome<()> {
-        // The file is replaced atomically, because the process may read it at any time.
+        // Replace the file of fault settings atomically, because the node process may read it at any time.
         let draft = self.file.with_extension("disk-draft");
         std::fs::write(&draft, order).context(format!("write {}", draft.display()))?;
         std::fs::rename(&draft, &self.file).context(format!("put {} in place", self.file.display()))

@@ -23,7 +23,7 @@ pub struct LeaderStopper<'a> {
 }
 
 impl<'a> LeaderStopper<'a> {
-    /// Creates a stopper for the nodes of `cluster`.
+    /// Creates a `LeaderStopper` that stops the leader of `cluster` with the method `how`.
     pub fn new(cluster: &'a mut Cluster, how: StopMethod) -> LeaderStopper<'a> {
         LeaderStopper { cluster, how }
     }
@@ -65,7 +65,7 @@ impl Striker for LeaderStopper<'_> {
     }
 }
 
-/// Returns a plan of the failover test for all nodes of a cluster.
+/// Returns the failover test's default settings, with the addresses of all nodes of `cluster`.
 pub fn plan(cluster: &Cluster) -> Plan {
     Plan::new(cluster.addresses())
 }

@@ -59,7 +59,7 @@ impl Cluster {
         ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))
     }
 
-    /// Waits until a node is in this phase, and returns its view of the cluster.
+    /// Waits until a node reports the given lifecycle phase, and returns its view of the cluster.
     pub async fn wait_for_phase(&self, node: usize, phase: Phase) -> Outcome<ClusterAnswer> {
         eventually(&format!("node {node} to be {phase:?}"), WAIT_TIMEOUT, async || {
             Ok(self.cluster_view(node).await?.filter(|seen| seen.phase == phase))

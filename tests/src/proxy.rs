@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 const FIRST_BYTE_OF_TLS: u8 = 0x16;
-/// The start of a snapshot stream.
+/// The first bytes of the HTTP request that opens a snapshot stream, by which the proxy recognizes such a stream.
 const BULK: &[u8] = b"POST /peer/v1/bulk";
 
 /// Forwards connections to a node. Dropping it stops accepting new ones.

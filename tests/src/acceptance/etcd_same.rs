@@ -315,7 +315,7 @@ impl Pair {
     }
 }
 
-/// Returns the events of a watch up to a revision.
+/// Opens an etcd API watch, and returns its events up to revision `until`.
 async fn events(address: &str, create: &Value, until: u64) -> Outcome<Vec<Value>> {
     let text = create.to_string();
     let request = Request { method: "POST", ..Request::put("/v3/watch", &text) };

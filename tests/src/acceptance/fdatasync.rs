@@ -38,7 +38,8 @@ impl Probe {
         let first = self.took.len();
         let mut bytes = [0; APPEND_BYTES];
         while began.elapsed() < duration {
-            bytes.fill(self.took.len() as u8); // Make each write differ from the previous contents.
+            // Make each write differ from the data that it overwrites in the scratch file.
+            bytes.fill(self.took.len() as u8);
             let started = Instant::now();
             self.file.write_all_at(&bytes, self.at as u64).context("append to a file")?;
             self.file.sync_data().context("sync a file")?;
@@ -48,7 +49,7 @@ impl Probe {
         Ok(median(self.took[first..].iter().copied()))
     }
 
-    /// Returns the median of all measurements.
+    /// Returns the median of all fdatasync latencies measured so far.
     pub fn median(&self) -> Duration {
         median(self.took.iter().copied())
     }

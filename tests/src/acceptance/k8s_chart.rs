@@ -80,7 +80,8 @@ const DIGEST: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef012
 
 /// Valid settings in the forms that users write, each with text that the chart must render without access to a cluster.
 const TAKEN: &[(&[&str], &str)] = &[
-    // A cluster that was bootstrapped with three nodes and scaled down or to zero, and an existing service account.
+    // Chart values for a cluster that was bootstrapped with three nodes and scaled down or to zero, and for an existing
+    // service account.
     (&["replicaCount=1", "initialSize=3"], "replicas: 1\n"),
     (&["replicaCount=0", "initialSize=3"], "replicas: 0\n"),
     (&["serviceAccount.create=false", "serviceAccount.name=ours"], "serviceAccountName: ours\n"),
@@ -103,12 +104,12 @@ const TAKEN: &[(&[&str], &str)] = &[
     (&["config.tick_ms=1.5"], "value: \"1.5\"\n"),
     (&["config.election-timeout-ms=1000"], "name: BALSA_ELECTION_TIMEOUT_MS\n"),
     (&["config.BALSA_LOG_FILTER=debug"], "name: BALSA_LOG_FILTER\n"),
-    // Accepted ways to write sizes.
+    // Ways to write sizes that the chart must accept.
     (&["persistence.size=10G"], "storage: 10G\n"),
     (&["persistence.size=1.5Ti"], "storage: 1.5Ti\n"),
     (&["--set-json=persistence.size=10737418240"], "storage: 10737418240\n"),
     (&["persistence.storageClass=-"], "storageClassName: \"\"\n"),
-    // Accepted ways to name the image.
+    // Ways to name the container image that the chart must accept.
     (
         &["image.repository=registry.example:5000/team/balsa"],
         "image: registry.example:5000/team/balsa:0.2.0\n",
@@ -192,7 +193,7 @@ async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
         ["wait", "statefulset/shop-balsa", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=55s"];
     namespace.kubectl(&ready).await?;
 
-    // The kubectl plugin only needs `--name` once there is a second installation.
+    // The kubectl plugin only needs `--name` once the namespace has a second Balsa installation.
     let plugin = binary::deploy()?;
     let status = async || {
         let mut command = lab.command(text(&plugin)?);

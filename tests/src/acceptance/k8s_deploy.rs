@@ -106,7 +106,7 @@ async fn restore_here(
     deploy(namespace, &["scale", "0"]).await?;
     expect_error(namespace, &["restore", backup, "--yes"], "is not blank: it holds a member").await?;
     expect_output(namespace, &["recover"], "The cluster is scaled to zero").await?;
-    // All volumes exist, so nothing is recovered, and the same cluster starts again.
+    // No volume was lost, so `balsa-deploy recover` only starts the existing cluster again.
     deploy(namespace, &["recover", "--yes"]).await?;
     release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
     ensure(status(namespace).await?["cluster"] == *old, || "recover replaced a complete cluster".into())?;
@@ -134,7 +134,7 @@ async fn wait_until_available(namespace: &Namespace, replicas: &str) -> Outcome<
     .await
 }
 
-/// Takes a backup, verifies the whole file, and returns its length.
+/// Takes a backup, verifies the whole file, and returns the file's size in bytes.
 async fn back_up(namespace: &Namespace, cluster: &Value, file: &Path) -> Outcome<u64> {
     deploy(namespace, &["backup", binary::text(file)?]).await?;
     let bytes = std::fs::read(file).context("read the backup")?;

@@ -25,7 +25,7 @@ const GAP_MEDIAN_MAX_MS: u64 = 600;
 const HEAL_LIMIT: Duration = Duration::from_secs(240);
 /// The timeout for electing a new leader.
 const REPLACED_LIMIT: Duration = Duration::from_secs(30);
-/// The number of undisturbed writes before each fault and at the end.
+/// The number of writes to wait for before each fault and at the end of the test.
 const CALM_WRITES: u64 = 200;
 const MEMBERS: u32 = 3;
 
@@ -108,7 +108,7 @@ async fn delete(release: &Release<'_>) -> Outcome<SystemTime> {
 }
 
 /// Waits until the Pod is ready with a new container; for a second, Kubernetes may still report the old one as ready.
-/// Meanwhile, checks that no directory has two writers.
+/// Meanwhile, checks that no two processes write to the same data directory.
 async fn wait_until_back(release: &Release<'_>, struck: &Pod) -> Outcome<()> {
     let back = eventually("the Pod to be back", HEAL_LIMIT, async || {
         one_writer_each()?;

@@ -58,7 +58,8 @@ async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
     Ok(figures.join("; "))
 }
 
-/// Runs a fault under load, and returns the client's report. The load's Pod avoids the Kubernetes node `but_not`.
+/// Injects a fault under load, and returns the load generator's report. The load generator's Pod avoids the Kubernetes
+/// node `but_not`.
 async fn under_load(
     release: &Release<'_>,
     name: &str,
@@ -186,7 +187,7 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     while Instant::now() < until {
         let ready = release.pods().await?.iter().any(|pod| pod.ready);
         ensure(!ready, || "a blank disk replaced the lost cluster".into())?;
-        // Poll for the whole period, because the node with the empty disk must never bootstrap a cluster.
+        // Poll for the whole observation period, because the node with the empty disk must never bootstrap a cluster.
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     eventually("the node with the blank disk to keep waiting", WAIT_TIMEOUT, waits).await

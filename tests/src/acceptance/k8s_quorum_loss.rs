@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How soon readiness and status must report that there is no quorum.
 const DETECTION_LIMIT: Duration = Duration::from_secs(15);
-/// How soon the alert must fire after the loss of quorum.
+/// How soon the Prometheus alert must fire after the loss of quorum.
 const ALERT_LIMIT: Duration = Duration::from_secs(60);
 const SCRAPE_INTERVAL_S: u32 = 5;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);

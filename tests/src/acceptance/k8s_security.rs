@@ -119,8 +119,8 @@ async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
     let named = Steady { has_name: true, ..Steady::default() };
     let load = Load::start(namespace, "load", &named).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
-    // The client never sends its token without TLS, so it is anonymous and gets an error that explains how a Pod
-    // authenticates.
+    // The client never sends its token without TLS, so its request is anonymous and gets an error that explains how a
+    // Pod authenticates.
     let service = format!("{NAME}.{}.svc", namespace.name());
     let needs = format!("audience: {service}");
     for (scheme, words) in
@@ -134,7 +134,7 @@ async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
         ensure(is_refused, || format!("a Pod asks {url} for a key that no role gives it: {response:?}"))?;
     }
 
-    // Rotate the key in three steps: add the new key, make it the primary key, and remove the old one.
+    // Rotate the cluster key in three steps: add the new key, make it the primary key, and remove the old one.
     let secret = format!("{NAME}-key");
     let old = ["get", "secret", &secret, "--output", r"jsonpath={.data.cluster\.key}"];
     let old =
@@ -172,8 +172,8 @@ async fn use_the_tools(release: &Release<'_>, backup: &str) -> Outcome<()> {
     release.wait_until_healthy(MEMBERS, LIMIT).await.map(drop)
 }
 
-/// Uninstalls and reinstalls the chart. Uninstalling deletes the Secret, and the nodes must refill the new one from
-/// their copies of the key.
+/// Uninstalls and reinstalls the chart. Uninstalling deletes the Secret with the cluster key, and the nodes must refill
+/// the new Secret from their copies of the key.
 async fn install_again(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     let before = published_keys(namespace).await?;

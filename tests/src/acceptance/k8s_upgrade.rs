@@ -88,7 +88,7 @@ async fn rises_early(release: &Release<'_>, image: &str, level: u32) -> Outcome<
     Ok(seen.feature_level > level && release.pods().await?.iter().any(|pod| pod.image != image))
 }
 
-/// Runs `deed`, which must replace all Pods, under load.
+/// Runs the rollout `deed` under client load. The rollout must replace all Pods.
 async fn roll(release: &Release<'_>, what: &str, deed: impl AsyncFnOnce() -> Outcome<()>) -> Outcome<String> {
     let namespace = release.namespace();
     let pod = format!("load-{}", what.replace(' ', "-"));

@@ -23,7 +23,7 @@ const CONNECTIONS: usize = 96;
 const GRANT_TIME: Duration = Duration::from_micros(125);
 /// The number of attempts to grant all leases in time. Each attempt allows twice as long as the previous one.
 const GRANT_ATTEMPTS: usize = 4;
-/// One in this many leases has a key.
+/// One in this many leases has a key attached to it.
 const KEY_EACH: u64 = 10;
 /// The rate of the puts whose latency is measured.
 const PUT_PACE: Pace = Pace::Steady { per_second: 200.0 };
@@ -48,9 +48,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Options {
     /// The number of leases that expire at once.
     pub leases: u64,
-    /// The approximate duration of the baseline measurement before the leases expire.
+    /// The approximate time for which the baseline put latency is measured before the leases expire.
     pub calm: Duration,
-    /// The number of rounds. The verdict uses the median round.
+    /// The number of mass expiries of leases to measure. The verdict uses the median one.
     pub rounds: usize,
 }
 
@@ -125,9 +125,9 @@ fn text(puts: &Latencies) -> String {
     format!("{} puts, p50 {} us, p99 {} us, max {} us", puts.count(), us(50.0), us(99.0), us(100.0))
 }
 
-/// Grants leases that all expire at the same moment, and returns that moment. At least half of the baseline period
-/// remains before it. If granting takes longer than `time`, the leases granted so far expire, and the next attempt
-/// allows twice as long.
+/// Grants leases that all expire at the same moment, and returns that moment. At least half of the period for measuring
+/// baseline put latency remains before the expiry. If granting takes longer than `time`, the leases granted so far
+/// expire, and the next attempt allows twice as long.
 async fn grant_in_time(cluster: &Cluster, options: &Options, time: &mut Duration) -> Outcome<Instant> {
     for _ in 0..GRANT_ATTEMPTS {
         let end = Instant::now() + *time + options.calm / 2;

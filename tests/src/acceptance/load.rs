@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// The size of a [`value`].
+/// The size in bytes of each [`value`] that the load generator writes.
 pub const VALUE_BYTES: usize = 256;
 
 /// A description of the requests that the load generator sends.
@@ -29,9 +29,9 @@ pub struct Workload {
     pub connections: usize,
     /// The operation that is sent for each key.
     pub operation: Operation,
-    /// The keys to use.
+    /// The keys that the load generator reads or writes.
     pub keys: Keys,
-    /// The schedule of the requests.
+    /// The schedule of the requests: closed loop or fixed rate.
     pub pace: Pace,
     /// The load fails if a request takes longer than this.
     pub timeout: Duration,
@@ -55,24 +55,25 @@ impl Workload {
 pub enum Operation {
     /// Puts the key's [`value`].
     Put {
-        /// The round of writes, which together with the key determines the value.
+        /// The number of the write round (one pass over the keys). The value is derived from this number and the key.
         round: u64,
     },
     /// Puts random bytes.
     PutIncompressible {
-        /// The round of writes, which together with the key determines the random bytes.
+        /// The number of the write round (one pass over the keys). The random bytes are derived from this number and
+        /// the key.
         round: u64,
         /// The size of each value.
         bytes: usize,
     },
-    /// Puts the key's value for round 0 with a TTL.
+    /// Puts a key with a TTL, using the value that the key has in the first round of writes (round 0).
     PutWithTtl {
         /// The time until the key expires.
         ttl: Duration,
     },
     /// Reads the key from the node's local state, and verifies its value.
     GetStale {
-        /// The round of writes whose value the read expects.
+        /// The number of the write round (one pass over the keys) whose value the read expects.
         round: u64,
     },
 }
@@ -80,7 +81,7 @@ pub enum Operation {
 /// The keys that the load generator uses. The load ends when the keys are exhausted.
 #[derive(Clone, Debug)]
 pub enum Keys {
-    /// Uses each key of the range once, in ascending order.
+    /// Uses each key number in the given range once, in ascending order.
     Each(Range<u64>),
     /// Uses each key of the list once, in the given order.
     Listed(Arc<[u64]>),
@@ -98,8 +99,8 @@ pub enum Keys {
 pub enum Pace {
     /// Each connection sends its next request as soon as it has the previous response.
     ClosedLoop,
-    /// A fixed rate. Latency is measured from when a request was due, which avoids coordinated omission: a stall counts
-    /// for every request that it delays.
+    /// Sends requests at a fixed rate. Latency is measured from when a request was due, which avoids coordinated
+    /// omission: a stall counts for every request that it delays.
     Steady {
         /// Requests per second over all connections.
         per_second: f64,
@@ -149,7 +150,8 @@ impl Load {
         Ok(Load { workers: workers.collect(), shared, last_taken: started })
     }
 
-    /// Returns the statistics since the previous call, or since the start. Fails if a request has failed.
+    /// Returns the load's request statistics since the previous call, or since the start. Fails if a request has
+    /// failed.
     pub fn take_stats(&mut self) -> Outcome<Stats> {
         while let Some(result) = self.workers.try_join_next() {
             result.context("join a load worker")??;
@@ -159,7 +161,7 @@ impl Load {
         Ok(Stats { elapsed: self.last_taken - since, ..stats })
     }
 
-    /// Discards the statistics so far, and returns those of the next `duration`.
+    /// Discards the load's request statistics so far, and returns those of the next `duration`.
     pub async fn measure(&mut self, duration: Duration) -> Outcome<Stats> {
         self.take_stats()?;
         tokio::time::sleep(duration).await;
@@ -220,7 +222,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Returns the number of requests.
+    /// Returns the number of requests in the latency histogram.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
@@ -279,7 +281,7 @@ struct Shared {
     stats: Mutex<Stats>,
 }
 
-/// The expected outcomes of a request.
+/// The outcomes of a request that do not fail the load: success or rejection.
 enum Reply {
     Succeeded,
     Rejected,

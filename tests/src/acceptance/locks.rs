@@ -16,7 +16,7 @@ const NODES: usize = 3;
 const HANDOVER_MAX: Duration = Duration::from_millis(5);
 /// The time to live of locks whose holders die.
 const TTL: Duration = Duration::from_secs(2);
-/// The maximum delay from the expiry of a dead holder's TTL until the next waiter has the lock.
+/// The maximum delay from the expiry of a dead lock holder's TTL until the next waiting client has the lock.
 const LATE_MAX: Duration = Duration::from_secs(1);
 /// A generous timeout for any request or wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +88,8 @@ async fn handover(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     Ok(got_at.duration_since(released_at))
 }
 
-/// Lets a holder stop sending keep-alives, and measures the time from its request until the next waiter has the lock.
+/// Lets a lock holder stop sending keep-alives, and measures the time from its lock request until the next waiting
+/// client has the lock.
 async fn death(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     let name = format!("/v1/locks/death/{round}");
     let mut holder = Connection::new(cluster.address(round % NODES));

@@ -30,7 +30,8 @@ const LINEARIZABLE_AFTER_MAX: Duration = Duration::from_secs(2);
 const FEW_KEYS: u64 = 10_000;
 /// The minimum write throughput with many keys, relative to the throughput with few keys.
 const SPEED_SHARE_MIN: f64 = 0.6;
-/// The number of turns in which the many keys are written. After each turn, the baseline workload with few keys runs.
+/// The number of batches in which the large key set is written. After each batch, the baseline workload with few keys
+/// runs.
 const TURNS: u64 = 10;
 /// The factor by which a node's resident memory may grow between holding [`FILLED_KEYS`] keys and the end of the
 /// writes.
@@ -86,7 +87,7 @@ async fn million_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
 }
 
 /// Runs the `ten-million-keys` test with this number of keys, and returns its measurements. `burst` is the duration of
-/// each turn of the small load.
+/// each run of the baseline workload with few keys.
 pub async fn ten_million(keys: u64, burst: Duration) -> Outcome<Verdict> {
     let few = start().await?;
     let mut many = start().await?;
@@ -126,7 +127,8 @@ async fn ten_million_on(few: &Cluster, many: &mut Cluster, keys: u64, burst: Dur
         let overwrite = |below| Keys::Random { below, duration: burst };
         let put = Operation::Put { round: 1 };
         small_over += load::run(&few_addresses, CONNECTIONS, put, overwrite(FEW_KEYS)).await?;
-        // Keys keep the same value, so that later reads need not know which keys were overwritten.
+        // Overwrite each key with the value that it already has, so that later reads need not know which keys were
+        // overwritten.
         let put = Operation::Put { round: 0 };
         large_over += load::run(&addresses, CONNECTIONS, put, overwrite(keys)).await?;
     }
@@ -300,7 +302,7 @@ impl DiskWatch {
         DiskWatch { peak, task }
     }
 
-    /// Stops measuring, and returns the largest directory size observed.
+    /// Stops sampling the nodes' data directories, and returns the largest size observed.
     async fn stop(self) -> Outcome<u64> {
         self.task.abort();
         match self.task.await {

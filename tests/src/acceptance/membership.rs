@@ -39,7 +39,7 @@ impl Default for Load {
 
 /// The largest number of nodes.
 const NODES: usize = 5;
-/// The slot of the member that loses its disk. `REPLACED` is the slot of the member that a new node replaces.
+/// The member slot of the node that loses its disk. `REPLACED` is the member slot of the node that a new node replaces.
 const WIPED: usize = 1;
 const REPLACED: usize = 2;
 /// How long the load runs undisturbed at the beginning and at the end.
@@ -162,7 +162,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Wipes a member's disk, and waits until the node rejoins in the same slot.
+    /// Wipes a member's disk, and waits until the node rejoins in the same member slot.
     async fn wipe(&mut self, round: u32) -> Outcome<()> {
         let node = self.node(WIPED)?;
         let old = self.cluster.identity(node).await?;
@@ -173,7 +173,8 @@ impl Walk {
         self.wait_until_gone(&old).await
     }
 
-    /// Kills a member, starts a new node in its slot, and then restarts the old member.
+    /// Kills a member, starts a new node in its member slot (position in the cluster), and then restarts the old
+    /// member.
     async fn replace(&mut self, round: u32) -> Outcome<()> {
         let node = self.node(REPLACED)?;
         let old = self.cluster.identity(node).await?;
@@ -185,7 +186,8 @@ impl Walk {
         self.wait_until_gone(&old).await?;
         self.step(format!("round {round}, the old member of slot {REPLACED} comes back"));
         self.cluster.restart(node)?;
-        // The old member's slot is taken, so it learns that it was removed and cannot rejoin.
+        // A new node has taken the old member's place in the cluster, so the old member learns that it was removed and
+        // cannot rejoin.
         let seen = self.cluster.wait_for_phase(node, Phase::Joining).await?;
         ensure(seen.node.as_ref() != Some(&old), || format!("the removed identity {old} is used again"))?;
         self.cluster.kill(node)?;

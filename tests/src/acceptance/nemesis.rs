@@ -38,7 +38,7 @@ pub struct Options {
     pub keep: bool,
     /// The minimum number of operations that the run must check.
     pub operations_least: u64,
-    /// Whether each kind of fault must occur.
+    /// Whether the run must inject each kind of fault at least once.
     pub every_kind: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct Options {
 pub const MINUTES: u64 = 30;
 /// The minimum number of operations that the full test must check.
 pub const OPERATIONS: u64 = 1_000_000;
-/// The number of nodes that each network must fit. A three-node cluster sometimes grows to five.
+/// The number of nodes that each test network must have namespaces for. A three-node cluster sometimes grows to five.
 const NETWORK_SIZE: usize = 5;
 /// Small size limits, so that store flushes, log truncation, snapshots and full disks all occur quickly.
 const SMALL: [[&str; 2]; 6] = [
@@ -58,7 +58,7 @@ const SMALL: [[&str; 2]; 6] = [
     ["--disk-headroom-bytes", "33554432"],
 ];
 
-/// The results for one kind of fault.
+/// The statistics for one kind of fault, such as how often it was injected and the longest write outage.
 #[derive(Debug, Default)]
 struct Row {
     times: u32,

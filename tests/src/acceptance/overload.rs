@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const FAST: Duration = Duration::from_secs(1);
 /// The minimum goodput as a fraction of the peak throughput.
 const GOODPUT_MIN: f64 = 0.8;
-/// The maximum p99 latency of rejections.
+/// The limit for the p99 latency of requests that are rejected because of overload.
 const REJECTION_P99_MAX: Duration = Duration::from_millis(50);
 /// How long the overload runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// Options of the `overload` test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How long each run is measured.
+    /// How long throughput is measured for each load.
     pub span: Duration,
 }
 

@@ -217,8 +217,8 @@ async fn downgrade() -> Outcome<String> {
     proxy.break_tls(false);
     cluster.restart_gracefully(behind).await?; // Restart the node, because the proxy only affects new connections.
     wait_for_security(&cluster, "peers", json!("tls")).await?;
-    // The nodes must never fall back to plaintext again, even after restarts. Keep the node behind the proxy down
-    // meanwhile, because the others could not reach it if it became leader.
+    // The nodes must never fall back from TLS to plaintext again, even after restarts. While the proxy rejects TLS,
+    // keep the node behind it down, because the other nodes could not reach that node if it became leader.
     cluster.kill(behind)?;
     let (encrypted, plain) = proxy.connections();
     proxy.break_tls(true);
@@ -362,7 +362,7 @@ async fn longest_wait_for_leader(
 ) -> Outcome<Duration> {
     let (stop, mut stopped) = oneshot::channel::<()>();
     let mut connection = Connection::new(cluster.address(follower));
-    // Read in a separate task, so that `work` cannot delay the reads.
+    // Read in a separate task, so that the concurrent `work` cannot delay the reads whose latency is measured.
     let reading = tokio::spawn(async move {
         let mut longest = Duration::ZERO;
         while timeout(Duration::from_millis(2), &mut stopped).await.is_err() {
@@ -388,7 +388,7 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
         tried += 1;
         if kind == 0 {
             if let Ok((mut stream, _)) = balsa_tls::connect(address, Some(&impostor)).await {
-                // The node may have closed the connection.
+                // Ignore write errors, because the node may have closed the connection.
                 let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await;
                 ensure(stream.read_u8().await.is_err(), || format!("{address} answers a wrong key"))?;
             }
@@ -396,7 +396,8 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
         }
         let mut stream = TcpStream::connect(address).await.context("connect")?;
         if kind == 1 {
-            let _ = stream.write_all(HALF_HELLO).await; // The node may have closed the connection.
+            // Ignore write errors, because the node may have closed the connection.
+            let _ = stream.write_all(HALF_HELLO).await;
             held.push(stream);
             if held.len() > CROWD {
                 held.remove(0);
@@ -447,7 +448,7 @@ struct FloodImpact {
     slowed: f64,
     /// The longest heartbeat delay during the handshake bursts that follow the flood.
     late_ms: f64,
-    /// The largest memory growth of any node, in bytes.
+    /// The largest memory growth of any node due to the invalid handshakes, in bytes.
     grown: u64,
     /// The growth of the leader's memory during the handshake bursts that follow the flood, in bytes.
     kept: u64,
@@ -507,7 +508,7 @@ async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
 
 async fn watchers(count: usize) -> Outcome<String> {
     let (mut cluster, files) = authenticated_cluster(&[]).await?;
-    let leader = cluster.wait_for_leader(&cluster.running()).await?; // The client connects to the leader.
+    let leader = cluster.wait_for_leader(&cluster.running()).await?; // The watchers' client connects to the leader.
     let client = files.administrator(cluster.address(leader))?.build().context("make a client")?;
     client.put("a", &0).await.context("put")?;
     let before = cluster.process(leader).resident_bytes()?;

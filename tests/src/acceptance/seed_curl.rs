@@ -113,7 +113,8 @@ impl Session {
         self.expect(&[&url(port, "exampleKey")], ABSENT, &absent)?;
         self.put(port, "exampleKey", "\"exampleValue\"")?;
         self.put(port, "otherKey", "{\"of\":[\"any\",1,null]}")?;
-        // `POST /clear` deletes the two keys just written, plus the key from before the restart if that key exists.
+        // `POST /clear` deletes the two keys that the preceding curl commands wrote, plus the key from before the
+        // cluster restart if that key exists.
         let kept = u64::from(self.has_kept(port)?);
         self.revision += 1;
         let cleared = format!("{{\"deleted\":{},\"revision\":{}}}", 2 + kept, self.revision);

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Options of the `slow-follower` test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The number of rounds.
+    /// The number of rounds, each of which measures throughput with healthy nodes, a dead follower and a slow follower.
     pub rounds: u32,
     /// How long throughput is measured in each phase (healthy, dead follower, slow follower).
     pub span: Duration,
@@ -29,7 +29,8 @@ const KEYS: u64 = 10_000;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer a sync takes on the slow disk.
 const STALL: Duration = Duration::from_millis(150);
-/// In every second round, only one in this many syncs stalls: an occasional stall is a different problem from a slow disk.
+/// In every second round of the test, only one in this many disk syncs stalls: an occasional stall is a different
+/// problem from a slow disk.
 const SOMETIMES: u32 = 4;
 /// The minimum throughput with one follower dead or slow, as a fraction of a healthy cluster's throughput.
 const SHARE_LEAST: f64 = 0.8;

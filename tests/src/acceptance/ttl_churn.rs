@@ -29,7 +29,7 @@ const SETTINGS: [&str; 8] = [
     "--log-margin-bytes",
     "9437184",
 ];
-/// The count and size of filler entries, which together exceed the log's retention.
+/// The count and size of filler writes, which together exceed the amount of log that a node retains.
 const FILL: (usize, usize) = (12, 1 << 20);
 /// The TTL of each key.
 const TTL: Duration = Duration::from_secs(1);

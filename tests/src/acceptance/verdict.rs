@@ -51,7 +51,7 @@ pub fn conclude(name: &str, outcome: Outcome<impl Into<Verdict>>) -> ExitCode {
             ExitCode::from(EXIT_MISSED)
         }
         Err(why) => {
-            // The reason may have several lines, but the last line must be the verdict.
+            // The failure message may have several lines, but the last line of output must be the test's verdict.
             println!("{why}");
             let first = why.0.lines().next().unwrap_or_default();
             println!("{name}: FAIL {first}");
@@ -80,7 +80,7 @@ pub fn thousands(number: u64) -> String {
     text
 }
 
-/// Bytes in MiB with one decimal.
+/// Formats a number of bytes in MiB with one decimal.
 pub fn mib(bytes: u64) -> String {
     format!("{}.{} MiB", bytes >> 20, ((bytes & ((1 << 20) - 1)) * 10) >> 20)
 }

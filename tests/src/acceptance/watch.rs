@@ -26,16 +26,17 @@ const MEMORY_MAX: u64 = 250 << 20;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many watches are started at once.
 const DIALLED_AT_ONCE: usize = 64;
-/// The histogram of delays has this many buckets of ten microseconds; the last one holds all longer delays.
+/// The histogram of watch event latencies has this many buckets of ten microseconds; the last one holds all higher
+/// latencies.
 const BUCKETS: usize = 1_000_000;
 const BUCKET: Duration = Duration::from_micros(10);
 
 /// Options of the `watch` test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The number of watchers in the large run. The small run uses a tenth of this number.
+    /// The number of watchers in the test's largest measurement. A smaller measurement uses a tenth of this number.
     pub watchers: usize,
-    /// The duration of each measurement.
+    /// The duration of each measurement of watch latency.
     pub time: Duration,
     /// Whether to enforce the latency limits for a single watcher. That latency is dominated by disk syncs, whose speed
     /// varies from hour to hour.
@@ -180,7 +181,7 @@ fn joined(begun: Option<Result<Outcome<Watcher>, tokio::task::JoinError>>) -> Ou
     }
 }
 
-/// A watcher, with the input that it has not parsed yet.
+/// A watcher, with the bytes of its watch stream that it has not parsed yet.
 struct Watcher {
     stream: TcpStream,
     unread: Vec<u8>,
@@ -210,7 +211,7 @@ impl Watcher {
     async fn listen(mut self, crowd: Arc<Crowd>) -> Outcome<()> {
         let mut next = 0;
         while next < crowd.changes {
-            // The first change may take a while; later ones come faster.
+            // Allow twice the usual timeout, because the first watch event may take longer to arrive than later ones.
             timeout(2 * WAIT_TIMEOUT, self.read()).await.context("wait for the next change")??;
             let now = crowd.epoch.elapsed();
             while let Some((number, sent)) = self.take()? {

@@ -34,12 +34,12 @@ const BACKOFF_MS: (u64, u64) = (5, 200);
 pub enum Known {
     /// The write succeeded, and was applied at this revision.
     Acknowledged {
-        /// The revision in the response.
+        /// The store revision in the response to the write.
         revision: u64,
     },
     /// Every attempt was rejected or never sent: the write was not applied, and never will be.
     NotApplied,
-    /// At least one attempt has an unknown outcome.
+    /// At least one attempt to send the write has an unknown outcome, so the write may have been applied.
     Unknown,
 }
 
@@ -105,7 +105,7 @@ impl Writers {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of writes that were deliberately repeated.
+    /// Returns the number of writes that were deliberately sent twice to test deduplication.
     pub fn repeated(&self) -> u64 {
         self.shared.repeated.load(Ordering::Relaxed)
     }

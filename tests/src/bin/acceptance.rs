@@ -207,7 +207,7 @@ enum Test {
         /// The number of keys [default: 1000000, quick: 50000]
         #[arg(long)]
         keys: Option<u64>,
-        /// The number of measurements, both with and without a backup.
+        /// The number of put latency measurements, both with and without a running backup.
         #[arg(long, default_value_t = 3)]
         rounds: usize,
     },

@@ -10,7 +10,7 @@ use tokio::process::Child;
 /// How long kubectl may take to start forwarding.
 const START_LIMIT: Duration = Duration::from_secs(15);
 
-/// A port-forward from a free port on this machine.
+/// A `kubectl port-forward` from a free port on this machine to a port in the Kubernetes cluster, such as a Pod's.
 #[derive(Debug)]
 pub struct Forward {
     port: u16,
@@ -18,7 +18,7 @@ pub struct Forward {
 }
 
 impl Forward {
-    /// Forwards to this port of `target`, such as `pod/balsa-0`.
+    /// Starts forwarding a free local port to the given port of `target`, such as `pod/balsa-0`.
     pub async fn open(namespace: &Namespace, target: &str, port: u16) -> Outcome<Forward> {
         let mut command = namespace.lab().command("kubectl");
         command.args(["--namespace", namespace.name(), "port-forward", target, &format!(":{port}")]);
@@ -38,7 +38,7 @@ impl Forward {
         Ok(Forward { port, _child: child })
     }
 
-    /// Returns the local port, on 127.0.0.1.
+    /// Returns the local port of the port-forward, on 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.port
     }

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// How long kubectl or helm may take, unless they are told to wait.
+/// The timeout for a kubectl or helm command that is not told to wait for a condition.
 const CALL_LIMIT: Duration = Duration::from_secs(60);
 /// How long starting the cluster or loading an image may take.
 const START_LIMIT: Duration = Duration::from_secs(300);
-/// The number of nodes in a started cluster.
+/// The number of Kubernetes nodes in a cluster that the tests start themselves.
 const NODES: &str = "3";
 
 /// The Kubernetes cluster that the tests run on.
@@ -32,7 +32,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Finds or starts the cluster, and makes sure that it has the image.
+    /// Finds or starts the Kubernetes cluster, and makes sure that it has the Balsa container image.
     pub async fn find() -> Outcome<Lab> {
         // Build `balsa-deploy` now if necessary, so that the build does not disturb a measurement.
         crate::binary::deploy()?;
@@ -117,7 +117,7 @@ impl Lab {
         self.old_image.as_deref().ok_or_else(missing)
     }
 
-    /// Returns a command with this cluster's environment.
+    /// Returns a command with the environment variables needed to reach this Kubernetes cluster.
     pub fn command(&self, program: &str) -> Command {
         let path = self.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.as_str());
         let mut command = Command::new(on_path(program, path));

@@ -39,9 +39,9 @@ pub struct LoadReport {
     pub gap_longest_ms: u64,
     /// Every period of 50 ms or more without an acknowledged write.
     pub pauses: Vec<Pause>,
-    /// The longest operation, in ms.
+    /// The duration of the slowest operation, in ms.
     pub operation_longest_ms: u64,
-    /// Acknowledged writes that are missing.
+    /// The acknowledged writes that are missing from the store.
     pub lost: Vec<String>,
     /// Writes whose key has an unexpected state, as after being applied twice.
     pub twice: Vec<String>,

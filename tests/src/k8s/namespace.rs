@@ -76,7 +76,7 @@ impl Drop for Namespace {
         }
         let mut command = self.lab.command("kubectl");
         command.args(["delete", "namespace", &self.name, "--wait=false"]);
-        // `drop` cannot report errors.
+        // Ignore a failure to delete the namespace, because `drop` cannot report errors.
         let _ = command.as_std_mut().stdout(Stdio::null()).stderr(Stdio::null()).status();
     }
 }

@@ -24,7 +24,7 @@ pub struct Disruptions {
     pub forced: usize,
     /// The most Pods that were missing, terminating or not ready at the same time, from the first deletion on.
     pub most_down: usize,
-    /// Pods that were missing, terminating or not ready at the end.
+    /// Pods that were missing, terminating or not ready when the watch ended.
     pub still_down: usize,
 }
 
@@ -92,7 +92,7 @@ mod tests {
         let events = [
             event("a", "1", Some(300)),
             event("b", "2", Some(0)),
-            event("a", "1", Some(0)), // the kubelet completes the graceful deletion
+            event("a", "1", Some(0)), // The kubelet completes the Pod's graceful deletion.
             event("a", "3", None),
         ];
         assert_eq!(summarize(&events), Disruptions { graceful: 1, forced: 1, most_down: 2, still_down: 1 });

@@ -205,7 +205,7 @@ impl Release<'_> {
         .await
     }
 
-    /// Waits until the members have applied this many more writes. A load must be running.
+    /// Waits until the members have applied the given number of additional writes. A load generator must be running.
     pub async fn wait_for_writes(&self, count: u64, patience: Duration) -> Outcome<()> {
         let from = self.wait_for_leader(patience).await?.store.revision;
         eventually(&format!("{count} more writes"), patience, async || {

@@ -26,7 +26,8 @@ pub use http_client::read_at;
 use locks::LockClient;
 use watchers::Watchers;
 
-/// The number of additional clients that compete for a lock, and of watchers.
+/// The number of clients that compete for a lock, and the number of watchers. Both run in addition to the clients that
+/// read and write keys.
 const LOCKERS: usize = 4;
 const WATCHERS: usize = 3;
 
@@ -45,7 +46,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub struct Rate {
     /// The number of clients; a multiple of five.
     pub clients: usize,
-    /// Operations per second that all clients together start, as long as none has to wait.
+    /// The total number of operations that the clients start per second, unless slow responses hold them up.
     pub per_second: u32,
 }
 
@@ -67,7 +68,7 @@ pub struct Recorded {
     pub held: Vec<Held>,
     /// The writes that lock holders made with their fencing tokens.
     pub fenced: Vec<Fenced>,
-    /// The watchers, which still have to receive the last changes.
+    /// The watchers, which are still running because they have yet to receive the last writes.
     pub watchers: Watchers,
 }
 

@@ -137,7 +137,8 @@ impl<'a> Injector<'a> {
                 )
             })?;
             if self.clients.failed() {
-                return Ok(()); // The clients' errors are reported when their tasks are joined.
+                // Stop waiting if a client has failed. Its error is reported when the client tasks are joined.
+                return Ok(());
             }
             tokio::time::sleep(LOOK).await;
         }

@@ -25,9 +25,9 @@ use tokio::task::JoinSet;
 const PORTS: [u16; 2] = [CLIENT_PORT, PEER_PORT];
 const CLIENT_PORT: u16 = 3000;
 const PEER_PORT: u16 = 3300;
-/// Only clients use etcd's API, so it needs no proxy.
+/// The port of the etcd API. Only clients use it, so it needs no fault injection proxy.
 const ETCD_PORT: u16 = 2379;
-/// The host part of the first node's address.
+/// The last octet of the first node's IP address.
 const FIRST_HOST: usize = 11;
 /// Prefixes of the names of namespaces and interfaces, followed by the process id.
 const NAMESPACE: &str = "balsa-";
@@ -170,7 +170,8 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // `drop` cannot report errors. The next network that is created removes any leftovers.
+        // Ignore cleanup errors, because `drop` cannot report them. The next network that is created removes any
+        // leftover namespaces and interfaces.
         let namespaces = (0..self.size).map(|node| format!("netns del {}\n", self.namespace(node)));
         let _ = ip(&["-force"], &namespaces.collect::<String>());
         let _ = ip(&["-force"], &format!("link del {}\n", self.bridge()));

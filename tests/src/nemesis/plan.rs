@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The number of faults injected into each cluster before it is replaced.
 pub const ROUNDS: usize = 13;
-/// The cluster sizes, used in turn.
+/// The sizes of the clusters that a fault injection run starts one after another, used in rotation.
 const SIZES: [usize; 2] = [3, 5];
 
 macro_rules! kinds {
@@ -47,7 +47,7 @@ kinds! {
     PauseLeader = "pause-leader";
     /// Messages from one node to another are dropped in one direction only.
     CutOneWay = "cut-one-way";
-    /// Two nodes cannot reach each other, but the others can reach both.
+    /// Two nodes cannot reach each other, but all other nodes can reach both of them.
     CutBothWays = "cut-both-ways";
     /// One node is cut off from all others; in a cluster of five, two nodes are.
     Partition = "partition";
@@ -99,7 +99,7 @@ impl Kind {
         Kind::ALL.iter().copied().find(|kind| kind.name() == name)
     }
 
-    /// Returns whether a connected majority remains, so that writes must continue.
+    /// Returns whether a majority of nodes stays connected during this fault, so that writes must continue.
     pub fn leaves_a_majority(self) -> bool {
         !matches!(self, Kind::KillAll | Kind::PowerLossAll | Kind::DisksFull)
     }

@@ -22,7 +22,7 @@ use std::time::SystemTime;
 const SECTOR_BYTES: u64 = 512;
 /// The physical block size in bytes. Some disks write a block atomically, but only if they receive the whole block.
 const BLOCK_BYTES: u64 = balsa_log::files::BLOCK_BYTES as u64;
-/// The directory of the log.
+/// The directory that holds a node's Raft log.
 const LOG: &str = "log";
 /// The header size of a recorded file change, in bytes. The file's old content follows the header.
 const HEAD_BYTES: usize = 1 + 4 * 8 + 2 * 4;

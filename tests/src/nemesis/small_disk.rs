@@ -7,9 +7,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The size of a file system.
+/// The size of each node's small test file system.
 pub const BYTES: u64 = 512 << 20;
-/// The file that uses up the free space.
+/// The name of the filler file that uses up a file system's free space.
 const BALLAST: &str = "ballast";
 
 /// A mounted file system. Dropping it unmounts and deletes it.

@@ -118,7 +118,9 @@ fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
         client: WATCHER,
         kind: Kind::Get { key: key.clone(), value: value.clone() },
         condition: None,
-        call_ns: 0, // Start the read at time 0, because the change may be much older than its watch event.
+        // A watch event enters the history as a read. Start that read at time 0, because the change may be much older
+        // than the event.
+        call_ns: 0,
         return_ns: Some(at_ns),
         outcome: Known::Ok,
         revision: Some(revision),

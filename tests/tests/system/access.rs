@@ -76,18 +76,18 @@ async fn every_node_authorizes_the_original_caller_until_revocation() -> Outcome
         watches.push(watch);
     }
 
-    // Once the revocation is acknowledged, no node may serve the caller.
+    // Once a token's revocation is acknowledged, no node may serve requests with that token.
     set_admin_token(&cluster, "DELETE", "/v1/tokens?name=web", &json!({})).await?;
     for node in 0..3 {
         for method in ["PUT", "GET"] {
             let mut refused = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
-            // A follower that has not applied the revocation yet forwards the write, which is then rejected when its
-            // log entry is applied.
+            // A follower that has not applied the token's revocation yet forwards the write, which is then rejected
+            // when its log entry is applied.
             if method == "PUT"
                 && refused.status == 403
                 && refused.text().contains("while this write was pending")
             {
-                // After this linearizable read, the node has applied the revocation.
+                // After this linearizable read, the node has applied the token's revocation.
                 cluster.request_ok(node, Request::get("/v1/kv/a/1")).await?;
                 refused = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
             }

@@ -87,7 +87,7 @@ async fn a_follower_backup_under_load_restores_completely() -> Outcome<()> {
     assert!(seen.cluster.is_some() && seen.cluster.as_ref() != Some(&kept.backup.cluster));
 
     // Each key has the value it had at the backup's revision, and keys that were created later do not exist.
-    let mut keys = 1; // Start at 1 to count the key that the `once` request wrote.
+    let mut keys = 1; // Start the key count at 1, to include the key that the earlier `once` request wrote.
     for (key, writes) in &written {
         let before = writes.iter().rfind(|(revision, _)| *revision <= kept.backup.revision);
         let response = restored.request(0, Request::get(&format!("/{key}"))).await.context("get")?;

@@ -232,7 +232,8 @@ async fn a_second_process_waits_for_the_data_directory_lock() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_node_behind_the_truncated_log_gets_a_snapshot() -> Outcome<()> {
-    // The smallest sizes that the settings allow, so that few writes are needed.
+    // Use the smallest memtable and log sizes that the settings allow, so that few writes are needed to truncate the
+    // log.
     let small = [
         ["--value-bytes-max", "1048576"],
         ["--overlay-bytes", "4194304"],
@@ -300,7 +301,7 @@ async fn a_node_without_headroom_on_its_disk_acknowledges_nothing_and_loses_noth
         let body = format!("{{\"value\":{number}}}");
         cluster.request_ok(rest[number % 2], Request::put(&format!("/without-{number}"), &body)).await?;
     }
-    // The node still serves its existing data, but accepts no new writes.
+    // The node with the full disk still serves its existing data, but accepts no new writes.
     let item: Item = cluster.request_ok(full, Request::get("/before-0?consistency=stale")).await?.json()?;
     assert_eq!(item.version, 1);
     let seen = cluster.cluster_view(full).await?.map_or(0, |seen| seen.store.applied_index);

@@ -119,8 +119,8 @@ async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome
     write(&cluster, &all, "before", 20).await?;
     cluster.disk(leader).stall(Duration::from_secs(4))?;
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
-    // The followers receive this write immediately, so it commits without the leader's disk. The response still waits
-    // for that disk.
+    // The followers receive this write immediately, so it commits without the leader's stalled disk. The response to
+    // the client still waits for the leader's disk.
     let late = async { cluster.request(rest[0], Request::put("/while", "{\"value\":1}")).await };
     let replaced = eventually("another leader than the one whose disk stalls", WAIT_TIMEOUT, async || {
         for node in &rest {

@@ -135,8 +135,8 @@ async fn cluster_peers(cluster: &Cluster) -> Outcome<String> {
 }
 
 /// Waits until there are three voters, one of them at `address`, and the membership change has committed. A new
-/// membership is visible as soon as it is appended, but the old one counts until the change commits. Writing `/a`
-/// ensures that it has.
+/// membership is visible as soon as it is appended, but the old one counts until the change commits. Writing the key
+/// `/a` ensures that the change has committed.
 async fn wait_until_settled(cluster: &Cluster, address: &str) -> Outcome<()> {
     eventually("the change of members to be over", WAIT_TIMEOUT, async || {
         let seen = cluster.wait_for_voters(0, 3).await?;

@@ -8,7 +8,7 @@ use crate::k8s::{Load, NAME, Pod, Release, Steady, deploy};
 
 const VALID: &str = "config.quota_bytes=1GiB";
 const INVALID: &str = "config.quota_bytes=16M";
-/// A part of the node's error message for [`INVALID`].
+/// A part of the error message with which a node rejects the invalid setting [`INVALID`].
 const INVALID_ERROR: &str = "write the number, or 16MiB";
 
 /// Runs the scenarios that change Helm values while a member is down, and returns their measurements.

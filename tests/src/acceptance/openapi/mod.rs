@@ -20,7 +20,7 @@ use tokio::process::Command;
 pub struct Options {
     /// The maximum number of requests of each kind that schemathesis generates per API operation.
     pub examples: u32,
-    /// The time limit for starting new requests.
+    /// The time after which schemathesis starts no new requests.
     pub time: Duration,
     /// The seed of the generated requests.
     pub seed: u64,

@@ -6,7 +6,8 @@
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// The side that produces the data that a schema describes, which determines the direction of compatibility.
+/// The side (client or server) that produces the data that a schema describes, which determines the direction of
+/// compatibility.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Producer {
     Client,
@@ -216,7 +217,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Returns the types that a schema names.
+/// Returns the JSON types in a schema's `type` keyword.
 fn kinds(schema: &Value) -> BTreeSet<&str> {
     schema["type"].as_str().into_iter().chain(elements(&schema["type"]).iter().map(text)).collect()
 }
@@ -270,7 +271,8 @@ mod tests {
         })
     }
 
-    /// Returns the breaking changes caused by setting `place` to `value`. Null removes the value.
+    /// Returns the breaking changes caused by setting the JSON pointer `place` in a sample OpenAPI document to `value`.
+    /// Null removes the field.
     fn lost(place: &str, value: Value) -> Vec<String> {
         let mut today = api();
         let (parent, name) = place.rsplit_once('/').unwrap();

@@ -103,7 +103,7 @@ fn with_results(text: &str, results: &[String]) -> String {
     while let Some(line) = lines.next() {
         let is_command = line.starts_with("$ ") || line.starts_with("> ");
         if !is_command && !line.is_empty() && !line.starts_with('#') {
-            continue; // Skip the previously recorded result.
+            continue; // Leave out the command's previously recorded result, which the new result replaces.
         }
         new += &format!("{line}\n");
         if is_command && !lines.peek().is_some_and(|next| next.starts_with("> ")) {

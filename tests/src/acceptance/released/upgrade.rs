@@ -35,7 +35,7 @@ const FILLER_BYTES: usize = 16_000;
 /// The security configuration of the cluster that is upgraded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Security {
-    /// No cluster key, and no write that needs feature level 3.
+    /// A cluster without a cluster key, and without any write that needs feature level 3.
     Disabled,
     /// Feature level 3: TLS between the peers, roles, a token for the released CLI, and writes through etcd's API.
     Enabled,

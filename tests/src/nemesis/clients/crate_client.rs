@@ -1,4 +1,4 @@
-//! A client that uses the client crate, which retries by itself.
+//! A workload client for fault injection that uses Balsa's client crate, which retries requests by itself.
 
 use super::{DEADLINE, OperationResult, txn};
 use crate::failure::{Context, Failure, Outcome};

@@ -11,7 +11,7 @@ use balsa_wire::problem::{Code, Outcome as Truth, Problem};
 use balsa_wire::txn::TxnAnswer;
 use std::time::{Duration, Instant};
 
-/// The timeouts for one attempt: for clients that retry, and for clients that do not.
+/// The timeouts for one attempt to send a request: for clients that retry, and for clients that do not.
 const ATTEMPT: Duration = Duration::from_secs(2);
 const ONLY_ATTEMPT: Duration = Duration::from_secs(6);
 /// The shortest and longest pause between attempts, in milliseconds. The pause doubles after each attempt.

@@ -16,14 +16,14 @@ const FILLERS_PER_CHECK: usize = 8;
 /// interrupted.
 const SLOW: LinkState =
     LinkState { cut: Cut::Whole, delay: Duration::from_millis(200), bytes_per_second: Some(1 << 20) };
-/// A store size at which a snapshot consists of several chunks.
+/// A store size that is large enough for a snapshot to consist of several chunks.
 const SEVERAL_CHUNKS_BYTES: u64 = 1 << 20;
 
 const RECEIVING: &str = "balsa_snapshots_in_progress{direction=\"in\"}";
 const RECEIVED_BYTES: &str = "balsa_snapshot_bytes_total{direction=\"in\"}";
 const STORE_BYTES: &str = "balsa_store_size_bytes";
 
-/// Counts of restarts around snapshots.
+/// Counts of node restarts during and just after snapshot transfers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SnapshotRestarts {
     /// Restarts of a member that was receiving a snapshot.
@@ -82,7 +82,7 @@ impl Injector<'_> {
             self.stop(victim, stop).await?;
             self.set_links_to(victim, SLOW)?;
             self.cluster.restart(victim)?;
-            // The restart interrupted the snapshot only if the node still needs one.
+            // The restart interrupted the snapshot transfer only if the node still needs a snapshot afterwards.
             self.snapshot_restarts.during += u32::from(self.wait_until_receiving(victim, 0).await?);
         }
         self.set_links_to(victim, LinkState::default())
@@ -90,7 +90,8 @@ impl Injector<'_> {
 
     /// Fills the log until all running members have discarded the log entries that the stopped member `absent` lacks.
     async fn release_log_without(&self, absent: usize) -> Outcome<()> {
-        // The precondition fails, so the write takes space in the log but creates no revision that the history would lack.
+        // Give the filler write a precondition that fails, so that it takes space in the log but creates no revision
+        // that the clients' recorded history would lack.
         let headers = [("content-type", "application/octet-stream"), ("if-match", "\"1\"")];
         let filler = "x".repeat(FILLER_BYTES);
         let mut missed = None;

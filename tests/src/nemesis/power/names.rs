@@ -12,7 +12,8 @@ use std::path::Path;
 
 const FOLDER: &str = "folder";
 
-/// Identifies a file or directory in the records, as `file-INODE-BORN` or `folder-INODE-BORN`.
+/// Identifies a file or directory in the disk fault library's records, as `file-INODE-BORN` or `folder-INODE-BORN`,
+/// where `BORN` is its creation time.
 type Id = String;
 type Names = BTreeMap<String, Id>;
 

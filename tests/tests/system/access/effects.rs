@@ -22,7 +22,8 @@ const PREFIXES: [&str; 2] = ["a/", "b/"];
 const KEYS: [&str; 4] = ["a/key0", "a/key1", "b/key0", "b/key1"];
 const LOCKS: [&str; 2] = ["a/lock", "b/lock"];
 const PERMISSIONS: [&str; 3] = ["read", "write", "lock"];
-/// Each seed starts a new cluster, so that the time before the feature level rises is covered as well.
+/// The number of random seeds. Each seed starts a new cluster, so that the test also covers the time before a cluster's
+/// feature level rises.
 const SEEDS: u64 = 4;
 const STEPS: usize = 300;
 
@@ -61,7 +62,7 @@ struct Caller {
 struct Contender {
     caller: Caller,
     key: Option<&'static str>,
-    /// The response, if the request had to wait.
+    /// The task that awaits the response, if the lock request was queued.
     waiting: Option<JoinHandle<Option<Response>>>,
 }
 
@@ -341,8 +342,8 @@ impl Run {
                 ));
             }
             written_by_holders.extend(key);
-            // The node may still be checking the lock holder's permissions, so wait for its response before changing
-            // them.
+            // The node may still be checking the new lock holder's permissions, so wait for the response to the lock
+            // request before changing any permissions.
             let answer = waiting.await.context("wait for the lock")?.unwrap();
             self.leases.extend(answer.json::<Value>()?["lease"].as_u64().map(|lease| (holder.name, lease)));
         }

@@ -61,7 +61,7 @@ struct Stored {
     content_type: Option<String>,
 }
 
-/// Values by their keys, without the prefix.
+/// The stored values by key, with the test's key prefix removed from the keys.
 type State = BTreeMap<String, Stored>;
 
 #[derive(Clone, Copy, Debug)]

@@ -22,7 +22,8 @@ pub(crate) struct ServerState {
     pub(crate) mark: Option<Value>,
     /// Whether to apply the next write of the bootstrap mark but report it as failed, as if its response were lost.
     pub(crate) loses_an_answer: bool,
-    /// A bootstrap mark that a competing node writes just before the next write.
+    /// A bootstrap mark (the record that a cluster was bootstrapped) that a competing node stores just before the next
+    /// attempt to write the mark.
     pub(crate) rival: Option<Value>,
     /// The data of the Secret kv-key and the ConfigMap kv-ca, by name. Each change makes a new version.
     pub(crate) objects: BTreeMap<String, Value>,

@@ -18,7 +18,8 @@ async fn start(nodes: usize) -> Outcome<(ApiServer, Cluster)> {
     Ok((api, cluster))
 }
 
-/// The number of StatefulSet reads after which a leader must have acted on the result.
+/// The number of times that the nodes read the StatefulSet before the test assumes that the leader has acted on what it
+/// read.
 const ENOUGH: u64 = 8;
 
 /// Waits until the nodes have read the StatefulSet `count` more times. Each polling node reads it once a second.
@@ -338,8 +339,8 @@ async fn initial_members_share_a_key_and_allow_anonymous_access_by_default() -> 
     cluster.kill(2)?;
     cluster.restart(2)?;
     cluster.wait_for_voters(2, 3).await?;
-    // A node that cannot verify a token returns a temporary error. The other nodes know that its signing key does not
-    // exist.
+    // A node that cannot verify a token returns a temporary error (503). Nodes that know that the token's signing key
+    // does not exist return 401.
     let token = [("authorization", FOREIGN_TOKEN)];
     for (node, status) in [(2, 503), (0, 401)] {
         eventually("the verdict on a token", WAIT_TIMEOUT, async || {

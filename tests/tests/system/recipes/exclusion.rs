@@ -98,7 +98,7 @@ fn start(address: &str, subcommand: &str, name: &str, script: &str) -> Outcome<C
     balsa.kill_on_drop(true).spawn().context("run balsa")
 }
 
-/// Waits until the command runs, and returns its process.
+/// Waits until `balsa lock` or `balsa elect` has started its command, and returns that command's process ID.
 async fn command_of(balsa: &mut Child) -> Outcome<Pid> {
     let mut lines = BufReader::new(balsa.stdout.as_mut().unwrap()).lines();
     let line = tokio::time::timeout(WAIT_TIMEOUT, lines.next_line()).await.context("wait for the command")?;
@@ -176,7 +176,7 @@ async fn a_command_that_finishes_after_losing_its_lock_has_failed() -> Outcome<(
     let (cluster, _client) = cluster().await?;
     let unlocks = start(cluster.address(0), "lock", "l", "$balsa unlock l")?;
     assert_eq!(exit_code(unlocks).await?, Some(1));
-    // A command that keeps its lock may run for longer than a time to live.
+    // A command under `balsa lock` may run for longer than the lock's TTL, as long as the lock is not lost.
     let sleeps = start(cluster.address(0), "lock", "l", &format!("sleep {}", TTL.as_secs() + 1))?;
     assert_eq!(exit_code(sleeps).await?, Some(0));
     Ok(())
