@@ -26,7 +26,7 @@ pub enum PeerMessage {
     Forward {
         /// The follower's ID for the forwarded write, which the leader's response repeats.
         id: u64,
-        /// The encoded command, not yet stamped with cluster time.
+        /// The encoded write command, to which the leader has not yet added its timestamp (cluster time).
         command: Bytes,
     },
     /// The leader's response to a forwarded write.
@@ -65,13 +65,14 @@ pub enum PeerMessage {
         peer_address: String,
         /// The sender's version and feature level.
         build: Build,
-        /// Whether the sender's disk is nearly full. The sender repeats its introduction when this flag changes.
+        /// Whether the sender's disk is nearly full. The sender resends its introduction message to its peers when this
+        /// flag changes.
         is_low_on_disk: bool,
-        /// The free space on the sender's disk, or 0 if not measured. The sender repeats its introduction periodically
-        /// to update this value.
+        /// The free space on the sender's disk, or 0 if not measured. The sender resends its introduction message
+        /// periodically to update this value.
         free_bytes: u64,
-        /// The sender's report of its own faults. The sender repeats its introduction when the faults change. Older
-        /// builds neither send nor read this field.
+        /// The sender's report of its own disk and connection faults. The sender resends its introduction message when
+        /// the faults change. Older builds neither send nor read this field.
         report: SelfReport,
     },
     /// The leader's periodic broadcast of each member's progress and health.
@@ -118,7 +119,8 @@ pub struct MemberProgress {
     pub matched: Index,
     /// Whether the member has responded recently and has no fault that excludes it from a quorum.
     pub alive: bool,
-    /// The member's fault, if it is responsive and has one. Older builds neither send nor read this field.
+    /// The member's fault, such as a full or slow disk, if it is responsive and has one. Older builds neither send nor
+    /// read this field.
     pub impairment: Option<Impairment>,
 }
 
@@ -127,8 +129,8 @@ pub struct MemberProgress {
 pub enum ForwardResult {
     /// The write was applied, with this reply.
     Applied(Reply),
-    /// The write was not applied, and is safe to retry: the receiver is not the leader, the feature level is still too
-    /// low, or the entry was overwritten.
+    /// The forwarded write was not applied, and is safe to retry: the receiver is not the leader, the cluster's feature
+    /// level is still too low for the write, or the write's log entry was overwritten.
     Refused,
     /// The write was not applied, because the leader is overloaded.
     Overloaded,
@@ -143,11 +145,11 @@ pub enum ForwardResult {
 pub enum AdminResult {
     /// The requested membership change or leadership transfer was made.
     Done(AdminReply),
-    /// The receiver is not the leader.
+    /// The node that received the forwarded administrative request is not the leader.
     NotLeader,
     /// The leader rejected the request for the given reason.
     Refused(String),
-    /// The cluster has no member with this ID.
+    /// The administrative request names a node ID that is not a member of the cluster.
     NoSuchMember(NodeId),
     /// Another membership change is in progress.
     Busy,

@@ -24,20 +24,21 @@ struct Batch<T: Tickets> {
     asked_ms: u64,
 }
 
-/// The pending reads, grouped by state.
+/// The pending linearizable reads, grouped by how far their ReadIndex request has progressed.
 pub(super) struct Reads<T: Tickets> {
     /// Reads for which no ReadIndex request has been sent yet.
     arrived: Vec<Read<T>>,
-    /// Batches that are waiting for a ReadIndex response.
+    /// Batches of linearizable reads that are waiting for the leader's ReadIndex response.
     asked: ForwardedRequests<Batch<T>>,
-    /// Confirmed reads, keyed by the index that the store must apply before they are released.
+    /// Linearizable reads that the leader has confirmed, keyed by the log index that the store must apply before they
+    /// may run.
     confirmed: BTreeMap<Index, Vec<Read<T>>>,
     /// Followers' pending ReadIndex requests. Maps the leader's local read ID to the follower and the follower's
     /// request ID.
     of_peers: BTreeMap<u64, (NodeId, u64)>,
     /// The ID and start time of the leader's pending check that it still leads.
     freshness: Option<(u64, u64)>,
-    /// The total number of pending reads in all states (`arrived`, `asked` and `confirmed`).
+    /// The total number of pending linearizable reads: not yet sent to the leader, awaiting its response, or confirmed.
     count: usize,
 }
 
@@ -56,7 +57,7 @@ impl<T: Tickets> Reads<T> {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Admits a read from a local client, or rejects it if too many are pending.
+    /// Admits a linearizable read from a local client, or rejects it if too many reads are pending.
     pub(super) fn handle_read(&mut self, ticket: T::Read, deadline_ms: u64) {
         if self.reads.count >= self.config.max_reads {
             let error = Unavailable::Overloaded { what: "too many pending reads" }.into();
@@ -116,7 +117,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Handles the leader's ReadIndex response. Without an index, the batch's reads are retried.
+    /// Handles the leader's ReadIndex response for a batch of reads. If the response has no index, leadership was not
+    /// confirmed, and the reads are retried.
     pub(super) fn handle_read_index_reply(&mut self, from: NodeId, id: u64, index: Option<Index>) {
         let Some(batch) = self.reads.asked.answered(from, id) else { return };
         match index {
@@ -153,7 +155,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Lets reads proceed once the store has applied `index`, or immediately if it already has.
+    /// Unblocks linearizable reads once the store has applied the log up to `index`, or immediately if it already has.
     fn release_reads(&mut self, reads: Vec<Read<T>>, index: Index) {
         if index <= self.applied {
             self.reads.count -= reads.len();
@@ -163,7 +165,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Lets the confirmed reads whose index the store has applied proceed.
+    /// Unblocks each confirmed linearizable read whose required log index the store has now applied.
     pub(super) fn release_applied_reads(&mut self) {
         while let Some(first) = self.reads.confirmed.first_entry() {
             if *first.key() > self.applied {

@@ -6,11 +6,13 @@ use balsa_raft::NodeId;
 /// A membership change or leadership transfer, requested by an operator or a joining node.
 #[derive(Clone, PartialEq, Debug)]
 pub enum AdminRequest {
-    /// Add a new node as a learner, which the leader promotes once it has caught up.
+    /// Add a new node as a learner (non-voting member), which the leader promotes to a voter once its log has caught
+    /// up.
     AddMember {
         /// The new node's ID, which it generated and stored on its disk.
         id: NodeId,
-        /// The member slot for the new node, or `None` for the lowest free slot.
+        /// The member slot (a stable number that a member's replacement takes over) for the new node, or `None` for the
+        /// lowest free slot.
         slot: Option<u32>,
         /// The new node's address for peers.
         peer_address: String,
@@ -67,7 +69,7 @@ pub enum Unavailable {
     /// The request was rejected because a queue is full.
     #[error("overloaded: {what}")]
     Overloaded {
-        /// The name of the limit that was reached.
+        /// The name of the queue limit that caused the request to be rejected.
         what: &'static str,
     },
     /// This node is stopping.
@@ -134,7 +136,7 @@ pub enum AdminError {
     /// The leader rejected the request for the given reason. Nothing changed.
     #[error("{0}")]
     Refused(String),
-    /// The cluster has no member with this ID.
+    /// The administrative request names a node ID that is not a member of the cluster.
     #[error("no member {0}")]
     NoSuchMember(NodeId),
     /// Another membership change is in progress. The rejected request can be retried.

@@ -31,7 +31,7 @@ pub enum UnsafeChange {
         /// The quorum size after the membership change.
         quorum: usize,
     },
-    /// The learner is unresponsive or has not caught up.
+    /// The learner cannot be promoted, because it is unresponsive or has not caught up with the leader's log.
     #[error(
         "{0} does not answer, or has not caught up: it becomes a voter automatically once it has caught up"
     )]
@@ -46,7 +46,8 @@ pub enum UnsafeChange {
     },
 }
 
-/// Checks that `id` can be removed without losing the quorum. Removing a learner is always safe.
+/// Checks that the member `id` can be removed from the cluster without losing the quorum. Removing a learner is always
+/// safe.
 pub fn may_remove(
     voters: &BTreeSet<NodeId>,
     id: NodeId,

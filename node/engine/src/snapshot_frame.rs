@@ -84,7 +84,7 @@ pub enum Answer {
 pub struct FrameError(String);
 
 impl SnapshotFrame {
-    /// Encodes the snapshot frame as protobuf.
+    /// Encodes this frame of the snapshot transfer protocol as protobuf.
     pub fn encode(&self) -> Bytes {
         let kind = match self {
             SnapshotFrame::Ask { term, offer } => wire::Kind::Ask(wire::Ask {
@@ -141,7 +141,7 @@ pub fn decode_meta(bytes: &Bytes) -> Result<SnapshotMeta, FrameError> {
     to_meta(&from_wire(start))
 }
 
-/// Converts the log's start record to snapshot metadata.
+/// Converts the position after which the write-ahead log starts (its last compacted entry) to snapshot metadata.
 pub fn to_meta(start: &LogStart) -> Result<SnapshotMeta, FrameError> {
     let membership = Membership::decode(&start.membership).map_err(|error| FrameError(error.to_string()))?;
     Ok(SnapshotMeta { index: start.index, term: start.term, membership: Arc::new(membership) })

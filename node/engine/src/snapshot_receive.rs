@@ -31,7 +31,7 @@ struct Transfer {
 
 /// The result of receiving a snapshot chunk.
 pub enum ChunkOutcome {
-    /// The chunk was added to the staged snapshot.
+    /// The received chunk was added to the partly received (staged) snapshot.
     Added,
     /// The snapshot chunk was ignored, because it is a duplicate or the receiver is waiting for an earlier chunk to be
     /// resent.
@@ -92,7 +92,8 @@ impl IncomingSnapshot {
         };
         let wanted = transfer.sink.wanted_sequence();
         if sequence < wanted || (sequence > wanted && transfer.told) {
-            return ChunkOutcome::Ignored; // the chunk is a duplicate, or was sent before the sender was told to rewind
+            // The snapshot chunk is a duplicate, or was sent before the sender was told to go back to an earlier chunk.
+            return ChunkOutcome::Ignored;
         }
         if sequence > wanted {
             transfer.told = true;
@@ -255,8 +256,8 @@ mod tests {
         assert!(!incoming.is_under_way());
     }
 
-    /// Snapshot offers are repeated on a timer. If responses take longer than the timer's interval, no response matches
-    /// the newest offer, so responses to older offers must count.
+    /// The sender repeats its snapshot offer on a timer. If the receiver's responses take longer than the timer's
+    /// interval, none matches the newest offer, so the sender must also accept responses to older offers.
     #[test]
     fn response_to_an_older_offer_is_accepted() {
         let (sender, mut receiver) = (store(KEYS), store(0));

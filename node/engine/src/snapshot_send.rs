@@ -29,7 +29,7 @@ pub struct OutgoingSnapshot {
     meta: Option<SnapshotMeta>,
     ask: u32,
     /// The sequence number of the oldest snapshot offer whose response is still valid. Several offers may be
-    /// outstanding, so that a response which takes longer than the offer interval still counts.
+    /// outstanding, so that the sender still accepts a response that arrives after it has repeated the offer.
     open_from: u32,
     phase: Phase,
     /// The snapshot chunk that the receiver requested last.
@@ -98,8 +98,8 @@ impl OutgoingSnapshot {
         Ok(self.next_chunk(bytes_max)?.or_else(|| self.ask()))
     }
 
-    /// Records whether the connection accepted the last frame. Returns how long to wait for a response before sending
-    /// the next frame.
+    /// Records whether the connection accepted the last frame of the snapshot transfer. Returns how long to wait for
+    /// the receiver's response before sending the next frame.
     pub fn sent(&mut self, was_taken: bool) -> Duration {
         match (was_taken, self.phase) {
             (true, Phase::Streaming) => Duration::ZERO,

@@ -15,8 +15,8 @@ use balsa_raft::{Index, NodeId, PeerState, SnapshotDecision, SnapshotOutcome, Te
 use balsa_store::LeaderHints;
 use std::collections::BTreeMap;
 
-/// Once the log reaches half of its retention limit, writes are throttled to the rate that would fill the remainder in
-/// this many seconds. The rate falls as the remainder shrinks.
+/// While a peer catches up from a snapshot and the log has reached half of its retention limit, writes are throttled to
+/// the rate that would fill the remaining space in this many seconds. The rate falls as that space shrinks.
 const REMAINING_LOG_FILL_S: usize = 30;
 /// Writes are never throttled below the rate that fills the log's whole retention limit in this many seconds, because
 /// writes ultimately have priority over a lagging peer.
@@ -35,7 +35,8 @@ pub(super) struct OutgoingSnapshots {
 
 #[derive(Clone, Copy, Debug)]
 struct SnapshotState {
-    /// The snapshot's index, known once the store has opened it. The peer will need the entries after this index.
+    /// The last log index that the outgoing snapshot covers, known once the store has opened the snapshot. The
+    /// receiving peer will need the entries after this index.
     index: Option<Index>,
     /// Whether the snapshot transfer is complete. The peer may still be confirming the snapshot or catching up from the
     /// log.
@@ -60,7 +61,8 @@ impl<T: Tickets> Engine<T> {
         self.effects.push(Effect::BeginSnapshot { to });
     }
 
-    /// Starts streaming a snapshot that the store has opened at `index`, or drops it if it can no longer be used.
+    /// Starts streaming to a peer the snapshot that the store has opened at log index `index`, or drops the snapshot if
+    /// it can no longer be used.
     pub(super) fn handle_snapshot_begun(&mut self, to: NodeId, index: Index) {
         match (self.raft.snapshot_meta_at(index), self.snapshots_out.by_peer.get_mut(&to)) {
             (Some(meta), Some(out)) if self.raft.is_leader() => {

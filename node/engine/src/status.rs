@@ -49,7 +49,8 @@ pub enum Role {
     Learner,
 }
 
-/// A member's entry in the member directory, combined with this node's observations of that member.
+/// A cluster member's replicated record (ID, addresses and role), combined with this node's observations of that
+/// member.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MemberStatus {
     /// The member's node ID.
@@ -70,7 +71,7 @@ pub struct MemberStatus {
     pub match_index: Option<Index>,
     /// Whether the member responds to the leader and has no fault that excludes it from a quorum, or `None` if unknown.
     pub active: Option<bool>,
-    /// The member's fault, if it has one and is not known to be unresponsive.
+    /// The member's fault, such as a full or slow disk, if it has one and is not known to be unresponsive.
     pub impairment: Option<Impairment>,
     /// The software version that the member last reported.
     pub version: Option<String>,
@@ -168,7 +169,7 @@ impl Status {
     }
 }
 
-/// A fault of a member that still responds.
+/// A disk, replication or connection problem of a cluster member that still responds to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Impairment {
     /// The member's disk has no space for log entries.
@@ -191,7 +192,7 @@ impl Impairment {
     }
 }
 
-/// A node's report of its own faults. The default value reports none.
+/// A node's report of its own disk and connection faults. The default value reports no fault.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SelfReport {
     /// The fault of the node's disk, if any.

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::event::Space;
 
-/// The limit on stored disk space reports. Beyond this limit, only reports from cluster members are added.
+/// The limit on how many other nodes' free disk space reports this node remembers. Beyond this limit, only reports from
+/// cluster members are added.
 const NON_MEMBERS_MAX: usize = 64;
 
 /// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block, however
@@ -47,12 +48,13 @@ pub(super) struct Storage {
     low: BTreeSet<NodeId>,
     /// The reason for rejecting writes that need disk space, if there is one.
     full: Option<String>,
-    /// The time at which the leader compacts history if the storage is still full.
+    /// The time at which the leader will compact the MVCC history to free disk space, if the storage is still full
+    /// then.
     compaction_due_ms: u64,
 }
 
 impl Storage {
-    /// Drops the disk space reports of all nodes that are not in `others`.
+    /// Forgets the disk space reports of all nodes except those in the given set, `others`.
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.low.retain(|id| others.contains(id));
         self.free_bytes.retain(|id, _| others.contains(id));
@@ -106,8 +108,8 @@ impl<T: Tickets> Engine<T> {
     /// it. Even if the older half freed little space, the newer half may free a lot.
     fn maybe_compact_for_space(&mut self) {
         let bytes = self.storage.store_bytes;
-        // If the store is small compared with the disk headroom, something else is filling the disk, and compacting the
-        // store's history would not help.
+        // If the store is small compared with the space that must stay free on the disk (the headroom), something else
+        // is filling the disk, and compacting the store's history would not help.
         let may_help = self.meets_quota() || bytes >= self.config.disk_headroom_bytes / 8;
         if self.storage.full.is_some()
             && self.now_ms >= self.storage.compaction_due_ms

@@ -65,7 +65,8 @@ fn config() -> EngineConfig {
     }
 }
 
-/// Returns the hints that the store would report to the leader after applying the `committed` entries.
+/// Returns the summary of the applied state (`LeaderHints`) that the store would report after applying the `committed`
+/// entries.
 fn after(before: LeaderHints, committed: &[Committed<Numbers>]) -> LeaderHints {
     let commands = committed.iter().filter_map(|committed| command::decode(&committed.entry.data).ok());
     let raised = commands.filter_map(|(_, command)| match command.operation {
@@ -297,7 +298,8 @@ fn member_is_dialled_at_its_self_reported_address() {
     let both = Some("moved:3300,node-1:3300");
     assert_eq!(peer_of(introduce(&mut engine, "moved:3300"), LEADER).as_deref(), both);
 
-    // A snapshot delivers a membership with the old address, and then the log delivers one with the new address.
+    // The node installs a snapshot whose membership has the leader's old address, and then receives a log entry with
+    // the new address.
     let install = |engine: &mut Engine<Numbers>, index: u64, membership: Membership| {
         let meta = SnapshotMeta { index: Index(index), term: TERM, membership: Arc::new(membership) };
         engine.handle(3, Event::SnapshotInstalled { meta, time_ms: 1, hints: LeaderHints::default() });
@@ -376,7 +378,8 @@ fn leader_is_fresh_only_after_a_quorum_confirms() {
         let message = PeerMessage::Raft(Message { from, to: ME, term, body });
         Event::Message { from, message }
     };
-    // The leader transfers leadership. One vote elects this node, and one acknowledgement commits its no-op.
+    // The leader transfers leadership to this node. One vote elects this node, and one acknowledgement commits the
+    // no-op entry that starts its term.
     heartbeat(&mut engine, 0);
     let persist = |engine: &mut Engine<Numbers>, now_ms, events: Vec<Event<Numbers>>| {
         for event in events {
@@ -413,9 +416,10 @@ fn leader_is_fresh_only_after_a_quorum_confirms() {
 struct Leading {
     engine: Engine<Numbers>,
     now_ms: u64,
-    /// The hints for the leader that the simulated store reports each time it applies entries.
+    /// The summary of the applied state (feature level, next expiry, wanted compaction) that the simulated store
+    /// reports each time it applies entries.
     hints: LeaderHints,
-    /// The newest timestamp in the log.
+    /// The newest cluster timestamp of any entry in the Raft log, in milliseconds.
     stamp_ms: u64,
 }
 
@@ -442,7 +446,8 @@ impl Leading {
         self.give(Event::Tick)
     }
 
-    /// Passes an event to the engine, and executes the resulting log writes and applies. Returns the remaining effects.
+    /// Passes an event to the engine, and simulates the log writes and the applying of entries that the engine
+    /// requests. Returns the engine's other requested actions (effects).
     fn give(&mut self, event: Event<Numbers>) -> Vec<Effect<Numbers>> {
         self.engine.handle(self.now_ms, event);
         let mut left = Vec::new();
@@ -525,7 +530,7 @@ fn log_retains_entries_that_a_live_follower_needs() {
     leading.accepts(OTHER, got);
     leading.write(5);
     assert_eq!(leading.flush(), got.next());
-    // The log is not retained for a follower that has been silent for a long time.
+    // The leader does not hold back log compaction for a follower that has been silent for a long time.
     while leading.engine.is_alive(OTHER) {
         leading.tick();
     }
@@ -553,7 +558,7 @@ fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let effects = leading.give(Event::SnapshotBegun { to: OTHER, index: at });
     assert!(matches!(effects[..], [Effect::StreamSnapshot { to: OTHER, .. }]), "{effects:?}");
 
-    // The log is retained while the snapshot is transferred and installed.
+    // The leader keeps the log entries that follow a snapshot while the snapshot is transferred and installed.
     leading.write(5);
     assert_eq!(leading.flush(), at.next());
     leading.give(Event::SnapshotSent { to: OTHER, index: Some(at) });
@@ -598,7 +603,7 @@ fn writes_are_throttled_while_a_peer_catches_up_from_a_snapshot() {
     }
     assert!(refused > 0 && taken > 10, "{refused} refused, {taken} taken");
     assert_eq!(leading.engine.raft().first_index(), at.next(), "its receiver finds the log behind it");
-    // The peer has caught up, so writes are no longer throttled.
+    // The peer that received the snapshot catches up with the log, so the leader stops throttling writes.
     leading.give(Event::SnapshotSent { to: OTHER, index: Some(at) });
     leading.hears(OTHER, Body::SnapshotInstalled { match_index: at });
     let last = leading.engine.raft().last_index();
@@ -636,8 +641,8 @@ fn snapshot_that_fails_to_start_frees_its_capacity() {
     assert_eq!(begins(&leading.needs_snapshot(LEADER)), [LEADER]);
 }
 
-/// A leader that was paused for a minute advances the timestamps of its next entries by that minute, and is then
-/// deposed.
+/// A leader that was paused for a minute stamps its next entries a minute later, and is then deposed. Once those
+/// entries are overwritten, their timestamps must not make leases expire early.
 #[test]
 fn overwritten_timestamps_do_not_expire_leases_early() {
     let mut engine = follower();
@@ -666,7 +671,8 @@ fn stale_store_hints_do_not_hide_a_pending_expiry() {
     assert_eq!(leading.engine.raft().last_index(), last.next(), "nothing ends what is due");
 }
 
-/// The next leader continues from the newest timestamp in the log, so any unlogged time would extend every lease.
+/// An idle leader must keep logging the time while a lease can expire. The next leader continues from the newest
+/// timestamp in the log, so any unlogged time would extend every lease.
 #[test]
 fn idle_leader_logs_time_only_while_something_can_expire() {
     let mut leading = Leading::new();

@@ -38,23 +38,24 @@ impl<Q> ForwardedRequests<Q> {
         self.not_sent(id)
     }
 
-    /// Removes and returns a request that could not be sent.
+    /// Removes and returns a pending request that could not be sent to the leader.
     pub(super) fn not_sent(&mut self, id: u64) -> Option<Q> {
         self.open.remove(&id).map(|(_, request)| request)
     }
 
-    /// Removes and returns the requests for which `is_over(leader, request)` is true.
+    /// Removes and returns the pending requests that match the predicate `is_over`, which receives each request and the
+    /// leader it was sent to.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(NodeId, &Q) -> bool) -> Vec<Q> {
         let over = self.open.extract_if(.., |_, (leader, request)| is_over(*leader, request));
         over.map(|(_, (_, request))| request).collect()
     }
 
-    /// Iterates over the pending requests.
+    /// Iterates over the requests that were sent to a leader and have no response yet.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Q> {
         self.open.values_mut().map(|(_, request)| request)
     }
 
-    /// Returns the number of pending requests.
+    /// Returns the number of requests that were sent to a leader and have no response yet.
     pub(super) fn len(&self) -> usize {
         self.open.len()
     }
@@ -79,7 +80,7 @@ impl<W> PendingEntries<W> {
         PendingEntries(BTreeMap::new())
     }
 
-    /// Registers a caller that waits for the entry with this term and index.
+    /// Registers a caller that waits for the log entry with the given term and index to commit.
     pub(super) fn insert(&mut self, term: Term, index: Index, waiter: W) {
         self.0.insert((index, term), waiter);
     }
@@ -99,7 +100,7 @@ impl<W> PendingEntries<W> {
         Some((fate, first.remove()))
     }
 
-    /// Removes and returns the waiting callers for which `is_over` is true.
+    /// Removes and returns the callers that are waiting for an entry to commit and match the predicate `is_over`.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(&W) -> bool) -> Vec<W> {
         self.0.extract_if(.., |_, waiter| is_over(waiter)).map(|(_, waiter)| waiter).collect()
     }

@@ -46,7 +46,7 @@ struct Proposed<T: Tickets> {
     maybe_applied: bool,
 }
 
-/// The pending writes, grouped by state.
+/// The pending writes, grouped by state: waiting for a leader, proposed by this node, or forwarded to the leader.
 pub(super) struct Writes<T: Tickets> {
     waiting: VecDeque<PendingWrite<T>>,
     proposed: PendingEntries<Proposed<T>>,
@@ -68,14 +68,15 @@ impl<T: Tickets> Writes<T> {
         self.waiting.push_back(write);
     }
 
-    /// Returns the number of pending writes in all states.
+    /// Returns the number of pending writes: those waiting for a leader, proposed by this node, or forwarded to the
+    /// leader.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.proposed.len() + self.forwarded.len()
     }
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Admits a write from a local client, or rejects it if too many are pending.
+    /// Admits a write from a local client, or rejects it if too many writes are pending.
     pub(super) fn handle_write(
         &mut self,
         ticket: T::Write,
@@ -143,7 +144,7 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Proposes a command, stamped with cluster time.
+    /// Proposes a command as a new Raft log entry, with the current cluster time as its timestamp.
     pub(super) fn propose_stamped(&mut self, command: Bytes) -> Result<(Term, Index), ProposeError> {
         let stamp = self.clock.stamp(self.now_ms);
         self.raft.propose(command::stamp(command, stamp))
@@ -159,8 +160,9 @@ impl<T: Tickets> Engine<T> {
     /// Proposes a write that a follower forwarded, or responds with the reason for rejecting it.
     pub(super) fn handle_forward(&mut self, from: NodeId, id: u64, command: Bytes) {
         if self.lacks_level(&command) {
-            // The follower either wants the feature level raised, or has already applied the entry that raises it. In
-            // both cases it retries the write.
+            // The forwarded write needs a higher feature level than this leader has applied. Either the level must
+            // still be raised, or the follower has already applied the entry that raises it. In both cases the follower
+            // retries the write.
             self.want_level(command::level_of(&command));
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::Refused };
             return self.effects.push(Effect::Send { to: from, message });
@@ -228,8 +230,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the caller that is waiting for a committed entry. Fails any other writes that were proposed at or below
-    /// its index.
+    /// Returns the caller that is waiting for the committed log entry `entry`. Fails all other pending writes that were
+    /// proposed at or below that entry's index.
     pub(super) fn take_origin(&mut self, entry: &Entry) -> Option<Origin<T>> {
         let mut origin = None;
         while let Some((fate, proposed)) = self.writes.proposed.take_settled(entry) {

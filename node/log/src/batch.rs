@@ -22,7 +22,7 @@ use crate::segment::{u32_at, u64_at};
 
 /// The size of a log batch's header, in bytes.
 pub(crate) const HEADER_BYTES: usize = 64;
-/// The alignment at which recovery looks for batches, in bytes.
+/// The alignment at which crash recovery looks for batches of log records in a segment file, in bytes.
 pub(crate) const ALIGN_BYTES: u64 = 512;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BaTc");
@@ -36,7 +36,7 @@ pub(crate) struct Position {
     pub(crate) offset: u64,
 }
 
-/// The fields of a batch header, apart from the payload's length and checksum.
+/// The header fields of a batch of log records, apart from the payload's length and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHeader {
     pub(crate) salt: u64,
@@ -57,7 +57,7 @@ pub(crate) struct FoundHeader {
 }
 
 impl FoundHeader {
-    /// Returns the byte offset at which the next batch starts.
+    /// Returns the byte offset in the segment file at which the next batch of log records starts.
     pub(crate) fn end(&self) -> u64 {
         (self.header.offset + (HEADER_BYTES + self.payload_bytes) as u64).next_multiple_of(ALIGN_BYTES)
     }
@@ -93,7 +93,8 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     buffer[60..64].copy_from_slice(&header_crc.to_le_bytes());
 }
 
-/// Returns the batch header at `offset` in the segment contents `image`, if it is valid and has this segment's salt.
+/// Returns the batch header at `offset` in the segment contents `image`, if the header is valid and has this segment's
+/// salt (a per-segment value that tells its batches from stale ones in a recycled file).
 pub(crate) fn find(image: &[u8], offset: u64, salt: u64) -> Option<FoundHeader> {
     let begin = offset as usize;
     let bytes = image.get(begin..begin.checked_add(HEADER_BYTES)?)?;

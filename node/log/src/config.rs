@@ -16,9 +16,10 @@ pub struct LogConfig {
     pub max_record_bytes: usize,
     /// The number of obsolete segment files to keep for reuse, which is much cheaper than zero-filling new files.
     pub recycle_segments: usize,
-    /// The seed from which each log segment's salt is derived. It should be unpredictable to clients, so that they
-    /// cannot store a value that recovery would mistake for a batch of log records. Any seed protects against
-    /// accidental matches. The simulator passes a deterministic seed.
+    /// The seed from which each log segment's salt is derived. The salt is a value that every valid batch header in the
+    /// segment repeats. The seed should be unpredictable to clients, so that they cannot store a value that recovery
+    /// would mistake for a batch of log records. Any seed protects against accidental matches. The simulator passes a
+    /// deterministic seed.
     pub salt: u64,
 }
 

@@ -11,7 +11,7 @@ pub enum LogError {
     /// ("fsyncgate"; see also ATC 2020).
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// The operation that failed, such as "write" or "sync".
+        /// The name of the disk operation that failed, such as "write" or "sync".
         operation: &'static str,
         /// The file or directory on which the disk operation failed.
         path: PathBuf,
@@ -30,7 +30,7 @@ pub enum LogError {
     /// The log rejects all writes because an earlier operation failed. Contains that operation's error message.
     #[error("the log accepts no writes since an earlier failure: {0}")]
     Poisoned(String),
-    /// The directory already contains a log, which was left unchanged.
+    /// A log cannot be created, because the directory already contains one. The existing log was left unchanged.
     #[error("{} already contains a log", .0.display())]
     Exists(PathBuf),
     /// A payload exceeds `max_record_bytes`. The log is unchanged and remains usable.
@@ -72,15 +72,15 @@ pub enum OpenError {
         file.display()
     )]
     Identity {
-        /// The segment file with the unexpected header.
+        /// The log segment file whose header names a different cluster or node.
         file: PathBuf,
         /// The cluster ID in the segment header.
         found_cluster: u64,
         /// The node ID in the segment header.
         found_node: u64,
-        /// The expected cluster ID.
+        /// The cluster ID that the caller expected the log to belong to.
         cluster: u64,
-        /// The expected node ID.
+        /// The node ID that the caller expected the log to belong to.
         node: u64,
     },
     /// The log was written by a newer version of Balsa, in a format that this version cannot read.

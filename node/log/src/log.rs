@@ -14,7 +14,8 @@ use crate::writer::{BATCH_OVERHEAD_BYTES, LAST_BATCH_OVERHEAD_BYTES, Writer};
 use balsa_raft::{Entry, HardState, Index};
 use std::collections::VecDeque;
 
-/// The space that must remain in existing segments to write a durability marker without creating a segment, in bytes.
+/// The space, in bytes, that must remain in existing segments to write a durability marker (a batch that records that
+/// all earlier data is durable) without creating a segment.
 const MARKER_BYTES_MAX: u64 = batch::ALIGN_BYTES;
 
 /// The changes that the Raft core persists in one write. The fields are applied in order, and empty fields are skipped.
@@ -34,10 +35,10 @@ pub struct LogWrite<'a> {
 /// Writes perform blocking I/O. Dropping the log does not flush it: unsynced writes may be lost, as in a crash.
 pub struct Log {
     writer: Writer,
-    /// The sequence number of the batch that follows the last durability marker. Until that batch is written, the log
-    /// needs no new marker.
+    /// The sequence number of the batch that follows the last durability marker (a batch that records that all earlier
+    /// data is durable). Until a batch with this number is written, the log needs no new marker.
     marked_until: Option<u64>,
-    /// Whether to check for obsolete segments after the next sync.
+    /// Whether to look for segment files that are no longer needed, and recycle or delete them, after the next sync.
     retire_wanted: bool,
 }
 
@@ -220,8 +221,9 @@ impl Log {
         live.sum::<u64>() + self.writer.segments.idle_bytes()
     }
 
-    /// Returns the number of bytes that fit into the active and prepared segments. Writing more needs additional disk
-    /// space, unless a spare segment other than the reserve can be recycled.
+    /// Returns the number of bytes that still fit into the segment being written and those created in advance. Writing
+    /// more needs additional disk space, unless a spare segment file can be recycled; the spare reserved for a full
+    /// disk does not count.
     pub fn ready_bytes(&self) -> u64 {
         self.writer.ready_bytes()
     }
@@ -237,7 +239,7 @@ impl Log {
         self.writer.failure()
     }
 
-    /// Returns the position after which the log starts.
+    /// Returns the position after which the log starts, which is that of the last compacted entry.
     pub fn start(&self) -> &LogStart {
         &self.writer.state.start
     }

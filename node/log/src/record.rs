@@ -28,7 +28,7 @@ pub(crate) enum Record<'a> {
     Base(HardState, StartRef<'a>, Index),
 }
 
-/// An entry with a borrowed payload.
+/// A Raft log entry that borrows its payload instead of owning it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EntryRef<'a> {
     pub(crate) index: Index,

@@ -28,11 +28,12 @@ use std::collections::VecDeque;
 pub struct Recovered {
     /// The last persisted term and vote.
     pub hard_state: HardState,
-    /// The position after which the log starts.
+    /// The position after which the log starts, which is that of the last compacted entry.
     pub start: LogStart,
     /// The consecutive entries that follow the log's start position.
     pub entries: Vec<Entry>,
-    /// The size of the torn tail that recovery discarded, in bytes. It is 0 after a clean shutdown.
+    /// The size of the torn tail (the incomplete writes left by a crash) that recovery discarded, in bytes. It is 0
+    /// after a clean shutdown.
     pub torn_tail_bytes: u64,
 }
 
@@ -167,7 +168,7 @@ fn clear_leftovers(segments: &mut Segments, listing: &Listing) -> Result<(), Log
 struct Scan {
     /// The log contents replayed so far, or `None` until the first batch has been read.
     replay: Option<Replay>,
-    /// The sequence number that the next batch must have.
+    /// The sequence number that the next batch of log records must have for replay to continue.
     next_batch: u64,
     marked: bool,
     /// How far the log was durable when the last replayed batch was written (that batch's synced end).
@@ -280,11 +281,11 @@ impl Scan {
 
 /// The part of a torn tail (the incomplete writes left by a crash) that lies in one log segment.
 struct Torn {
-    /// The segment's index in the list of live segments.
+    /// The index of the segment that holds the torn (incompletely written) bytes, in the list of the log's segments.
     at: usize,
-    /// The byte offset at which the torn range starts.
+    /// The byte offset in the segment at which the torn (incompletely written) bytes start.
     begin: u64,
-    /// The byte offset at which the torn range ends, exclusive.
+    /// The byte offset in the segment at which the torn (incompletely written) bytes end, exclusive.
     end: u64,
 }
 

@@ -62,7 +62,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks, after the last record, that no live entry was in a deleted segment.
+    /// Checks, after replaying the last record, that no entry which the log still needs was in a deleted segment file.
     pub(crate) fn finish(&self) -> Result<(), String> {
         if self.missing > self.state.start.index {
             return Err(format!(

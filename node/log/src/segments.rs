@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// The number of spare segments reserved for votes and releases when the disk is full. Releasing entries frees space
-/// only if the release record itself can be written (hazard 43).
+/// The number of spare segment files reserved for writing Raft votes and log compaction (release) records when the disk
+/// is full. Compaction frees space only if its own record can be written (hazard 43).
 const RESERVE_SEGMENTS: usize = 1;
 
 /// The kind of record that a new segment is needed for, which decides whether the segment reserved for a full disk may
@@ -25,8 +25,8 @@ const RESERVE_SEGMENTS: usize = 1;
 pub(crate) enum Purpose {
     /// The new segment is for Raft entries, which must not use the segment reserved for a full disk.
     Entries,
-    /// The new segment is for a vote, release, reset or marker record, which may use the segment reserved for a full
-    /// disk.
+    /// The new segment is for a record other than an entry (a vote, log compaction, log reset or durability marker),
+    /// which may use the segment reserved for a full disk.
     Control,
 }
 
@@ -79,7 +79,8 @@ pub(crate) struct Segments {
     pub(crate) identity: LogIdentity,
     /// Empty segments that were added to the log in advance, in sequence order.
     pub(crate) prepared: VecDeque<Segment>,
-    /// The sequence numbers of retired segments that have the configured length and can be recycled.
+    /// The sequence numbers of segment files that the log no longer needs, and that have the configured length and can
+    /// be reused.
     pub(crate) spares: Vec<u64>,
 }
 
@@ -143,7 +144,7 @@ impl Segments {
         self.prepared.back().unwrap_or(active).header.sequence + 1
     }
 
-    /// Returns the total size of the prepared and spare segments, in bytes.
+    /// Returns the total size, in bytes, of the segment files that were created in advance or are kept for reuse.
     pub(crate) fn idle_bytes(&self) -> u64 {
         let prepared: u64 = self.prepared.iter().map(|segment| segment.header.len_bytes).sum();
         prepared + self.spares.len() as u64 * self.config.segment_bytes

@@ -35,13 +35,13 @@ impl StartRef<'_> {
     }
 }
 
-/// A segment's size and the highest live entry that it can contain.
+/// A log segment's file size, and the highest index of a live (not compacted or truncated) entry that it can contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub(crate) sequence: u64,
     /// The length of the segment file, in bytes.
     pub(crate) len_bytes: u64,
-    /// An upper bound on the indexes of this segment's live entries, or 0 if it has none.
+    /// An upper bound on the indexes of this segment's live (not compacted or truncated) entries, or 0 if it has none.
     pub(crate) highest: Index,
 }
 
@@ -69,7 +69,7 @@ impl State {
         self.extents.push_back(Extent { sequence, len_bytes, highest: Index::ZERO });
     }
 
-    /// Returns the oldest segment if it contains no live entries and is not the active segment.
+    /// Returns the oldest log segment if none of its entries is still needed and it is not the segment being written.
     pub(crate) fn removable(&self) -> Option<Extent> {
         let front = self.extents.front()?;
         (self.extents.len() > 1 && front.highest <= self.start.index).then_some(*front)

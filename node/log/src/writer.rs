@@ -22,7 +22,7 @@ pub(crate) const LAST_BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + batch:
 
 pub(crate) struct Writer {
     pub(crate) segments: Segments,
-    /// The log's state after all pushed records, including those that are not durable yet.
+    /// The log's metadata after all records added so far, including those that are not durable yet.
     pub(crate) state: State,
     active: Segment,
     /// The byte offset of the next batch in the active segment. It is always a block boundary or the end of the
@@ -37,7 +37,7 @@ pub(crate) struct Writer {
     next_batch: u64,
     /// The handle for the next segment after those already prepared, which another thread may be creating.
     next: Option<NextSegment>,
-    /// The error that poisoned the log. Once it is set, all writes are rejected.
+    /// The error that made the log unusable. Once it is set, all writes are rejected.
     failure: Option<String>,
 }
 
@@ -79,7 +79,7 @@ impl Writer {
         self.end + self.buffer.len() as u64
     }
 
-    /// Returns the number of bytes that still fit into the active and prepared segments.
+    /// Returns the number of bytes that still fit into the segment being written and those created in advance.
     pub(crate) fn ready_bytes(&self) -> u64 {
         let prepared = self.segments.prepared.iter().map(Segment::capacity_bytes);
         self.active_bytes_left() + prepared.sum::<u64>()
@@ -181,9 +181,9 @@ impl Writer {
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync_active()?;
         if self.segments.prepared.is_empty() {
-            // Entries always have a prepared segment (see `reserve_space`), and other records use the segment reserved
-            // for a full disk. If that reserve is gone too, part of a write may already be buffered. Report a fatal I/O
-            // error, because `Full` promises that the log is unchanged.
+            // A write of entries has prepared its segments in advance (`reserve_space`), and other records use the
+            // segment reserved for a full disk. If that reserve is gone too, part of a write may already be buffered.
+            // Report a fatal I/O error, because `LogError::Full` promises that the log is unchanged.
             let prepared = self.prepare(Purpose::Control).map_err(|error| match error {
                 LogError::Full { path, source } => LogError::Io { operation: "allocate", path, source },
                 error => error,
@@ -275,7 +275,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Recycles or deletes the oldest segments that contain no live entries. All pushed records must be durable.
+    /// Recycles or deletes the oldest segments whose entries are all no longer needed. All records added so far must be
+    /// durable.
     pub(crate) fn retire(&mut self) -> Result<(), LogError> {
         assert!(self.buffer.is_empty() && !self.dirty, "segments retire before a sync");
         while let Some(extent) = self.state.removable() {
@@ -294,8 +295,8 @@ impl Writer {
         self.poison_on_error(free)
     }
 
-    /// Poisons the log if `result` is an error. A full disk does not poison it, because that error leaves the log
-    /// unchanged.
+    /// Marks the log as unusable if `result` is an error. A full disk is the exception, because that error leaves the
+    /// log unchanged.
     fn poison_on_error<T>(&mut self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(error) = &result
             && !matches!(error, LogError::Full { .. })

@@ -58,7 +58,8 @@ impl Body for LaneBody {
     }
 }
 
-/// The response body of an accepted stream: one keepalive byte per interval, until the stream ends.
+/// The HTTP response body that the receiver of a peer stream sends back: one keepalive byte per keepalive interval,
+/// until the stream ends.
 pub(super) struct KeepaliveBody {
     keepalive: Interval,
 }

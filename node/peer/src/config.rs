@@ -6,8 +6,8 @@ use balsa_tls::PeerTls;
 /// Settings of the peer transport. [`PeerConfig::default`] suits a cluster in one region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerConfig {
-    /// This node's peer address, `host:port`. It is sent in the handshake, for receivers that do not belong to a
-    /// cluster yet.
+    /// This node's peer address, `host:port`. It is sent in the handshake, so that a receiver which does not belong to
+    /// a cluster yet can contact this node.
     pub own_address: String,
     /// The timeout for each step of a dial (name lookup, connecting, and the stream's acceptance), in milliseconds.
     pub connect_timeout_ms: u64,
@@ -64,7 +64,7 @@ impl Default for PeerConfig {
     }
 }
 
-/// The largest payload whose size, including the header, fits in the 32-bit length field.
+/// The largest frame payload whose size, including the frame header, fits in the 32-bit length field.
 const FRAME_BYTES_LIMIT: u64 = u32::MAX as u64 - HEADER_BYTES as u64;
 /// The upper limit for `inbound_connections_max`, which exceeds any realistic file descriptor limit.
 const INBOUND_LIMIT: u64 = 1 << 20;

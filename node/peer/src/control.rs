@@ -23,7 +23,7 @@ pub enum CallError {
     /// The address could not be resolved or connected to, so the request was not delivered.
     #[error("cannot reach {address}: {source}")]
     Unreachable {
-        /// The address that was called.
+        /// The address of the node that could not be reached.
         address: String,
         /// The underlying I/O error.
         source: std::io::Error,
@@ -31,7 +31,7 @@ pub enum CallError {
     /// The connection broke before the response. The request may have been delivered.
     #[error("the connection to {address} broke: {source}")]
     Broken {
-        /// The address that was called.
+        /// The address of the node whose connection broke.
         address: String,
         /// The underlying connection error.
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -39,17 +39,17 @@ pub enum CallError {
     /// The called node responded with an HTTP error.
     #[error("{address} refused with {status}: {text}")]
     Refused {
-        /// The address that was called.
+        /// The address of the node that responded with an error.
         address: String,
         /// The HTTP status code.
         status: u16,
         /// The first 512 bytes of the error response's body.
         text: String,
     },
-    /// The call timed out. The request may have been delivered.
+    /// The bootstrap or join request timed out. It may have been delivered.
     #[error("{address} did not answer within {timeout_ms} ms")]
     TimedOut {
-        /// The address that was called.
+        /// The address of the node that did not respond in time.
         address: String,
         /// The timeout that the call exceeded, in milliseconds.
         timeout_ms: u128,

@@ -93,7 +93,7 @@ pub(super) struct Dialer<I> {
 /// The host name and socket address that a dial reached, set once the stream is open.
 type Reached = OnceLock<(String, SocketAddr)>;
 
-/// The way in which a dial attempt ended.
+/// The outcome of an attempt to connect to a peer: unreachable, rejected, or connected and later broken.
 #[derive(Debug)]
 enum DialOutcome {
     /// The peer could not be reached, or did not respond in time.
@@ -131,7 +131,8 @@ impl<I: Inbox> Dialer<I> {
             let came_from = from.filter(|_| count > followed);
             followed = count;
             let reached = Reached::new();
-            // Leaving this block drops the dial future, which closes any open stream and its send queue (lane).
+            // Leaving this block drops the future that dials the peer, which closes any open stream to the peer and its
+            // send queue.
             let end = {
                 let mut dial = pin!(self.dial(&name, came_from, &reached));
                 loop {
@@ -268,7 +269,7 @@ impl<I: Inbox> Dialer<I> {
         found.or_else(|why| self.last_good_address.get(name).map(|address| vec![address]).ok_or(why))
     }
 
-    /// Connects to one address, and runs the stream until it ends.
+    /// Connects to one of a peer's addresses, and sends the queued frames over that connection until the stream ends.
     async fn carry(&self, name: &str, address: SocketAddr, reached: &Reached) -> DialOutcome {
         let limit = Duration::from_millis(self.config.connect_timeout_ms);
         let connecting = balsa_tls::connect(address, self.config.tls.as_ref());
@@ -357,7 +358,7 @@ impl<I: Inbox> Dialer<I> {
         request
     }
 
-    /// Reads the receiver's keepalives until the stream ends or falls silent, and returns the reason.
+    /// Reads the receiver's keepalives until the stream ends or falls silent, and returns why the stream ended.
     async fn listen(&self, mut body: Incoming) -> String {
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
         let mut watchdog = pin!(sleep(silence));

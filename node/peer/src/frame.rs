@@ -87,7 +87,7 @@ impl FrameBatch {
         batch
     }
 
-    /// Returns a batch that contains a single keepalive frame.
+    /// Returns encoded output that consists of a single keepalive frame.
     pub fn keepalive() -> FrameBatch {
         let mut batch = FrameBatch::default();
         batch.push(Bytes::copy_from_slice(&header(KIND_KEEPALIVE, &[])));

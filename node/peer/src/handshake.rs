@@ -51,7 +51,7 @@ pub enum HandshakeRejection {
     Cluster,
     /// The stream is addressed to a different node: the dialled address is stale or has been reused.
     Receiver,
-    /// The sender has dialled itself.
+    /// The sender has connected to its own address, so the sender and the receiver are the same node.
     Itself,
     /// The sender has been removed from the cluster. The removal is committed and final.
     Removed,

@@ -78,8 +78,8 @@ impl PeerHub {
         PeerHub::start_with_resolver(config, local, inbox, inbound, runtime, Resolver::system())
     }
 
-    /// Creates the sending side of the peer transport, with no peers and a custom name resolver. The other arguments
-    /// have the same requirements as in [`PeerHub::start`].
+    /// Creates the sending side of the peer transport, with no peers and a custom name resolver. `inbound` must be
+    /// shared with [`super::serve_peers`], and `config` must have passed [`PeerConfig::validate`].
     pub fn start_with_resolver(
         config: PeerConfig,
         local: LocalIdentity,

@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
-/// The maximum number of senders that get their own frame counters. Configured peers always get them.
+/// The maximum number of sending nodes for which received frames are counted separately. Configured peers are counted
+/// even beyond this limit.
 const SENDERS_MAX: usize = 256;
 
 /// The state of the peer transport's receiving side. Clones share the same state.
@@ -27,7 +28,8 @@ pub struct Inbound(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    // A std `Mutex` suffices: it is locked per stream rather than per frame, and never held across an await.
+    // A std `Mutex` suffices: it is locked once per inbound stream rather than per frame, and never held across an
+    // await.
     state: Mutex<State>,
     counters: Counters,
     /// The address of the last peer that opened a stream while this node had no identity, published by
@@ -94,7 +96,7 @@ impl Counters {
     }
 }
 
-/// An accepted stream's registration. Dropping it unregisters the stream.
+/// A guard that keeps an accepted inbound stream registered as open. Dropping the guard unregisters the stream.
 #[derive(Debug)]
 pub(super) struct Admission {
     inbound: Inbound,
@@ -186,7 +188,8 @@ impl Inbound {
                 self.0.counters.superseded.fetch_add(1, Relaxed);
             }
         }
-        // Inherit the older stream's delivery lock, so that the new stream waits until the older one has stopped.
+        // Share the lock that the sender's older stream holds while it delivers frames, so that the new stream waits
+        // until the older one has stopped.
         let older = state.sessions.get(&(hello.from, lane));
         let delivering = older.map(|session| session.delivering.clone()).unwrap_or_default();
         let cancel = Arc::new(Notify::new());
@@ -318,8 +321,8 @@ mod tests {
         let second = admit(&inbound, LaneKind::Message, 1, 2).unwrap();
         let third = admit(&inbound, LaneKind::Message, 1, 3).unwrap();
         assert!(is_ready(first.cancel.notified()) && is_ready(second.cancel.notified()));
-        // The second stream ends without ever delivering a frame, and the third stream must still wait for the first to
-        // stop.
+        // Of three successive streams from one peer, the second ends without delivering a frame. The third must still
+        // wait for the first to stop delivering.
         drop(second);
         assert!(!is_ready(third.may_deliver()));
         drop(delivering);

@@ -105,7 +105,7 @@ impl Lane {
         }
     }
 
-    /// Queues either all of the given frames for sending, or none of them. Never blocks.
+    /// Queues either all of the given frames for sending to the peer, or none of them. Never blocks.
     pub(super) fn push(&self, frames: Vec<Bytes>) -> Result<(), Rejected> {
         let count = frames.len();
         self.offer(frames, None).map_err(|(rejected, _)| {
@@ -137,7 +137,8 @@ impl Lane {
         taken
     }
 
-    /// Queues a frame, waiting while the queue is full. Fails if the current stream closes first.
+    /// Queues a frame for sending to the peer, waiting while the queue is full. Fails if the current stream to the peer
+    /// closes first.
     pub(super) async fn push_waiting(&self, frame: Bytes) -> Result<(), Rejected> {
         let generation = self.lock().generation;
         let mut frames = vec![frame];
@@ -273,7 +274,7 @@ impl FrameQueue {
         self.frames.push_back(frame);
     }
 
-    /// Dequeues about `bytes_max` bytes, and at least one frame if there is any.
+    /// Dequeues the oldest frames, about `bytes_max` bytes in total, and at least one frame unless the queue is empty.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
         if self.cost_bytes <= bytes_max {
             self.cost_bytes = 0;

@@ -321,8 +321,8 @@ impl<I: Inbox> Server<I> {
                     _ = connection.as_mut(), if !reader.connection_ended => return StreamEnd::Closed,
                 }
             }
-            // Restart the dead peer timer after delivering frames, so that a slow local consumer is not mistaken for a
-            // silent peer.
+            // Restart the timer that detects a silent peer after delivering frames, so that a slow local consumer does
+            // not make the peer look dead.
             last = Instant::now();
         }
     }

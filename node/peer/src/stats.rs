@@ -65,11 +65,11 @@ pub struct InboundStats {
     pub frames_unknown: u64,
     /// The number of streams closed because they were silent for too long.
     pub silent: u64,
-    /// The number of streams closed because the same node opened a newer one.
+    /// The number of inbound streams closed because their sender opened a newer stream.
     pub superseded: u64,
 }
 
-/// One counter for each [`HandshakeRejection`] reason.
+/// One counter for each reason for rejecting a peer stream's handshake ([`HandshakeRejection`]).
 #[derive(Debug, Default)]
 pub(super) struct RejectionCounters([AtomicU64; HandshakeRejection::ALL.len()]);
 

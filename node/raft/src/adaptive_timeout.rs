@@ -45,8 +45,8 @@ impl Windows {
         self.0.iter().filter(|(at, _)| *at >= window).map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
-    /// Returns the median of the windows' maximum delays. With an even number of windows, returns the lower middle
-    /// value.
+    /// Returns the median of the longest delay in each recent measurement window. With an even number of windows,
+    /// returns the lower middle value.
     fn median(&self) -> u32 {
         let mut longest: Vec<u32> = self.0.iter().map(|(_, ticks)| *ticks).collect();
         longest.sort_unstable();
@@ -64,7 +64,7 @@ pub(crate) struct AdaptiveTimeout {
     delays: Windows,
     /// Recent log write latencies, in ticks.
     disk: Windows,
-    /// Whether this node timed out waiting for responses and has received none since.
+    /// Whether this node timed out waiting for votes or heartbeat responses, and has received none since.
     gave_up: bool,
     /// The current minimum election timeout, in ticks.
     timeout: u32,
@@ -117,7 +117,8 @@ impl AdaptiveTimeout {
         self.gave_up = true;
     }
 
-    /// Records a late response. The first late response after this node timed out doubles the election timeout.
+    /// Records a vote or heartbeat response that arrived late. The first late response after this node timed out
+    /// doubles the election timeout.
     pub(crate) fn record_late_response(&mut self, now: u64) {
         if std::mem::take(&mut self.gave_up) {
             self.record_delay(now, u64::from(self.timeout));

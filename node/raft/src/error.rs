@@ -8,7 +8,7 @@ use thiserror::Error;
 /// The reason why a proposal was rejected. A rejected proposal is not in the log and will never be applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ProposeError {
-    /// This node is not the leader.
+    /// The proposal was rejected because this node is not the leader.
     #[error("not the leader")]
     NotLeader {
         /// The current leader, if known.
@@ -25,7 +25,7 @@ pub enum ProposeError {
 /// The reason why a membership change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum MembershipError {
-    /// This node is not the leader.
+    /// The membership change was rejected because this node is not the leader.
     #[error("not the leader")]
     NotLeader {
         /// The current leader, if known.
@@ -46,7 +46,7 @@ pub enum MembershipError {
 /// The reason why a linearizable read was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ReadError {
-    /// This node is not the leader.
+    /// The read was rejected because this node is not the leader.
     #[error("not the leader")]
     NotLeader {
         /// The current leader, if known.
@@ -60,7 +60,7 @@ pub enum ReadError {
 /// The reason why a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum TransferError {
-    /// This node is not the leader.
+    /// The leadership transfer was rejected because this node is not the leader.
     #[error("not the leader")]
     NotLeader {
         /// The current leader, if known.

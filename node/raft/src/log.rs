@@ -35,7 +35,8 @@ pub(crate) struct Log {
     applied: Index,
     /// The index of the last entry passed to the driver (the code that embeds the Raft core) to apply.
     handed_out: Index,
-    /// The total size of the entries passed to the driver but not yet reported as applied.
+    /// The total size of the entries passed to the driver (the code that embeds the Raft core) to apply, but not yet
+    /// reported as applied.
     handed_out_bytes: usize,
     /// The last index up to which the log on disk is known to match the log in memory.
     stable: Index,
@@ -224,13 +225,13 @@ impl Log {
         advances
     }
 
-    /// Records that the current entries up to `index` are durable.
+    /// Records that the entries now in the in-memory log are durable on disk up to `index`.
     pub(crate) fn stable_to(&mut self, index: Index) {
         assert!(index < self.unsent, "stable at {index}, sent up to {}", self.unsent.prev());
         self.stable = self.stable.max(index);
     }
 
-    /// Returns the entries not yet passed to the driver to persist, and marks them as passed.
+    /// Returns the log entries that have not yet been handed out for writing to disk, and marks them as handed out.
     pub(crate) fn take_unsent(&mut self) -> Vec<Entry> {
         let entries = match self.position(self.unsent) {
             Some(from) => self.entries.range(from..).cloned().collect(),
@@ -240,7 +241,7 @@ impl Log {
         entries
     }
 
-    /// Returns the index of the last entry passed to the driver to apply.
+    /// Returns the index of the last entry handed out for applying to the state machine.
     pub(crate) fn handed_out(&self) -> Index {
         self.handed_out
     }

@@ -85,7 +85,8 @@ pub struct Raft {
     pub(crate) hard_state: HardState,
     /// Whether the term or vote has changed since they were last passed to the driver to persist.
     pub(crate) hard_state_unsent: bool,
-    /// An installed snapshot whose log reset has not yet been passed to the driver to persist.
+    /// An installed snapshot after which the log on disk must restart, if that log write has not yet been requested
+    /// from the driver (the code that embeds the Raft core).
     pub(crate) snapshot_unsent: Option<SnapshotMeta>,
     pub(crate) pipeline: Pipeline,
     pub(crate) outbox: Vec<(After, Message)>,
@@ -312,7 +313,8 @@ impl Raft {
         self.check();
     }
 
-    /// Returns the work that the driver must do for all inputs since the previous call.
+    /// Returns the I/O that the caller must perform (messages to send, entries to persist and to apply) for all inputs
+    /// since the previous call.
     pub fn take_ready(&mut self) -> Ready {
         self.prepare_leader_messages();
         let mut ready = Ready {
@@ -490,7 +492,8 @@ impl Raft {
         self.send_message(after, message);
     }
 
-    /// Queues an outgoing message, merging it into the previously queued message if possible.
+    /// Queues an outgoing message. A duplicate or a newer acknowledgement is merged into the previously queued message
+    /// if possible.
     pub(crate) fn send_message(&mut self, after: After, message: Message) {
         if let Some((last_after, last)) = self.outbox.last_mut()
             && *last_after == after

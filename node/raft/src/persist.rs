@@ -29,7 +29,8 @@ pub(crate) enum After {
 #[derive(Clone, Debug)]
 struct Pending {
     token: PersistToken,
-    /// The first and last index of those entries in this log write that have not since been truncated.
+    /// The first and last index of the entries in this log write, excluding entries that have been truncated since the
+    /// write was issued.
     entries: Option<(Index, Index)>,
     /// Whether the log write includes the term and vote.
     hard_state: bool,

@@ -78,14 +78,15 @@ enum State {
 /// snapshot takes time, and an early probe would be rejected and trigger another snapshot.
 const SNAPSHOT_RETRY_FACTOR: u64 = 100;
 
-/// The kind of append that is due for a follower.
+/// The kind of append message that the leader should send to a follower next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sending {
-    /// The follower is due an append with the entries starting at its next index.
+    /// The leader should send the follower an append with the entries starting at the follower's next index.
     Entries,
-    /// The follower is due an append without entries, which checks that the logs match just before its next index.
+    /// The leader should send the follower an append without entries, which checks that their logs match just before
+    /// the follower's next index.
     Empty,
-    /// No append is due for the follower.
+    /// The leader should not send the follower an append now.
     Nothing,
 }
 
@@ -165,7 +166,8 @@ impl Progress {
         }
     }
 
-    /// Holds back new entries for batching until the append that was just sent is acknowledged, or until the next tick.
+    /// Delays sending new entries to the follower, so that they form one batch, until the append that was just sent is
+    /// acknowledged or the next tick.
     pub(crate) fn gather(&mut self, now: u64) {
         self.gathering_after = self.inflight.back().map(|(last, _)| (*last, now));
     }
@@ -217,7 +219,7 @@ impl Progress {
         self.clear_inflight();
     }
 
-    /// Switches to the snapshot state, because the follower needs entries that the leader has compacted.
+    /// Marks the follower as waiting for a snapshot, because it needs entries that the leader has compacted.
     pub(crate) fn become_snapshot(&mut self) {
         self.state = State::Snapshot { sent: None };
         self.clear_inflight();
@@ -299,7 +301,8 @@ mod tests {
     const WINDOW: Window = Window { max_messages: 8, max_bytes: 1_000 };
     const RETRY_TICKS: u32 = 4;
 
-    /// Returns a follower that has matched index 5 and was sent entries 6 to 8 at tick 100.
+    /// Returns the replication progress of a follower whose log matches the leader's up to index 5, and that was sent
+    /// entries 6 to 8 at tick 100.
     fn with_three_in_flight() -> Progress {
         let mut peer = Progress::new(Index(6), true, 90);
         peer.accepted(Index(5), Index::ZERO, 90);

@@ -26,7 +26,8 @@ pub(crate) struct ReadQueue {
     rounds: VecDeque<(u64, Vec<ReadConfirmed>)>,
     /// The number of the latest ReadIndex heartbeat round, or 0 before the first round.
     context: u64,
-    /// The total number of waiting reads in all states (`early`, `arrived` and `rounds`).
+    /// The total number of waiting reads, whether they wait for the leader's first commit in its term, for a heartbeat
+    /// round to start, or for a round's acknowledgements.
     waiting: usize,
 }
 
@@ -80,7 +81,7 @@ impl ReadQueue {
         !self.rounds.is_empty()
     }
 
-    /// Abandons all waiting reads, and adds their IDs to `dropped`.
+    /// Abandons all reads that are waiting for leadership confirmation, and adds their IDs to `dropped`.
     pub(crate) fn drop_all(self, dropped: &mut Vec<ReadId>) {
         dropped.extend(self.rounds.into_iter().flat_map(|(_, reads)| reads).map(|read| read.id));
         dropped.extend(self.arrived.into_iter().map(|read| read.id));

@@ -7,7 +7,8 @@ use crate::request::{AdminError, AdminReply, AdminRequest, Unavailable};
 use crate::status::{Phase, Role};
 use std::collections::{BTreeSet, VecDeque};
 
-/// A test harness that drives one engine and records its effects.
+/// A test harness that drives one node's engine and records the actions (effects) that the engine requests, such as
+/// sending messages.
 pub(super) struct Node {
     pub(super) engine: Engine<Numbers>,
     pub(super) now_ms: u64,
@@ -18,7 +19,8 @@ pub(super) struct Node {
     peers: Vec<(NodeId, String)>,
     refused: Vec<NodeId>,
     removed: Vec<bool>,
-    /// Entries that the test has not reported as applied yet. If `None`, entries are reported immediately.
+    /// Log entries that the test has not yet reported to the engine as applied. If `None`, entries are reported as
+    /// applied immediately.
     pub(super) unapplied: Option<Vec<(Index, LeaderHints)>>,
 }
 
@@ -249,7 +251,8 @@ fn new_leader_defers_changes_until_it_knows_member_progress() {
     assert!(node.answers[&1].is_ok(), "{:?}", node.answers);
     assert_eq!(node.voters(), [1, 2, 3, 4].into());
 
-    // The leader stops waiting for a member once that member has been silent for long enough.
+    // A new leader defers a membership change until it knows each member's progress, but stops waiting for a member
+    // that has been silent for long enough.
     let mut node = elected(3);
     node.ask(1, remove(2));
     node.pass(2_000, &[2]);
@@ -363,7 +366,7 @@ fn only_a_silent_member_is_replaced_in_one_joint_change() {
     assert_eq!(node.voters(), [1, 2, 3].into());
     node.ask(4, AdminRequest::Promote { id: NodeId(9) });
     assert!(node.refusal(4).contains("take the slot of"), "{}", node.refusal(4));
-    // The member that is being replaced goes silent again.
+    // The old member goes silent again, so the learner can now replace it as a voter.
     node.pass(3_000, &[2, 9]);
     assert_eq!(node.voters(), [1, 2, 9].into());
     assert!(!node.engine.raft().membership().is_joint());
@@ -437,7 +440,7 @@ fn a_replacement_comes_before_an_addition() {
     node.ask(2, add(9, 2));
     node.all_answer(&[2]);
     assert!(node.answers[&1].is_ok() && node.answers[&2].is_ok());
-    // Both learners catch up at the same time.
+    // Both learners catch up with the leader's log at the same time.
     node.all_answer(&[2, 5, 9]);
     node.now_ms += 100;
     node.give(Event::Tick);
@@ -577,7 +580,7 @@ fn followers_report_member_progress_and_builds() {
     assert_eq!(seen(&node), [(None, None); 3], "it is old");
 }
 
-/// A node reports its build once per connection, possibly before the entry that makes it a member.
+/// A node reports its software version once per connection, possibly before the log entry that makes it a member.
 #[test]
 fn build_reported_before_joining_is_kept() {
     let mut node = Node::leading(3);

@@ -8,7 +8,8 @@ use super::*;
 const RAISED: LeaderHints =
     LeaderHints { feature_level: 2, due_ms: None, wants_compaction: None, half_of_history: None };
 
-/// Returns the leader of three voters, whose store has reported the given `hints`.
+/// Returns the leader of three voters, whose store has reported `hints`: the state summary that tells a leader when to
+/// propose an expiry or a compaction.
 fn leading(hints: LeaderHints) -> Node {
     let mut node = Node::leading(3);
     node.hints = hints;

@@ -148,7 +148,8 @@ fn a_log_on_a_low_disk_is_released_at_once() {
     }
 }
 
-/// Entries that a snapshot covers are not applied individually, so their results are unknown.
+/// Log entries that an installed snapshot covers are not applied individually, so the outcomes of their writes are
+/// unknown.
 #[test]
 fn entries_covered_by_a_snapshot_are_skipped_with_unknown_outcome() {
     let put = command::Put { key: "key".into(), ..command::Put::default() };
@@ -241,8 +242,8 @@ fn durable_log_writes_survive_a_power_failure() {
     assert_eq!(recovered.entries.last(), Some(&entry(2)));
 }
 
-/// Entries that the store cannot flush would accumulate in memory, so they must wait. A vote does not touch the store,
-/// so it is still written.
+/// If the store has no disk space to flush, applied entries would accumulate in memory, so writing new log entries must
+/// wait. A Raft vote does not touch the store, so it is still written.
 #[test]
 fn full_store_blocks_entries_but_not_votes() {
     let disk = SimDisk::new();
@@ -264,7 +265,8 @@ fn full_store_blocks_entries_but_not_votes() {
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }
 
-/// Free disk space is not checked on every write, but often enough to protect the reserved headroom.
+/// Free disk space is not checked on every log write, but often enough to protect the space that must stay free (the
+/// headroom).
 #[test]
 fn entries_wait_soon_after_the_disk_has_no_headroom_any_more() {
     const HEADROOM: u64 = 32 << 20;
@@ -288,7 +290,7 @@ fn store_on(engine: MemoryRows) -> Store {
     Store::open(Arc::new(engine), StoreConfig::default()).unwrap()
 }
 
-/// Stages a snapshot at `index` in the `receiver` store.
+/// Puts a fully received but not yet installed (staged) snapshot at log index `index` into the `receiver` store.
 fn staged(receiver: &Store, index: u64) -> (SnapshotMeta, StagedSnapshot) {
     let mut sender = store_on(MemoryRows::new());
     let clear = command::Operation::Clear(command::Clear {});

@@ -149,7 +149,7 @@ fn installed_snapshot_releases_reads_and_updates_hints() {
 #[test]
 fn leader_with_a_lagging_store_is_not_fresh() {
     let mut node = Node::leading(3);
-    // Executes all of the engine's effects except applying entries.
+    // Performs all actions (effects) that the engine has requested, except applying log entries to the store.
     let carry = |node: &mut Node, now_ms, event| {
         node.engine.handle(now_ms, event);
         let mut context = 0;
@@ -199,7 +199,8 @@ fn leader_with_a_lagging_store_is_not_fresh() {
 #[test]
 fn reelected_leader_becomes_fresh_again() {
     let mut node = Node::leading(3);
-    node.give(Event::Tick); // this tick starts a leadership check, which the next leader interrupts
+    // This tick makes the leader start confirming its leadership with a quorum. A new leader interrupts that check.
+    node.give(Event::Tick);
     let next = node.engine.raft().term().next();
     node.hears_in(next, 2, Body::Heartbeat { commit: Index(1), context: 0 });
     node.hears(2, Body::TimeoutNow { last_index: node.engine.raft().last_index() });

@@ -13,7 +13,8 @@ fn writes(node: &mut Node) {
     node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: 1_000_000 });
 }
 
-/// Returns an append of committed no-ops in `term`, from after `prev` up to `to`.
+/// Returns a Raft append message with committed no-op entries in `term`, for the indexes after `prev` up to and
+/// including `to`.
 pub(super) fn commits(prev: (Index, Term), to: Index, term: Term) -> Body {
     let entries = (prev.0.0 + 1..=to.0).map(|index| Entry {
         index: Index(index),
@@ -24,7 +25,7 @@ pub(super) fn commits(prev: (Index, Term), to: Index, term: Term) -> Body {
     Body::Append { prev_index: prev.0, prev_term: prev.1, entries: entries.collect(), commit: to }
 }
 
-/// Returns the responses to the write that `OTHER` forwarded with the ID `of`.
+/// Returns the node's responses to one forwarded write: the one that the peer `OTHER` sent with the request ID `of`.
 fn replied(node: &Node, of: u64) -> Vec<&ForwardResult> {
     let mut results = Vec::new();
     for (to, message) in &node.sent {

@@ -38,7 +38,8 @@ impl Direct {
         self.write_pieces(bytes, offset, |piece, at| self.file.write_all_at(piece, at))
     }
 
-    /// Splits `bytes` into pieces, copies each one to aligned memory, and passes it to `write`.
+    /// Splits `bytes` into pieces, copies each piece to memory that is aligned for direct I/O, and passes the copy to
+    /// `write`.
     fn write_pieces(
         &self,
         bytes: &[u8],

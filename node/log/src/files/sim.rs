@@ -89,8 +89,8 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Limits the total size of all files, in bytes, or removes the limit. Existing files are kept even if they exceed
-    /// it.
+    /// Sets or removes the simulated disk's limit on the total size of all files, in bytes. Existing files are kept
+    /// even if they exceed the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
@@ -140,7 +140,7 @@ impl SimDisk {
         self.lock().faults.hook = Some(Box::new(hook));
     }
 
-    /// Removes all injected faults, but keeps the size limit.
+    /// Removes all injected faults from the simulated disk, but keeps its capacity limit.
     pub fn clear_faults(&self) {
         let mut state = self.lock();
         let counters = state.faults.counters;

@@ -10,7 +10,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::io::ErrorKind;
 
-/// Reopens the log after a fault, and checks its contents against the model.
+/// Reopens the log after a disk fault, and checks its contents against the test's in-memory reference model.
 fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, context: &str) {
     disk.clear_faults();
     match seed {
@@ -190,7 +190,8 @@ fn the_reserve_is_durable_once_the_log_is_open() {
     assert_eq!(disk.contents(&spare).map(|bytes| bytes.len()), Some(SEGMENT_BYTES as usize));
 }
 
-/// Opening the log on a full disk keeps the reserve segment and the configured number of spares.
+/// Opening the log on a full disk keeps the segment reserved for a full disk, and the configured number of spare
+/// segment files.
 #[test]
 fn a_start_on_a_full_disk_keeps_the_reserve() {
     let disk = SimDisk::new();
@@ -212,7 +213,8 @@ fn a_start_on_a_full_disk_keeps_the_reserve() {
     }
 }
 
-/// After votes have used up the reserve segment, the log accepts entries only once it has created a new reserve.
+/// After Raft votes have used up the segment reserved for a full disk, the log accepts entries only once it has created
+/// a new reserve.
 #[test]
 fn the_reserve_is_recreated_before_entries_are_accepted() {
     let disk = SimDisk::new();
@@ -246,7 +248,7 @@ fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     assert_eq!(disk.counters(), before, "it is marked");
 }
 
-/// Opening the log needs no free space, not even for a durability marker.
+/// Opening the log needs no free disk space, not even for the marker that records the recovered data as durable.
 #[test]
 fn a_log_that_is_full_to_the_last_byte_opens() {
     let disk = SimDisk::new();

@@ -110,8 +110,8 @@ fn batches(segment: &[u8]) -> Vec<(usize, &[u8])> {
     found
 }
 
-/// This build writes the same records as the first release, followed only by marker padding, which that release
-/// ignores.
+/// This build writes the same log records as the first release, followed only by empty marker records as padding, which
+/// that release ignores.
 #[test]
 fn the_first_release_reads_what_this_build_writes() {
     const MARKER: u8 = 6;

@@ -52,7 +52,7 @@ proptest! {
                     prop_assert_eq!(log.start(), &model.now().start);
                     prop_assert_eq!(log.first_index(), model.now().start.index.next());
                     prop_assert_eq!(log.hard_state(), model.now().hard_state);
-                    // The log's reported size does not include a segment that is still being created.
+                    // The log's reported size does not include a segment file that is still being created in advance.
                     let apart = disk.used_bytes() - log.disk_bytes();
                     prop_assert!(apart == 0 || asked && apart == config().segment_bytes, "{} bytes", apart);
                     continue;

@@ -35,7 +35,7 @@ fn stopped() -> (SimDisk, Model) {
     (disk, model)
 }
 
-/// Returns the byte offset at which a file's contents end.
+/// Returns the length of a file without its trailing zero bytes.
 fn content_end(disk: &SimDisk, file: &Path) -> u64 {
     let bytes = disk.contents(file).unwrap();
     (bytes.len() - bytes.iter().rev().take_while(|&&byte| byte == 0).count()) as u64
@@ -293,8 +293,8 @@ fn an_out_of_sequence_batch_is_not_replayed() {
         }
         (disk, model)
     };
-    // The test builds two logs. The third batch of one log has the same offset and entry index as the second batch of
-    // the other log.
+    // The test builds two logs, `past` and `now`. The third batch of `past` has the same offset and entry index as the
+    // second batch of `now`, but a different sequence number.
     let (past, _) = go_on(&[(1, 100), (1, 100), (1, 100)]);
     let (now, model) = go_on(&[(2, 2_100), (1, 50)]);
     let file = live(&now)[0].clone();

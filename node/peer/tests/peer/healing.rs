@@ -154,7 +154,7 @@ async fn a_peer_that_moved_is_dialled_where_it_came_from_while_its_name_is_behin
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silence_on_either_side_ends_a_stream() {
     let impatient = PeerConfig { keepalive_interval_ms: 20, dead_peer_timeout_ms: 150, ..config() };
-    // A receiver that accepts the stream and then goes silent.
+    // Simulate a peer that accepts this node's stream and then goes silent.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mute = tokio::spawn(async move {
@@ -174,7 +174,7 @@ async fn silence_on_either_side_ends_a_stream() {
     assert_eq!(two.event().await, Event::Connected(NodeId(9)));
     assert_eq!(two.event().await, Event::Disconnected(NodeId(9)));
     assert!(since.elapsed().as_millis() >= 100, "after {:?}", since.elapsed());
-    // A sender that opens a stream and then goes silent.
+    // Simulate a peer that opens a stream to this node and then goes silent.
     let mut silent = RawStream::open(two.address, "/peer/v1/stream", &hello(1, 1)).await;
     assert_eq!(silent.status, 200);
     silent.closed().await;
@@ -254,8 +254,8 @@ async fn disconnection_is_reported_before_reconnection() {
         one.know(&[&two]);
         assert_eq!(one.event().await, Event::Connected(two.id));
         one.connected_to(two.id).await;
-        // The inbox handles the message stream's disconnection slowly. The bulk stream, which reports no
-        // disconnections, reconnects meanwhile.
+        // The test inbox (the consumer of peer events) handles the message stream's disconnection slowly. The bulk data
+        // stream, which reports no disconnections, reconnects meanwhile.
         one.goodbye_gate.send_replace(false);
         one.know(&[]);
         one.know(&[&two]);

@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub(crate) const CLUSTER: u64 = 0xba15a;
-/// A message that the test inbox rejects as undecodable.
+/// A message payload that the tests' frame consumer (inbox) rejects as undecodable.
 pub(crate) const GIBBERISH: Bytes = Bytes::from_static(b"gibberish");
 
-/// A recorded call to the test inbox.
+/// A frame delivery or connection event that the tests' frame consumer (inbox) has recorded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
     Message(NodeId, Vec<Bytes>),
@@ -87,7 +87,7 @@ pub(crate) fn config() -> PeerConfig {
         backoff_max_ms: 20,
         refused_backoff_ms: 20,
         keepalive_interval_ms: 50,
-        // These timeouts are generous enough for a busy machine. Tests of timeouts override them.
+        // The dead peer and connect timeouts are generous enough for a busy machine. Tests of timeouts override them.
         dead_peer_timeout_ms: 10_000,
         connect_timeout_ms: 10_000,
         ..PeerConfig::default()
@@ -187,7 +187,7 @@ impl Node {
         within(self.events.recv()).await.expect("the inbox lives")
     }
 
-    /// Returns the next recorded inbox event if one has already arrived.
+    /// Returns the next frame delivery or connection event that this test node has recorded, without waiting.
     pub(crate) fn event_now(&mut self) -> Option<Event> {
         self.events.try_recv().ok()
     }

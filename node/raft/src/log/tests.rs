@@ -186,7 +186,8 @@ impl Pair {
         self.log.install_snapshot(&meta);
         self.pipeline.truncate(Index::ZERO);
         (model.compacted, model.commit, model.applied, model.handed_out) = (index, index, index, index);
-        // The snapshot is already durable, but the log reset is still a pending write.
+        // The installed snapshot is already durable, but the write that clears the log on disk and restarts it after
+        // the snapshot is still pending.
         model.disk = model.entries[..index].to_vec();
         assert_eq!(self.log.take_unsent(), []);
         let token = self.pipeline.begin(None, false, 0);

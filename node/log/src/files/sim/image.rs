@@ -31,7 +31,8 @@ pub(super) struct Image {
 /// The earlier versions of a block that has been written since the last sync.
 #[derive(Clone, Default)]
 struct Unsynced {
-    /// The block's durable contents, followed by later versions. The current version is not included.
+    /// The disk block's durable contents, followed by its later unsynced versions in write order. The current version
+    /// is not included.
     versions: Vec<Block>,
     /// Whether any unsynced write covered only part of the disk block.
     in_part: bool,
@@ -77,7 +78,7 @@ impl Image {
         self.charged_bytes
     }
 
-    /// Reads the current contents at `offset`. The range must lie within the file.
+    /// Reads the simulated file's current contents at `offset`. All requested bytes must lie within the file.
     pub(super) fn read(&self, buf: &mut [u8], offset: u64) {
         let mut done = 0;
         while done < buf.len() {
@@ -180,7 +181,8 @@ impl Image {
     /// Saves the current version of each block in a byte range that is about to be overwritten.
     fn remember(&mut self, begin: u64, end: u64) {
         let (begin, end) = (begin as usize, end as usize);
-        // A write that reaches the end of the file counts as covering its whole last block.
+        // A write that reaches the end of the file counts as overwriting the file's whole last block, not just part of
+        // it.
         let covered = if end as u64 >= self.len_bytes { end.next_multiple_of(BLOCK_BYTES) } else { end };
         for at in begin / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let now = self.block(at);
@@ -248,7 +250,7 @@ mod tests {
         bytes
     }
 
-    /// Returns the first byte of each sector.
+    /// Returns the first byte of each 512-byte sector of a simulated file.
     fn sectors(image: &Image) -> Vec<u8> {
         bytes(image).chunks(SECTOR_BYTES).map(|sector| sector[0]).collect()
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub(super) struct Names {
     /// The existing directories, which are durable as soon as they are created.
     dirs: BTreeSet<PathBuf>,
-    /// The inode of each path that is currently visible.
+    /// Maps each file path that currently exists on the simulated disk, durably or not, to its inode.
     now: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
     /// The unsynced directory changes, in order, that turn the durable file names into the currently visible ones.

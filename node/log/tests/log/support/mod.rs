@@ -35,13 +35,14 @@ pub(crate) fn print_cases(what: &str, cases: u64) {
     println!("cases: {cases} ({what})");
 }
 
-/// Reads a test's thoroughness from an environment variable. The default keeps the test to a few seconds.
+/// Reads how many cases a test should try, such as its number of seeds, from an environment variable. The default keeps
+/// the test to a few seconds.
 pub(crate) fn thoroughness(variable: &str, default: u64) -> u64 {
     std::env::var(variable)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} is {text}")))
 }
 
-/// The contents of a log.
+/// The contents of a write-ahead log, as the tests' reference model tracks them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct View {
     pub(crate) hard_state: HardState,
@@ -182,7 +183,8 @@ impl Model {
         HardState { term: Term(self.term), vote: self.term.is_multiple_of(2).then_some(NodeId(7)) }
     }
 
-    /// Records in the model the states that a step can produce, and then runs the step on the log.
+    /// Records in the reference model the log states that a workload operation (`step`) can produce, and then runs the
+    /// operation on the log.
     pub(crate) fn step(&mut self, log: &mut Log, step: Step) -> Result<(), LogError> {
         match step {
             Step::Vote => {
@@ -313,7 +315,8 @@ pub(crate) fn script() -> Vec<Step> {
     ]
 }
 
-/// Runs a workload on a new log until a step fails. Returns the model, the log if it could be created, and the result.
+/// Runs a workload on a new log until an operation fails. Returns the reference model, the log if it could be created,
+/// and the workload's result.
 pub(crate) fn run(disk: &SimDisk, steps: &[Step]) -> (Model, Option<Log>, Result<(), LogError>) {
     let mut model = Model::new();
     let mut log = match model.create(disk) {
