@@ -124,7 +124,7 @@ pub struct Counts {
     pub puts: u64,
     /// Number of single-key gets, including all etcd range requests.
     pub gets: u64,
-    /// Cumulative bucket counts of the latency of `puts`, followed by the total count.
+    /// Cumulative bucket counts of the put latency histogram, followed by the total count.
     pub put_buckets: Vec<u64>,
     /// Cumulative bucket counts of the log's fsync latency, followed by the total count.
     pub sync_buckets: Vec<u64>,
@@ -173,8 +173,8 @@ pub struct Metrics {
     /// For each of [`DIGEST_INTERVALS`], the log index at which the state digest was last taken, or 0 if none was taken
     /// since startup.
     pub digest_indexes: Vec<IntGauge>,
-    /// The low 52 bits of the state digest at each of `digest_indexes`. Nodes that report the same index must report
-    /// the same digest.
+    /// The low 52 bits of the state digest (a hash of the store's contents) at each log index in `digest_indexes`.
+    /// Nodes that report the same index must report the same digest.
     pub digests: Vec<IntGauge>,
 
     /// Backups that were sent completely.
@@ -450,8 +450,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the replication lag gauges from `(slot, entries)` pairs, and resets all other member slots to 0. Only the
-    /// leader passes any pairs. A series that several members share shows the largest lag.
+    /// Sets the replication lag gauges from pairs of a member slot and its lag in log entries, and resets all other
+    /// member slots to 0. Only the leader passes any pairs. A series that several members share shows the largest lag.
     pub fn set_peer_lags(&self, lags: impl Iterator<Item = (u32, u64)>) {
         let mut by_series = [0; SLOTS_MAX as usize + 1];
         for (slot, entries) in lags {

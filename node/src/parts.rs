@@ -48,9 +48,9 @@ impl Config {
         }
     }
 
-    /// Returns whether a cluster that this node bootstraps starts with authentication enabled. It does if the operator
-    /// provides a cluster key or declares the `anonymous` role. A key that the nodes generate themselves on Kubernetes
-    /// only secures the connections.
+    /// Returns whether a cluster that this node bootstraps starts with authentication enabled, which is the case if the
+    /// operator provides a cluster key or declares the `anonymous` role. A cluster key that the nodes generate
+    /// themselves on Kubernetes only secures the connections.
     fn bootstraps_with_authentication(&self) -> bool {
         self.cluster_key.is_some() || self.roles.iter().any(|roles| roles.0.contains_key(ANONYMOUS))
     }

@@ -81,8 +81,8 @@ pub fn now_ms() -> u64 {
 }
 
 impl RecentActivity {
-    /// Records a sample, and an event for each notable change since `before`, the status and counters of the previous
-    /// call.
+    /// Records a sample of the metrics, and an event for each notable change in the cluster. `before` holds the status
+    /// and counters of the previous call.
     fn note(
         &mut self,
         (now_ms, status): (u64, &Status),
@@ -143,11 +143,11 @@ impl RecentActivity {
         let answers = match member.active {
             _ if Some(member.id) == status.node => Some(true),
             Some(is_active) => Some(is_active || member.impairment.is_some()),
-            // If the leader's report on the member is unavailable, rely on this node's own last contact with the
+            // If the leader's report on a member's health is unavailable, rely on this node's own last contact with the
             // member.
             None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
         };
-        // A newly listed member starts out as responsive.
+        // A member that has just appeared in the cluster status is assumed to be responsive.
         let new = MemberContact { answered_ms: now_ms, is_silent: false };
         let seen = self.members.entry(member.id).or_insert(new);
         let was_silent = std::mem::replace(&mut seen.is_silent, answers == Some(false));

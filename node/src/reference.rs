@@ -76,7 +76,8 @@ fn settings_file_of_the_packages() {
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
     for setting in command.get_arguments() {
         let name = setting.get_id().as_str();
-        // The systemd unit sets the data directory. The other skipped settings are deprecated or do not apply to packages.
+        // Leave some settings out of the packages' `node.env`: the data directory, which the systemd unit sets, and
+        // settings that are deprecated or do not apply to packages.
         if matches!(name, "config" | "data" | "door_threads") || name.starts_with("kubernetes") {
             continue;
         }

@@ -81,7 +81,7 @@ impl Route {
         }
     }
 
-    /// Returns the additional paths that this route serves.
+    /// Returns the paths that this route serves in addition to its main path.
     pub fn aliases(self) -> &'static [&'static str] {
         match self {
             Route::Livez => &["/healthz"],
@@ -90,7 +90,7 @@ impl Route {
         }
     }
 
-    /// Returns the parts of the route's path template before and after its variable.
+    /// Returns the parts of the route's path template before and after its path parameter.
     pub fn around_variable(self) -> (&'static str, &'static str) {
         let label = self.label();
         let (before, after) = label.split_once('{').unwrap_or((label, ""));

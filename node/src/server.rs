@@ -207,7 +207,7 @@ async fn reject_all(requests: &mut mpsc::Receiver<Arrival>) {
             Arrival::Event(Event::Admin { ticket, .. }) => {
                 drop(ticket.send(Err(Unavailable::NoLeader.into())))
             }
-            _ => {} // other kinds of request reach the engine only after a successful ReadIndex
+            _ => {} // the remaining request types reach the engine only after a successful ReadIndex
         }
     }
 }
@@ -216,7 +216,8 @@ async fn reject_all(requests: &mut mpsc::Receiver<Arrival>) {
 struct Node {
     engine: shell::Running,
     peers: Arc<PeerHub>,
-    /// Receives a message when this node is removed from the cluster: `true` if that happened while it was offline.
+    /// Receives a message when this node is removed from the cluster: `true` if the node was offline during its
+    /// removal.
     removed: mpsc::UnboundedReceiver<bool>,
     /// The background tasks, which are aborted on drop.
     background: JoinSet<()>,
@@ -343,8 +344,8 @@ async fn open(
     Ok(opening.await.map_err(ServeError::refused)??)
 }
 
-/// Shuts the member down. A `graceful` shutdown first transfers leadership and finishes the requests in flight. After a
-/// fatal error, both steps are skipped.
+/// Shuts the member down. A `graceful` shutdown first transfers leadership and finishes the requests in flight. A
+/// shutdown after a fatal error does neither.
 async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool) {
     let Node { mut engine, peers, mut background, .. } = node;
     if graceful {

@@ -200,7 +200,7 @@ mod tests {
     }
 
     /// If a joining node kept the cluster ID from its own bootstrap proposal, joining would fail with an error about
-    /// its removal from a cluster that never existed.
+    /// the node's removal from a cluster that never existed.
     #[tokio::test]
     async fn a_joining_node_discards_its_own_proposal() {
         let folder = blank();
@@ -223,7 +223,8 @@ mod tests {
         assert_eq!((own.cluster, own.founders), (None, Vec::new()));
     }
 
-    /// The node may have voted before it lost its log. Under the same ID, it could vote a second time in the same term.
+    /// A member that lost its log may already have voted. If it rejoined under its old node ID, it could vote a second
+    /// time in the same term.
     #[tokio::test]
     async fn a_member_that_lost_its_log_does_not_join_again_under_the_same_identity() {
         let folder = blank();

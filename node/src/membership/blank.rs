@@ -22,8 +22,8 @@ pub(super) struct BlankNode<'a> {
 impl BlankNode<'_> {
     /// Returns a future that resolves once a peer reports that it is a member of a running cluster.
     pub(super) fn find_running_cluster(&self) -> impl Future<Output = RunningCluster> + use<> {
-        // A removed node may only rejoin its old cluster. A cluster ID from a bootstrap proposal is no such
-        // restriction, because that cluster may never have started.
+        // A removed node may only rejoin its old cluster. A cluster ID that comes from a bootstrap proposal does not
+        // restrict which cluster the node may join, because the proposed cluster may never have started.
         let removed_from =
             self.identity.as_ref().filter(|own| own.founders.is_empty()).and_then(|own| own.cluster);
         let tls = self.settings.tls.clone();

@@ -54,7 +54,8 @@ pub enum ControlRequest {
         #[serde(with = "crate::data_dir::identity::hex_id")]
         cluster: u64,
         /// The initial members' client addresses by member slot, needed to build the initial membership entry. Empty if
-        /// the proposer has restarted since they agreed; the peer then gets that entry from the leader.
+        /// the proposer has restarted since the members agreed to the bootstrap; the peer then gets the membership
+        /// entry from the leader.
         #[serde(default)]
         clients: BTreeMap<u32, String>,
         /// Whether the new cluster starts with authentication enabled, so that anonymous clients have no permissions.
@@ -103,11 +104,11 @@ pub enum ControlResponse {
 /// The response to a control request, and the disk writes that must complete before it is sent.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ControlAction {
-    /// The response to send.
+    /// The response to the control request.
     pub reply: ControlResponse,
-    /// An identity to save before sending the response.
+    /// A node identity to save to disk before responding to the control request.
     pub record: Option<Identity>,
-    /// Whether to create the Raft log before sending the response, and then start as a cluster member.
+    /// Whether to create the Raft log before responding to the control request, and then start as a cluster member.
     pub begin: bool,
 }
 
@@ -134,7 +135,8 @@ pub struct LocalState<'a> {
     pub client_address: &'a str,
 }
 
-/// Creates a bootstrap proposal for `peers`, as the proposer's identity. `mint` must generate nonzero IDs.
+/// Creates a bootstrap proposal for a cluster of `peers`, and returns it in the form of the proposing node's identity.
+/// `mint` must generate nonzero cluster and node IDs.
 pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() -> u64) -> Identity {
     let cluster = ClusterId(mint());
     let founder = |(slot, address): (&u32, &String)| InitialMember {
@@ -260,7 +262,8 @@ pub enum ExistingClusterAction {
     Join,
 }
 
-/// Decides what a node with this stored identity and no log does when it discovers that `cluster` is running.
+/// Decides how a node that has no log enters the running `cluster`, based on the node's stored identity: as an initial
+/// member or by joining.
 pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> ExistingClusterAction {
     match identity {
         Some(own) if own.cluster == Some(cluster) && !own.founders.is_empty() && !own.begun => {
@@ -272,9 +275,9 @@ pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> E
 
 /// Returns the entries that every initial member's log starts with.
 ///
-/// The first entry is the initial membership. A cluster with a key has two more, which either enable authentication or
-/// do nothing. Their number is fixed (`FIRST_ENTRIES`), so that a node can tell from its applied index whether it knows
-/// the initial access rules.
+/// The first entry is the initial membership. A cluster with a cluster key has two more entries, which either enable
+/// authentication or do nothing. The number of entries is fixed (`FIRST_ENTRIES`), so that a node can tell from its
+/// applied index whether it knows the initial access rules.
 pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
     let membership = Raft::bootstrap_entry(&first.membership);
     let entry = |operation| command::encode(&Command::of(operation));

@@ -27,7 +27,8 @@ pub(super) enum BootstrapOutcome {
     Started(Member),
     /// A cluster is already running, so this node must join it instead.
     ClusterExists(RunningCluster),
-    /// The Kubernetes bootstrap marker names an earlier cluster. Contains a description of what the node now waits for.
+    /// The Kubernetes bootstrap marker shows that a cluster was already bootstrapped. Contains a description of what
+    /// the node waits for instead of bootstrapping another.
     AlreadyBootstrapped(String),
 }
 
@@ -86,7 +87,8 @@ async fn propose(
         blank.waiting.wait_for("members of an existing cluster to connect, if there are any".to_string());
         listened.await;
         if blank.callers.borrow().is_some() {
-            // Leave time to check whether the node that last tried to connect is a cluster member.
+            // A node has tried to connect to this one. Delay the bootstrap long enough to check whether that node
+            // belongs to a running cluster.
             tokio::time::sleep(CONTROL_TIMEOUT).await;
         }
         Ok(clients)

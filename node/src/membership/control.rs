@@ -52,8 +52,8 @@ pub(super) async fn ask(
     Ok(serde_json::from_slice(&response)?)
 }
 
-/// Polls `peers`, and the node in `callers` if there is one, until one of them is a cluster member. If `wanted` is set,
-/// members of any cluster but `wanted` are ignored.
+/// Polls `peers`, and the last node that tried to connect to this node (`callers`), until one of them is a cluster
+/// member. If `wanted` is set, members of any cluster but `wanted` are ignored.
 ///
 /// The first poll is delayed by one interval, because no node is a member yet during a normal bootstrap. With
 /// `callers_first`, a node that tries to connect is queried immediately.

@@ -34,7 +34,7 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
             own
         }
     };
-    // The member slot may have been configured since the identity was saved.
+    // If the saved identity has no member slot, use the one from the settings, which may have been configured since.
     own.slot = own.slot.or(blank.settings.slot);
     let MembershipSettings { peer_address, client_address, .. } = blank.settings;
     if is_unreachable_from(&url, peer_address) || is_unreachable_from(&url, client_address) {
@@ -88,7 +88,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
     }
 }
 
-/// Returns whether `address` is a loopback address although `url` names another machine.
+/// Returns whether this node's advertised `address` is a loopback address although the join `url` names another
+/// machine, which then cannot reach this node.
 fn is_unreachable_from(url: &str, address: &str) -> bool {
     let is_loopback = |address: &str| {
         host_and_port(address).is_some_and(|(host, _)| {
@@ -109,7 +110,8 @@ async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) 
     match &blank.settings.join {
         // Prefer the known peers to nodes that tried to connect to this one, which may belong to a dead cluster.
         None => find_member(blank.callers.clone(), false, peers, own.cluster, tls).await.client_address,
-        // Ignore nodes that tried to connect: they may belong to a different cluster than the `join` URL.
+        // When looking for a member to join through, ignore nodes that tried to connect to this node: they may belong
+        // to a different cluster than the `join` URL.
         Some(given) => {
             let remembered = find_member(watch::channel(None).1, false, peers, own.cluster, tls);
             let found = timeout(FIND_INTERVAL + CONTROL_TIMEOUT, remembered).await;

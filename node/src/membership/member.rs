@@ -80,10 +80,11 @@ pub enum MemberError {
         boot::DATA_LOSS_ADVICE
     )]
     LogMissing,
-    /// The named repair command was interrupted.
+    /// A repair command was interrupted. Contains the command's name.
     #[error("`{0}` of this data directory has not finished: run `balsa-node {0} --yes` again")]
     UnderRepair(&'static str),
-    /// The named repair command was interrupted on Kubernetes, where it must be finished with the kubectl plugin.
+    /// A repair command was interrupted on Kubernetes, where it must be finished with the kubectl plugin. Contains the
+    /// command's name.
     #[error(
         "`{0}` of this data directory has not finished: finish it with `kubectl balsa {0} --yes`, not by hand. \
          If that reports another running cluster and you no longer need this volume's data, delete this Pod's \

@@ -64,7 +64,7 @@ pub async fn wrong_cluster(
     std::future::pending().await
 }
 
-/// Returns the peers' cluster if all responding peers are members of the same cluster and it is not `own`.
+/// Returns the peers' cluster ID if all responding peers belong to one cluster that differs from this node's (`own`).
 fn other_cluster(own: ClusterId, answers: &[Option<ClusterId>]) -> Option<ClusterId> {
     let first = (*answers.first()?)?;
     (first != own && answers.iter().all(|answer| *answer == Some(first))).then_some(first)

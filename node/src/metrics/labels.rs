@@ -10,7 +10,7 @@ macro_rules! labels {
         }
 
         impl $set {
-            /// All values, in the order of their discriminants.
+            /// All values of this metric label, in the order of their discriminants.
             pub const ALL: [$set; [$($label),*].len()] = [$($set::$value),*];
 
             pub(super) fn label(self) -> &'static str {
@@ -23,17 +23,17 @@ macro_rules! labels {
 labels! {
     /// The HTTP method of a request.
     Method {
-        /// GET.
+        /// The HTTP method GET.
         Get "GET",
-        /// HEAD.
+        /// The HTTP method HEAD.
         Head "HEAD",
-        /// PUT.
+        /// The HTTP method PUT.
         Put "PUT",
-        /// POST.
+        /// The HTTP method POST.
         Post "POST",
-        /// DELETE.
+        /// The HTTP method DELETE.
         Delete "DELETE",
-        /// An HTTP method that has no label of its own, or that the route does not support.
+        /// An HTTP method that has no metric label value of its own, or that the route does not support.
         Other "other",
     }
 
@@ -45,7 +45,7 @@ labels! {
         Commit "commit",
         /// The write is applied to the store.
         Apply "apply",
-        /// The reply is passed back to the request handler.
+        /// The write's reply is passed back to the request handler.
         Respond "respond",
     }
 
@@ -75,7 +75,7 @@ labels! {
         AnswerBytes "answer_bytes",
         /// Too many concurrent backups.
         Backups "backups",
-        /// The disks are nearly full or the quota is reached.
+        /// The disks are nearly full or the storage quota is reached.
         Storage "storage",
         /// Authentication or authorization failed.
         Access "access",
@@ -113,13 +113,13 @@ labels! {
         Put "put",
         /// Deletes keys.
         Delete "delete",
-        /// A transaction.
+        /// Runs an etcd transaction.
         Txn "txn",
         /// Opens a watch stream.
         Watch "watch",
         /// Any call of etcd's Lease service.
         Lease "lease",
-        /// An etcd API call that has no label of its own.
+        /// An etcd API call that has no metric label value of its own.
         Other "other",
     }
 }

@@ -66,7 +66,7 @@ impl Incoming {
         Ok(incoming)
     }
 
-    /// Returns the path of the temporary file.
+    /// Returns the path of the temporary file that holds the backup.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -74,7 +74,8 @@ impl Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path); // the next restore overwrites a leftover file
+        // If deleting the temporary backup file fails, the next restore overwrites it.
+        let _ = std::fs::remove_file(&self.path);
     }
 }
 

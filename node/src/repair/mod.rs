@@ -70,7 +70,7 @@ pub enum RepairError {
     /// An earlier recovery of this data directory was interrupted. Only a dry run returns this error.
     #[error("a recovery of this data directory has not finished: add --yes to finish it")]
     Begun(Box<Recovery>),
-    /// An earlier restore into this data directory was interrupted.
+    /// An earlier restore of a backup into this data directory was interrupted.
     #[error("a restore into this data directory has not finished: there is nothing to recover")]
     Restoring,
     /// The repair is not allowed or not possible, for the given reason.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// Minimum time between updates of the progress line.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The progress of reading `whole_bytes` bytes.
+/// A terminal progress line for reading `whole_bytes` bytes.
 pub(super) struct Progress {
     is_seen: bool,
     whole_bytes: u64,

@@ -49,16 +49,17 @@ struct RecoveryRecord {
     old_node: u64,
     #[serde(flatten)]
     successor: Successor,
-    /// Term and index of the last entry in the old log.
+    /// Term and index of the last entry in the surviving member's log before the recovery.
     #[serde(default)]
     last: (u64, u64),
-    /// The revision at the end of the old log.
+    /// The store's revision after applying the surviving member's whole log.
     #[serde(default)]
     revision: u64,
-    /// The old cluster's voters.
+    /// The voters of the cluster that lost its quorum.
     #[serde(default)]
     voters: Vec<u64>,
-    /// The new cluster's starting index and revision. `None` until the whole log has been applied.
+    /// The recovered cluster's starting log index and revision. `None` until the surviving member's whole log has been
+    /// applied.
     leap: Option<RevisionJump>,
 }
 
@@ -131,11 +132,12 @@ impl fmt::Display for Recovery {
 /// The recovery steps that are complete, according to the files on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CompletedSteps {
-    /// The old log has been applied, and the new cluster's starting index and revision are recorded.
+    /// The surviving member's log has been applied, and the recovered cluster's starting log index and revision are
+    /// recorded.
     leap_known: bool,
     /// The store has advanced to the new cluster's starting index and revision.
     leapt: bool,
-    /// The old log has been moved to the `recovered-ID` directory.
+    /// The surviving member's old log has been moved to the `recovered-ID` directory.
     log_moved: bool,
     /// The data directory contains a log.
     has_log: bool,

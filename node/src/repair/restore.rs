@@ -64,7 +64,7 @@ pub struct Restoration {
     pub backup: Header,
     /// The backup's size in bytes.
     pub bytes: u64,
-    /// The owner's name for each restored token. A long list is truncated, and its last item gives the number of
+    /// The user name of each restored access token. A long list is truncated, and its last item gives the number of
     /// omitted names.
     pub token_owners: Vec<String>,
     /// The revision at which the new cluster starts.
@@ -303,8 +303,8 @@ impl RestoreJob<'_> {
     }
 }
 
-/// Returns the first 16 names, followed by a count of the rest. On Kubernetes, the whole restore report must fit into a
-/// Pod's 4 KiB termination message.
+/// Returns the first 16 of `names`, followed by a count of the rest. On Kubernetes, the whole restore report must fit
+/// into a Pod's 4 KiB termination message.
 fn truncate_names(names: &[String]) -> Vec<String> {
     const NAMED_MAX: usize = 16;
     let others = (names.len() > NAMED_MAX).then(|| format!("{} others", names.len() - NAMED_MAX));

@@ -41,7 +41,8 @@ pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, Repair
     if !confirmed {
         return Ok(Some(kept.path));
     }
-    // Mark the identity as removed first, so that it is never used again even if this command is interrupted.
+    // Mark the node's identity as removed before moving its data, so that the identity is never used again even if
+    // `set-aside` is interrupted.
     let own = Identity { removed: true, ..own };
     identity::save(&folder, &own)?;
     if unfinished_command(&folder)?.is_some() {

@@ -59,18 +59,18 @@ impl Successor {
         (ClusterId(self.new_cluster), NodeId(self.new_node))
     }
 
-    /// Returns whether the store has already advanced to the index of `leap`.
+    /// Returns whether the store has already advanced to the new cluster's starting log index (`leap`).
     pub(super) fn has_leapt(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<bool, RepairError> {
         Ok(dir.open_store()?.applied_index() == leap.applied_index)
     }
 
-    /// Durably advances the store to the index and revision of `leap`.
+    /// Durably advances the store to the new cluster's starting log index and revision (`leap`).
     pub(super) fn leap(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
         let to = Succession { applied_index: leap.applied_index, revision: leap.revision };
         Ok(dir.open_store()?.succeed(to)?)
     }
 
-    /// Creates an empty log that starts at the index of `leap`, with this node as the only voter.
+    /// Creates an empty log that starts at the new cluster's starting index (`leap`), with this node as the only voter.
     pub(super) fn make_log(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
         let mut directory = Directory::default();
         directory.put(Member {

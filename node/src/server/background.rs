@@ -81,7 +81,8 @@ pub(super) async fn measure_space(
         if let Ok(Some(space)) = measured.await {
             metrics.disk_available_bytes.set(gauge(space.free_bytes));
             metrics.store_bytes.set(gauge(space.store_bytes));
-            let _ = inputs.send(Arrival::Event(Event::Space(space))).await; // sending fails only during shutdown
+            // Sending to the engine fails only during shutdown.
+            let _ = inputs.send(Arrival::Event(Event::Space(space))).await;
         }
         tokio::time::sleep(COUNT_INTERVAL).await;
     }
@@ -91,7 +92,8 @@ pub(super) async fn measure_space(
 pub(super) async fn announce(handle: Handle, (peer_address, client_address): (String, String)) {
     loop {
         let status = handle.status();
-        // Wait until the node has caught up, because until then its membership may lack a later address change.
+        // Compare this node's addresses with the membership only once the node has caught up with the leader, because
+        // until then its copy of the membership may lack a later address change.
         if status.caught_up
             && let (Some(id), Some(_)) = (status.node, status.leader)
             && let Some(own) = status.members.iter().find(|member| member.id == id)

@@ -35,7 +35,7 @@ pub(super) struct ClusterKey {
     pub(super) tls: PeerTls,
     pub(super) clients: ClientTls,
     source: Source,
-    /// The contents of the key file that is currently in use.
+    /// The contents of the cluster key file that is currently in use.
     file: Vec<u8>,
 }
 
@@ -165,8 +165,8 @@ impl ClusterKey {
     }
 }
 
-/// Returns the hosts that clients may connect to without sending SNI: the advertised IP address or dotless name, and
-/// the short names of the chart's Services.
+/// Returns the hosts that clients may connect to without sending a TLS server name (SNI): the advertised IP address or
+/// dotless name, and the short names of the Helm chart's Services.
 fn hosts_without_sni(config: &Config) -> Vec<String> {
     let advertised = config.client_address();
     let ip = advertised.parse().ok().map(|address: SocketAddr| address.ip());
@@ -205,7 +205,8 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
             return copy;
         }
         if !is_member && claim.needs_key && since.elapsed() > EMPTY_SECRET_TIMEOUT && api.has_mark().await {
-            // The existing cluster has no cluster key yet. Join it without one, and load the key at a later restart.
+            // The existing cluster has no cluster key yet. Join the cluster without a key, and load the key at a later
+            // restart.
             return None;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

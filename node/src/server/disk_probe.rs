@@ -20,7 +20,8 @@ const INTERVAL: Duration = Duration::from_millis(PROBE_INTERVAL_MS);
 pub(super) async fn run(data: PathBuf, inputs: mpsc::Sender<Arrival>, metrics: Arc<Metrics>) {
     let report = async |took: Duration| {
         let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        let _ = inputs.send(Arrival::Event(Event::DiskProbed { took_ms })).await; // sending fails only during shutdown
+        // Sending to the engine fails only during shutdown.
+        let _ = inputs.send(Arrival::Event(Event::DiskProbed { took_ms })).await;
     };
     loop {
         let syncs = metrics.fsync_seconds.get_sample_count();

@@ -14,9 +14,10 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct EngineHealth {
     /// The instant at which the engine's clock is 0.
     pub(super) epoch: Instant,
-    /// The time of `epoch` on the boot clock, which keeps running while the machine is suspended.
+    /// The start of the engine's clock (`epoch`), read on the boot clock, which keeps running while the machine is
+    /// suspended.
     boot_epoch: Duration,
-    /// Time of the event loop's last iteration, in milliseconds since `epoch`.
+    /// Time of the event loop's last iteration, in milliseconds since the start of the engine's clock (`epoch`).
     pub(super) turned_ms: Arc<AtomicU64>,
     freshness: Arc<Freshness>,
     is_running: Arc<AtomicBool>,
@@ -36,11 +37,11 @@ struct Freshness {
 }
 
 impl Freshness {
-    /// Records that the store was up to date at `at_ms` on the engine's clock. `slept_ms` is the total time suspended
-    /// so far.
+    /// Records that the store was up to date at `at_ms` on the engine's clock. `slept_ms` is the total time that the
+    /// machine has been suspended so far.
     ///
-    /// A suspension counts toward staleness until the second update after it, because the first may result from a
-    /// request sent before the suspension.
+    /// A suspension counts toward the store's staleness until the second call after the machine resumes, because the
+    /// first call may result from a request sent before the suspension.
     fn note(&self, at_ms: u64, slept_ms: u64) {
         let slept_before_ms = self.slept_ms.swap(slept_ms, Ordering::Relaxed);
         self.at_ms.store(at_ms + slept_before_ms, Ordering::Relaxed);
@@ -69,7 +70,8 @@ impl EngineHealth {
 
     /// Records when the store on disk was last up to date, as the staleness bound until the node hears from a leader.
     pub(super) fn set_flushed(&self, at: SystemTime) {
-        let _ = self.flushed.set(at); // cannot be set already, because this runs once, at startup
+        // The store's flush time cannot be set already, because this method runs once, at startup.
+        let _ = self.flushed.set(at);
     }
 
     /// Marks the engine as started. From now on, the liveness probe fails if the event loop stalls.
@@ -128,7 +130,8 @@ mod tests {
         assert_eq!(freshness.age_ms(150, 0), Some(50));
         let hour = 3_600_000;
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 50));
-        // This freshness update may come from a request that was sent before the machine was suspended.
+        // This report that the store is up to date may result from a request that was sent before the machine was
+        // suspended.
         freshness.note(140, hour);
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 10));
         freshness.note(200, hour);

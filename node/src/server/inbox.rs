@@ -34,7 +34,8 @@ impl EngineInbox {
 impl Inbox for EngineInbox {
     async fn message(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         let messages = decode_all(frames, message::decode)?;
-        let _ = self.inputs.send(Arrival::Messages(from, messages)).await; // sending fails only during shutdown
+        // Sending to the engine fails only during shutdown.
+        let _ = self.inputs.send(Arrival::Messages(from, messages)).await;
         Ok(())
     }
 

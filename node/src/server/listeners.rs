@@ -41,7 +41,7 @@ pub(super) struct Listeners {
     /// The HTTP listener's task. After `stop_clients` is set, it exits once all requests in flight have finished.
     pub(super) clients: JoinHandle<()>,
     pub(super) stop_clients: watch::Sender<bool>,
-    /// The etcd listener's task, if the etcd API is enabled. It also stops on `stop_clients`.
+    /// The etcd listener's task, if the etcd API is enabled. It stops after `stop_clients` is set.
     pub(super) etcd: Option<JoinHandle<()>>,
     /// The peer listener's task. It exits after `stop_peers` is set.
     pub(super) peers: JoinHandle<()>,
@@ -61,7 +61,7 @@ pub(super) struct Listeners {
     pub(super) status: Arc<ArcSwap<Status>>,
     /// The store's reader. It reads an empty store until the real one is open.
     pub(super) reader: Arc<ArcSwap<Reader>>,
-    /// Signals each new state of the store to watches and other waiting requests.
+    /// Notifies watches and waiting requests each time the store publishes a new state.
     pub(super) published: Arc<Signal>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) engine_health: EngineHealth,

@@ -16,9 +16,10 @@ pub(crate) enum AccessError {
     Unauthenticated {
         /// The attempted action, if the error message needs to name it.
         what: String,
-        /// Advice for the error message: why local access is suspended, or how a Pod gets a token.
+        /// Advice for the error message: why administrator access from the loopback interface is suspended, or how a
+        /// Pod gets a token.
         hint: String,
-        /// The missing permission.
+        /// The permission that the caller lacks.
         missing: Box<Forbidden>,
     },
     /// The credentials are invalid.
@@ -33,10 +34,10 @@ pub(crate) enum AccessError {
          have read it"
     )]
     PlaintextToken {
-        /// The token's ID, if it has one.
+        /// The ID of the token that was sent without TLS, if it has one.
         id: String,
     },
-    /// A service account token cannot be verified yet, because the signing keys are unknown.
+    /// A Kubernetes service account token cannot be verified yet, because the signing keys are unknown.
     #[error("the signing keys of the Kubernetes cluster {0}, so this token cannot be verified")]
     Unverifiable(String),
     /// The caller is authenticated but lacks a permission.
@@ -44,11 +45,11 @@ pub(crate) enum AccessError {
     Forbidden {
         /// The caller's name.
         name: String,
-        /// The attempted action.
+        /// The action that the caller attempted without permission.
         what: String,
         /// The permissions that the caller does have.
         may: String,
-        /// The missing permission.
+        /// The permission that the caller lacks.
         missing: Box<Forbidden>,
     },
     /// The caller's permission was revoked while its write was pending.
@@ -56,9 +57,9 @@ pub(crate) enum AccessError {
     Revoked {
         /// The caller's name.
         name: String,
-        /// The attempted action.
+        /// The action that the caller attempted.
         what: String,
-        /// The missing permission.
+        /// The permission that was revoked.
         missing: Box<Forbidden>,
     },
 }

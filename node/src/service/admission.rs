@@ -34,7 +34,7 @@ pub(super) struct WriteAdmission {
     /// The current, adaptive limit on writes in flight; at most `writes_max`.
     writes_now_max: AtomicUsize,
     opened: Instant,
-    /// When `writes_now_max` was last lowered, in milliseconds after `opened`.
+    /// When the adaptive limit on writes in flight was last lowered, in milliseconds since the limiter was created.
     lowered_ms: AtomicU64,
     metrics: Arc<Metrics>,
 }
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn slow_writes_lower_the_limit_and_fast_ones_raise_it_again() {
         let mut in_flight = WriteAdmission::new(2_000, 100, 2 * SLOW, Arc::new(Metrics::new().unwrap()));
-        // Pretend that the limiter was created a while ago.
+        // Pretend that the write limiter was created a while ago.
         in_flight.opened = Instant::now().checked_sub(10 * SLOW).unwrap();
         let count_admitted = |in_flight: &WriteAdmission| {
             let mut permits = Vec::new();
@@ -150,14 +150,15 @@ mod tests {
         assert_eq!(count_admitted(&in_flight), 2_000);
         let permits: Vec<_> = (0..1_600).map(|_| in_flight.admit(0).unwrap()).collect();
         in_flight.record_latency(SLOW);
-        in_flight.record_latency(SLOW); // a concurrent slow write does not lower the limit again
+        in_flight.record_latency(SLOW); // a concurrent slow write does not lower the limit on writes in flight again
         drop(permits);
         assert_eq!(count_admitted(&in_flight), 1_200);
         (0..50).for_each(|_| in_flight.record_latency(Duration::ZERO));
         assert_eq!(count_admitted(&in_flight), 1_250);
         (0..5_000).for_each(|_| in_flight.record_latency(Duration::ZERO));
         assert_eq!(count_admitted(&in_flight), 2_000);
-        // With few writes in flight and a slow disk, the limit falls no lower than `WRITES_MIN`.
+        // With few writes in flight and a slow disk, the adaptive limit on writes in flight falls no lower than
+        // `WRITES_MIN`.
         let permits: Vec<_> = (0..20).map(|_| in_flight.admit(0).unwrap()).collect();
         in_flight.lowered_ms.store(0, Ordering::Relaxed);
         in_flight.record_latency(SLOW);

@@ -83,7 +83,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 struct ReadRate {
     since: Instant,
     bytes: u64,
-    /// Time spent waiting for the client in the current measurement window.
+    /// Time spent waiting for the client to read the backup, in the current measurement window.
     waited: Duration,
 }
 
@@ -92,7 +92,8 @@ impl ReadRate {
         ReadRate { since: now, bytes: 0, waited: Duration::ZERO }
     }
 
-    /// Records that the client has read `bytes`, after a wait of `waited`. Returns whether the client reads too slowly.
+    /// Records that the client has read `bytes` of the backup, after a wait of `waited`. Returns whether the client
+    /// reads too slowly.
     fn is_too_slow(&mut self, now: Instant, bytes: usize, waited: Duration) -> bool {
         self.bytes += bytes as u64;
         self.waited += waited;
@@ -168,12 +169,12 @@ impl BackupReader {
     }
 }
 
-/// The error for a backup stream that ended before its last part.
+/// The error for a backup stream that ended before the backup was complete.
 #[derive(Debug, thiserror::Error)]
 #[error("the backup is incomplete")]
 pub(crate) struct IncompleteBackup;
 
-/// The bytes of a backup. The stream ends with an error if the last part is missing.
+/// The byte stream of a backup. It ends with an error if the backup is incomplete.
 #[derive(Debug)]
 pub(crate) struct BackupStream {
     received: mpsc::Receiver<Part>,

@@ -61,7 +61,7 @@ impl Principal {
         Principal { name: name.to_owned(), token: String::new(), expires, cluster_key: None }
     }
 
-    /// Creates an administrator that is valid for as long as this node has `key`.
+    /// Creates an administrator principal that is valid for as long as this node has the cluster key `key`.
     fn root(key: HeldKey, label: String, expires: Option<Instant>) -> Principal {
         Principal { cluster_key: Some((key, label)), ..Principal::without_token("root", expires) }
     }
@@ -94,7 +94,8 @@ impl Caller {
             Some(authorization) if authorized_at != 0 || service.tls.is_some() => {
                 authenticate_token(service, &view, authorization, connection)?
             }
-            // A client certificate cannot claim a reserved name.
+            // A client certificate cannot claim a name that is reserved for built-in administrators or Kubernetes
+            // service accounts.
             None if credentials.certificate_name.is_some() => credentials
                 .certificate_name
                 .filter(|name| !ADMINISTRATORS.contains(name) && !name.starts_with(KUBERNETES))
@@ -205,7 +206,8 @@ impl Caller {
         self.rights.authorize(operation).map_err(|missing| self.denied(missing))
     }
 
-    /// Returns whether the caller already lacked the `missing` permission when its request arrived.
+    /// Returns whether the caller already lacked the `missing` permission when its request arrived, as opposed to
+    /// losing it since.
     pub(super) fn lacks(&self, missing: &Forbidden) -> bool {
         missing.is_undisclosed() || self.rights.check(missing.can(), Scope::One(&missing.start)).is_err()
     }

@@ -30,7 +30,7 @@ pub(crate) struct ConnectionInfo {
 #[derive(Debug)]
 pub(crate) enum ClientStream {
     Plain(Socket),
-    /// A TLS stream and its [`ConnectionInfo::node_key`].
+    /// A TLS stream, and the cluster key that the client authenticated with ([`ConnectionInfo::node_key`]).
     Tls(Box<TlsStream<Socket>>, Option<KeyId>),
 }
 
@@ -43,8 +43,8 @@ impl ClientStream {
         }
     }
 
-    /// Performs the TLS handshake if the client's `first` byte starts one and this node has a cluster key. Returns
-    /// `None` if the handshake fails or takes longer than `limit`.
+    /// Performs the TLS handshake if the client's `first` byte starts a handshake and this node has a cluster key.
+    /// Returns `None` if the handshake fails or takes longer than `limit`.
     pub(super) async fn open(
         stream: TcpStream,
         first: u8,
@@ -114,8 +114,8 @@ fn is_about_certificate(error: &io::Error) -> bool {
     matches!(cause, Some(tokio_rustls::rustls::Error::InvalidCertificate(_)))
 }
 
-/// Returns why the operator's certificate was not sent, if the client has rejected the fallback certificate that was
-/// sent instead.
+/// If a TLS handshake failed because the client rejected the node's fallback certificate, returns why the node did not
+/// send the operator's configured certificate instead.
 fn fallback_reason(error: &io::Error) -> Option<&str> {
     Some(&error.get_ref()?.downcast_ref::<FallbackRejected>()?.why)
 }

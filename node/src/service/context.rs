@@ -69,7 +69,7 @@ impl RequestContext {
         self.caller = match authenticate() {
             // The token may have been created by a log entry that this node has not applied yet.
             Err(Error::Access(AccessError::UnknownToken(_))) => {
-                // Boxed so that this rare path does not enlarge every request's future.
+                // The future is boxed so that this rare path does not enlarge every request's future.
                 Box::pin(self.confirm_read()).await?;
                 authenticate()?
             }
@@ -161,7 +161,7 @@ impl RequestContext {
         self.limits().check_key_len(key.len())
     }
 
-    /// Returns this node's published state, without checking permissions or consistency.
+    /// Returns the store's latest published state, without checking permissions or consistency.
     pub(crate) fn view(&self) -> View {
         self.service.view()
     }
@@ -194,7 +194,8 @@ impl RequestContext {
         }
     }
 
-    /// Waits until the store has reached `revision`, and returns its state if the caller may read `over`.
+    /// Waits until the store has reached `revision`, and returns the store's state if the caller may read the keys in
+    /// `over`.
     pub(crate) async fn view_at_least(&self, revision: u64, over: Scope<'_>) -> Result<View, Error> {
         let published = self.service.hub.published().listen();
         let reached = |view: View| (view.revision() >= revision).then_some(());
@@ -204,8 +205,8 @@ impl RequestContext {
         self.view_for(Permission::Read, over)
     }
 
-    /// Waits until all keys of a lease that ended at `revision` are gone, so that later reads do not find them. If the deadline
-    /// passes first, the remaining keys are still deleted afterwards.
+    /// Waits until all keys of a lease that expired or was revoked at `revision` are deleted, so that later reads do
+    /// not find them. If the deadline passes first, the remaining keys are still deleted afterwards.
     pub(crate) async fn wait_for_lease_cleanup(&self, lease: u64, revision: u64) {
         let published = self.service.hub.published().listen();
         let is_done = |view: View| {
@@ -268,11 +269,12 @@ impl RequestContext {
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
         if status.phase == Phase::Removed {
-            self.confirm_read().await?; // on a removed node, this fails with an error that names other members
+            self.confirm_read().await?; // on a removed node, the ReadIndex fails with an error that names other members
         }
         let soon = self.service.started + STARTING_TIME;
         if !status.caught_up && Instant::now() < soon {
-            // On failure, the stale read uses the state from disk.
+            // If the node cannot catch up with the leader in time, the stale read uses the state that was loaded from
+            // disk.
             let _ = self.confirm_read_by(soon.min(self.deadline())).await;
         }
         Ok(())
@@ -303,7 +305,7 @@ impl RequestContext {
         self.service.reads.small(self.deadline(), read).await
     }
 
-    /// Reads many keys on the blocking pool. The number of such reads is limited.
+    /// Reads many keys on the blocking thread pool. The number of concurrent reads of this kind is limited.
     pub(crate) async fn read_large<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
@@ -356,8 +358,8 @@ impl RequestContext {
                 _ if self.caller.is_authorized_at(0) => {
                     return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
                 }
-                // Below `EFFECTS_LEVEL`, the store requires the `write` permission for a lease grant if any role or
-                // token has changed since the grant was authorized. Authorize it again and retry.
+                // Below the feature level `EFFECTS_LEVEL`, the store requires the `write` permission for a lease grant
+                // if any role or token has changed since the grant was authorized. Authorize the grant again and retry.
                 Some(grant) if is_grant && Instant::now() < self.deadline() => {
                     command.caller = Box::pin(self.authorize_effects(grant)).await?;
                 }
@@ -383,7 +385,8 @@ impl RequestContext {
         Ok(reply??)
     }
 
-    /// Returns whether this node has to authorize an operation's indirect effects, because the store does not do so yet.
+    /// Returns whether this node has to authorize an operation's indirect effects (such as the keys that revoking a
+    /// lease deletes), because the store does not do so at the current feature level.
     fn must_authorize_effects(&self, operation: &Operation) -> bool {
         let is_relevant = match operation {
             Operation::RevokeLease(_) | Operation::ReleaseLock(_) => !self.caller.is_builtin_admin(),
@@ -397,8 +400,9 @@ impl RequestContext {
             && self.view().position().level() < EFFECTS_LEVEL
     }
 
-    /// Authorizes an operation and its indirect effects against the committed state, and raises the feature level if
-    /// only the store can authorize them reliably. Returns the caller for the log entry.
+    /// Authorizes an operation and its indirect effects (such as the keys that revoking a lease deletes) against the
+    /// committed state. Raises the feature level if only the store can authorize those effects reliably. Returns the
+    /// caller to record in the log entry.
     async fn authorize_effects(&self, operation: &Operation) -> Result<Option<command::Caller>, Error> {
         self.confirm_read().await?;
         let view = self.view();
@@ -415,8 +419,8 @@ impl RequestContext {
                 {
                     return Err(error.into());
                 }
-                // Proceed without raising the feature level. Older builds accept the operation, so it must keep working
-                // during an upgrade or while a member is down.
+                // The feature level could not be raised, but run the operation anyway. Older builds accept the
+                // operation, so it must keep working during an upgrade or while a member is down.
                 Err(error) => {
                     static WARNED: Once = Once::new();
                     WARNED.call_once(|| {

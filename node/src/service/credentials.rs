@@ -10,14 +10,15 @@ pub(crate) struct Credentials<'a> {
     pub(crate) authorization: Option<Authorization<'a>>,
     /// The common name in the client's verified certificate.
     pub(crate) certificate_name: Option<&'a str>,
-    /// The host that the client addressed. Local access requires an IP address or `localhost`.
+    /// The host that the client addressed. A loopback caller is an administrator only if this is an IP address or
+    /// `localhost`.
     pub(crate) host: Option<&'a [u8]>,
 }
 
 /// The contents of a request's `Authorization` header.
 pub(crate) enum Authorization<'a> {
     Secret(Cow<'a, str>),
-    /// The header is malformed, or uses an authentication scheme that Balsa does not support.
+    /// The `Authorization` header is malformed, or uses an authentication scheme that Balsa does not support.
     Unsupported,
 }
 

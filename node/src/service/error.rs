@@ -53,9 +53,9 @@ pub(crate) enum Error {
     /// The requested revision was not reached before the deadline.
     #[error("revision {wanted} does not exist yet; the newest is {newest}")]
     FutureRevision {
-        /// The requested revision.
+        /// The revision that the request waited for.
         wanted: u64,
-        /// The store's revision.
+        /// The store's current revision.
         newest: u64,
     },
     /// The node accepts no more watchers.
@@ -75,7 +75,7 @@ pub(crate) enum Error {
     PreconditionFailed {
         /// The key's current revision, or 0 if the key does not exist.
         current_revision: u64,
-        /// Set if this is the recorded result of an earlier, identical request.
+        /// Set if the failed precondition is the recorded result of an earlier, identical request.
         replayed: bool,
     },
     /// A part of a transaction is invalid.
@@ -114,13 +114,13 @@ pub(crate) enum Error {
         /// The kind of resource whose limit was reached.
         what: &'static str,
     },
-    /// The session has expired, or no longer remembers this request.
+    /// The client's session has expired, or no longer holds the recorded reply to this request.
     #[error(
         "the session has expired, or no longer remembers this request, which an earlier attempt may have applied; \
          open a new session with POST /v1/sessions"
     )]
     SessionExpired,
-    /// The idempotency key or session number belongs to another request.
+    /// The request's idempotency key or its sequence number in a session was already used for a different request.
     #[error("this Idempotency-Key or session number was already used for a different request")]
     RequestMismatch,
     /// The table of stored replies to idempotent requests is full.
@@ -186,7 +186,8 @@ impl Error {
             CommandResult::RequestMismatch(_) => Error::RequestMismatch,
             CommandResult::ReplyTableFull(_) => Error::ReplyTableFull,
             CommandResult::TxnRejected(command::TxnRejected { path, why }) => Error::Txn { path, why },
-            // Only a fallback: `RequestContext::write` handles this with the caller's name.
+            // This error lacks the caller's name, and is only a fallback: `RequestContext::write` normally converts a
+            // `Forbidden` result itself.
             CommandResult::Forbidden(missing) => AccessError::revoked("", missing).into(),
             CommandResult::NoLease(command::NoLease { lease, path }) => {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
@@ -229,7 +230,7 @@ impl Error {
         }
     }
 
-    /// Returns the reason under which `balsa_rejected_total` counts this error, if it does.
+    /// Returns the reason under which `balsa_rejected_total` counts this error, or `None` if the error is not counted.
     fn rejected(&self) -> Option<Rejected> {
         match self {
             Error::WritesOverloaded(reason) => Some(*reason),

@@ -26,7 +26,7 @@ pub struct Limits {
     pub response_bytes: usize,
     /// How many revisions of history automatic compaction keeps.
     pub history_revisions: u64,
-    /// How long automatic compaction keeps a revision at most.
+    /// The maximum time for which automatic compaction keeps an old revision in the history.
     pub history_age: Option<Duration>,
 }
 
@@ -61,7 +61,8 @@ pub struct ConnectionLimits {
     /// How long a stopping node still accepts requests, while its responses close their connections. Closing an idle
     /// connection instead could race with a request, and the client would not know whether it was processed.
     pub leave_time: Duration,
-    /// How long requests in flight may take to finish after `leave_time`.
+    /// How long requests in flight may take to finish once a stopping node no longer accepts requests (after
+    /// `leave_time`).
     pub drain_timeout: Duration,
 }
 

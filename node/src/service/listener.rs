@@ -146,7 +146,8 @@ impl<H: ConnectionHandler> Listener<H> {
             first = peek_first_byte(&stream, limits.idle_timeout) => first,
             _ = state.wait_for(|state| *state >= ListenerState::Draining) => None,
         };
-        // The futures are boxed so that a connection that never sends anything needs little memory.
+        // The TLS handshake and request handling futures are boxed, so that a connection that never sends anything
+        // needs little memory.
         if let Some(first) = first
             && let Some(stream) = Box::pin(self.open(stream, first, limits.head_timeout)).await
         {
@@ -178,7 +179,8 @@ async fn peek_first_byte(stream: &TcpStream, limit: Duration) -> Option<u8> {
     matches!(timeout(limit, stream.peek(&mut first)).await, Ok(Ok(1))).then_some(first[0])
 }
 
-/// Returns whether `accept` failed for this connection only. Other errors mean that the system has run out of a resource.
+/// Returns whether an `accept` error affects only the connection being accepted. Any other `accept` error means that
+/// the system has run out of a resource.
 fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)

@@ -31,14 +31,14 @@ pub struct LocalAccess {
     last_scan: Mutex<Scan>,
 }
 
-/// The cached result of reading the socket tables.
+/// The cached result of scanning the kernel's socket tables for other processes' listeners.
 #[derive(Debug)]
 struct Scan {
     expires: Instant,
     suspension: Option<Suspension>,
 }
 
-/// The reason why local access is suspended.
+/// The reason why administrator access from the loopback interface (local access) is suspended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Suspension {
     #[error(
@@ -54,12 +54,13 @@ pub(super) enum Suspension {
 }
 
 impl LocalAccess {
-    /// Creates the local access check for a node that listens on these sockets.
+    /// Creates the check for administrator access from the loopback interface, for a node that listens on these
+    /// sockets.
     pub fn new(listeners: impl IntoIterator<Item = impl AsFd>) -> LocalAccess {
         let own: Vec<u64> = listeners.into_iter().flat_map(rustix::fs::fstat).map(|it| it.st_ino).collect();
         let last_scan = Mutex::new(Scan { expires: Instant::now(), suspension: None });
         let access = LocalAccess { own, last_scan };
-        access.suspension(); // logs at startup if local access is suspended
+        access.suspension(); // logs at startup if administrator access from the loopback interface is suspended
         access
     }
 
@@ -71,8 +72,8 @@ impl LocalAccess {
         self.suspension().map_or(Ok(true), Err)
     }
 
-    /// Returns why local access is suspended, if it is. Rescans the socket tables if the last scan has expired, and
-    /// logs each change.
+    /// Returns why administrator access from the loopback interface is suspended, if it is. Rescans the kernel's socket
+    /// tables if the last scan has expired, and logs each change.
     fn suspension(&self) -> Option<Suspension> {
         let mut scan = self.last_scan.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -92,7 +93,8 @@ impl LocalAccess {
     }
 }
 
-/// Returns the port of a non-loopback listener that is not among the inodes in `own`.
+/// Returns the port of another process's non-loopback listening socket, if there is one. `own` lists the inodes of this
+/// node's sockets.
 fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
     for name in ["tcp", "tcp6"] {
         let table = match File::open(tables.join(name)) {
@@ -107,7 +109,9 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
                 return Err(ErrorKind::InvalidData.into());
             };
             if state != LISTENS {
-                break; // the table lists listening sockets first, and thousands of connections may follow
+                // Stop here: the kernel's socket table lists listening sockets first, and thousands of connections may
+                // follow.
+                break;
             }
             let is_own = inode.parse().is_ok_and(|inode| own.contains(&inode));
             let (address, port) = local.split_once(':').ok_or(ErrorKind::InvalidData)?;

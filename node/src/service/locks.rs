@@ -22,7 +22,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(1);
 /// How often a request that waits for a lock checks that its node still has contact with the cluster. Without contact,
 /// the request fails one request timeout later.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The error message for when the wait for a lock is over, but this node has not seen the queue entry expire.
+/// The error message for when a lock request's waiting time is over, but this node has not seen the request's queue
+/// entry expire.
 const WAIT_EXPIRED: &str = "the wait for the lock timed out, but this node cannot confirm that the request \
                           left the queue: its entry will expire, but may hold the lock until then";
 /// The error message for when the state of a lock queue entry could not be confirmed.
@@ -58,7 +59,7 @@ pub(crate) trait Disconnect: Sync {
 pub(crate) struct LockWaiter<'a> {
     pub(crate) context: &'a RequestContext,
     pub(crate) name: Bytes,
-    /// The store's reply to the acquire command.
+    /// The store's reply to the command that requested the lock.
     pub(crate) entry: &'a LockQueued,
     /// How long the client is willing to wait for the lock.
     pub(crate) wait: Duration,

@@ -47,11 +47,11 @@ const _: () = assert!(
 /// harmless.
 pub(super) struct Reads {
     epoch: Instant,
-    /// The sequence number of the current measurement window.
+    /// The sequence number of the current window for measuring the disk waits of reads.
     window: AtomicU64,
     /// How long reads have waited for the disk in the current measurement window, in µs.
     waited_us: AtomicU64,
-    /// Until when reads are probed for disk waits, in µs since `epoch`.
+    /// The time until which each read is checked for whether it waited for the disk, in µs since `epoch`.
     probe_until_us: AtomicU64,
     /// Until when reads are offloaded to the blocking pool, in µs since `epoch`.
     offload_until_us: AtomicU64,
@@ -190,8 +190,8 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    /// Simulates consecutive reads that each wait `each` for the disk. Returns the number of the first one after which
-    /// reads are offloaded to the blocking pool.
+    /// Simulates consecutive reads that each wait `each` for the disk. Returns how many reads it takes until reads are
+    /// offloaded to the blocking pool.
     fn first_offloaded(reads: &Reads, each: Duration, pause: Duration) -> Option<usize> {
         let mut now = Duration::from_secs(1);
         (1..1_000).find(|_| {

@@ -30,7 +30,7 @@ struct Known {
 
 /// The reason why a service account token was not accepted.
 pub(super) enum VerifyError {
-    /// The token is not valid.
+    /// The service account token is not valid.
     Invalid(TokenError),
     /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
     Unverifiable(String),
@@ -69,7 +69,7 @@ impl ServiceAccounts {
         self.wanted.notified().await;
     }
 
-    /// Returns the cached result for a token that was verified recently.
+    /// Returns the cached verification result for a service account token that was verified recently.
     pub(super) fn remembered(&self, token: &str) -> Option<VerifiedToken> {
         self.known.load().as_ref()?.keys.remembered(token)
     }

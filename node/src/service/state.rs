@@ -31,7 +31,7 @@ use tokio::sync::Semaphore;
 /// The settings of the web console.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Console {
-    /// Whether the console is served.
+    /// Whether the web console is served.
     pub is_on: bool,
     /// The host names, besides IP addresses and localhost, from which web pages may use the API.
     pub hosts: Vec<String>,
@@ -46,7 +46,7 @@ impl Default for Console {
 /// Maximum number of concurrent backups. Each needs a thread, and pins old files of the store.
 const BACKUPS_MAX: usize = 2;
 
-/// The limits that all backups of a node share.
+/// The concurrency and rate limits that all backups of a node share.
 #[derive(Debug)]
 pub(super) struct Backups {
     pub(super) permits: Arc<Semaphore>,
@@ -66,7 +66,7 @@ impl Backups {
 /// not wait.
 pub type Probe<T> = Box<dyn Fn() -> T + Send + Sync>;
 
-/// A shared [`Probe`] for the maximum age of this node's state.
+/// A shared [`Probe`] that returns an upper bound on the staleness of this node's store.
 pub type AppliedAge = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// The dependencies and settings of a [`Service`].

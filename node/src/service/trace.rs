@@ -64,7 +64,7 @@ pub(crate) struct RequestTrace {
     notes: Mutex<Notes>,
 }
 
-/// The facts that are collected while a request is handled.
+/// The details that are collected for the logs while a request is handled.
 #[derive(Default)]
 pub(super) struct Notes {
     pub(super) timings: Timings,
@@ -74,7 +74,7 @@ pub(super) struct Notes {
     pub(super) change: Option<String>,
 }
 
-/// A finished request, as its API describes it.
+/// A description of a finished request, which the HTTP API or the etcd API provides for the metrics and the logs.
 pub(crate) struct RequestSummary<'a> {
     pub(crate) method: &'a str,
     /// The route's pattern, which contains no keys.
@@ -149,12 +149,12 @@ impl Timings {
         }
     }
 
-    /// Returns `total` minus the request's intentional waits, such as for a lock or a future revision.
+    /// Returns the request's `total` duration minus its intentional waits, such as for a lock or a future revision.
     pub(super) fn busy(&self, total: Duration) -> Duration {
         total.saturating_sub(self.spent[Stage::Wait as usize])
     }
 
-    /// Returns the stages that took any time.
+    /// Returns the stages in which the request spent any time.
     fn stages(&self) -> impl Iterator<Item = (Stage, Duration)> {
         Stage::ALL.into_iter().map(|(stage, _)| stage).zip(self.spent).filter(|(_, spent)| !spent.is_zero())
     }

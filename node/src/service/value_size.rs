@@ -31,8 +31,8 @@ impl Limits {
         }
     }
 
-    /// Returns the size limit for values without a content type, which is how the etcd API stores them. The limit is
-    /// etcd's default while `value_bytes` has its default, and `value_bytes` otherwise.
+    /// Returns the size limit for values without a content type, which is how the etcd API stores values. The limit is
+    /// etcd's default if the `value_bytes` setting is at its default, and `value_bytes` otherwise.
     pub(crate) fn untyped_value_bytes(&self) -> usize {
         if self.value_bytes == Limits::default().value_bytes { ETCD_DEFAULT_BYTES } else { self.value_bytes }
     }

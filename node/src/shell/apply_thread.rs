@@ -36,14 +36,14 @@ pub type Flushed = Box<dyn FnOnce() + Send>;
 
 /// A message to the apply thread.
 pub(super) enum Work {
-    /// Run a job.
+    /// Run a job on the store.
     Job(ApplyJob<Live>),
     /// Run a job that stores a snapshot chunk, then release the chunk's buffer permit. The permit is separate from the
     /// chunk's bytes, because the store keeps some of the bytes for longer.
     Received(ApplyJob<Live>, BufferPermit),
     /// Start a backup of the state applied so far.
     BeginBackup(oneshot::Sender<SnapshotSource>),
-    /// Run the jobs queued earlier that are not blocked, then exit the apply thread.
+    /// Run all previously queued jobs that are not blocked, then exit the apply thread.
     Halt,
 }
 
@@ -127,7 +127,7 @@ impl ApplyLane {
             }
             work.done(done);
             if halts {
-                return Ok(()); // exiting is safe: entries that were not applied are still in the log
+                return Ok(()); // the apply thread can exit safely: entries that were not applied are still in the log
             }
         }
     }
@@ -167,7 +167,7 @@ impl Writer {
             }
             self.publish(started, &mut outcome);
             if let Some(event) = outcome.event {
-                let _ = self.events.send(event); // sending fails only during shutdown
+                let _ = self.events.send(event); // sending to the engine fails only during shutdown
             }
             if let Some((to, answer)) = outcome.receipt {
                 self.hub.offer_bulk(to, SnapshotFrame::Answer(answer).encode());
@@ -199,7 +199,8 @@ impl Writer {
             None => {}
         }
         if let Some(job) = outcome.flush.take() {
-            let _ = self.flushes.send((job, (self.begin_flush)())); // sending fails only during shutdown
+            // Sending to the flush thread fails only during shutdown.
+            let _ = self.flushes.send((job, (self.begin_flush)()));
         }
         self.backups.begin_durable(self.store.store());
         self.publish_stats();

@@ -85,7 +85,7 @@ impl Running {
     pub fn join(self) {
         let _ = self.engine_ended.blocking_recv(); // the engine signals its exit by dropping the sender
         for thread in self.threads {
-            let _ = thread.join(); // the panic hook has already reported any panic
+            let _ = thread.join(); // ignore a thread's panic, because the panic hook has already reported it
         }
     }
 }
@@ -333,7 +333,7 @@ impl Driver {
             Effect::Apply(committed) => self.apply(committed)?,
             Effect::ReplyWrite(ticket, answer) => ticket.send(answer),
             Effect::ReplyRead(ticket, answer) => {
-                let _ = ticket.send(answer); // sending fails if the client has disconnected
+                let _ = ticket.send(answer); // sending the reply fails if the client has disconnected
             }
             Effect::ReplyAdmin(ticket, answer) => {
                 let _ = ticket.send(answer);
@@ -341,7 +341,7 @@ impl Driver {
             Effect::SetPeers(peers) => self.wiring.hub.set_peers(peers),
             Effect::SetRemoved(nodes) => self.wiring.hub.set_removed(nodes),
             Effect::Removed { returned } => {
-                let _ = self.wiring.removed.send(returned); // sending fails only during shutdown
+                let _ = self.wiring.removed.send(returned); // reporting this node's removal fails only during shutdown
             }
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),

@@ -36,7 +36,7 @@ pub struct ClientTasks(mpsc::UnboundedSender<ClientTask>);
 impl ClientTasks {
     /// Spawns a client task on the event loop.
     pub fn spawn(&self, client_task: ClientTask) {
-        let _ = self.0.send(client_task); // sending fails only during shutdown
+        let _ = self.0.send(client_task); // sending a task to the event loop fails only during shutdown
     }
 }
 
@@ -92,8 +92,10 @@ impl EventLoop {
                 tokio::select! {
                     biased;
                     () = driving => {}
-                    () = unconstrained(waking) => {} // its work is bounded by the number of client tasks
-                    () = unconstrained(admitting) => {} // its work is bounded by the connection limit
+                    // Forwarding wake-ups needs no tokio budget, because the number of client tasks bounds the work.
+                    () = unconstrained(waking) => {}
+                    // Spawning client tasks needs no tokio budget, because the connection limit bounds the work.
+                    () = unconstrained(admitting) => {}
                 }
             });
             drop(clients);
@@ -183,7 +185,7 @@ impl Wake for SameThreadWaker {
         if thread::current().id() == self.home {
             self.client_task.wake_by_ref();
         } else {
-            // Sending fails only if the event loop and its tasks are gone.
+            // Sending a wake-up to the event loop fails only if the loop and its tasks are gone.
             let _ = self.woken_elsewhere.send(self.client_task.clone());
         }
     }

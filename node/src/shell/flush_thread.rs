@@ -31,7 +31,7 @@ pub(super) fn run(
                     flushed = next;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                // Exiting is safe, because entries that were not flushed are still in the log.
+                // The flush thread can exit safely, because entries that were not flushed are still in the log.
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         };

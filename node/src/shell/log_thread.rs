@@ -100,8 +100,9 @@ impl LogLane {
         }
     }
 
-    /// Persists a log job on the calling thread and returns its token, if the fast path is available. Persisting blocks
-    /// for one fsync. Otherwise queues the job for the log thread, which reports its completion, and returns `None`.
+    /// Persists a log job on the calling thread (the fast path) if possible, which blocks for one fsync, and returns
+    /// the job's completion token. Otherwise queues the job for the log thread, which reports its completion, and
+    /// returns `None`.
     pub(super) fn try_persist(&mut self, job: LogJob) -> Result<Option<PersistToken>, String> {
         let mut jobs = VecDeque::from([job]);
         let token = match self.quick_writer(&jobs[0]) {
@@ -276,7 +277,7 @@ impl LogThread {
             drop(writer);
             self.work.done(before - queue.len());
             if let Some(token) = progress.durable {
-                let _ = events.send(Event::Persisted(token)); // sending fails only during shutdown
+                let _ = events.send(Event::Persisted(token)); // sending to the engine fails only during shutdown
             }
             if progress.full != full {
                 full = progress.full;

@@ -38,7 +38,7 @@ impl<W> Queue<W> {
     /// Queues a message that does not count as a pending job, so jobs that bypass the queue (the fast path) may
     /// overtake it.
     pub(super) fn send_unordered(&self, work: W) {
-        let _ = self.work.send(work); // sending fails only during shutdown
+        let _ = self.work.send(work); // sending to the worker thread fails only during shutdown
     }
 
     /// Locks the worker's `writer`, so that the caller can run a job itself (the fast path). Returns `None` if a job is

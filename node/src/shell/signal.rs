@@ -34,7 +34,7 @@ impl Signal {
     /// Announces a new store state. `moved_places` lists the tokens of the lock queue entries that were added, were
     /// removed or reached the front.
     pub fn published(&self, moved_places: &[u64]) {
-        fence(Ordering::SeqCst); // publish the state before checking for listeners
+        fence(Ordering::SeqCst); // publish the store's state before checking for listeners
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.notify.notify_waiters();
         }
@@ -48,7 +48,7 @@ impl Signal {
         self.places.iter().for_each(Notify::notify_waiters);
     }
 
-    /// Returns a listener that is notified of every state published from now on.
+    /// Returns a listener that is notified of every state that the store publishes from now on.
     pub fn listen(&self) -> Listener<'_> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         fence(Ordering::SeqCst); // register the listener before reading the store's state
@@ -66,8 +66,8 @@ impl Signal {
 }
 
 impl Listener<'_> {
-    /// Returns a future that resolves when the next state is published. To avoid a lost wake-up, create the future,
-    /// check the state, and only then await it.
+    /// Returns a future that resolves when the store publishes its next state. To avoid a lost wake-up, create the
+    /// future, check the state, and only then await the future.
     pub fn next(&self) -> Notified<'_> {
         self.0.notify.notified()
     }

@@ -212,7 +212,7 @@ impl Shared {
                 None => true,
             };
             if was_taken && chunk_bytes > 0 {
-                heard_at = Instant::now(); // the connection accepted a chunk, so the peer is still reading
+                heard_at = Instant::now(); // the connection accepted a snapshot chunk, so the peer is still reading
                 self.context.metrics.snapshot_sent_bytes.inc_by(chunk_bytes as u64);
             }
             let wait = lock(outgoing).sent(was_taken);

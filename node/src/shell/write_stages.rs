@@ -35,7 +35,8 @@ impl WriteProgress {
         self.ends[stage as usize].get().copied()
     }
 
-    /// Records the end of `stage`, unless an earlier stage was skipped, as `Commit` is for a forwarded write.
+    /// Records when the write finished `stage`, unless an earlier stage was skipped, as `Commit` is for a write that is
+    /// forwarded to the leader.
     pub fn finish(&self, stage: WriteStage) {
         if self.ends[..stage as usize].iter().all(|end| end.get().is_some()) {
             self.ends[stage as usize].get_or_init(Instant::now);
@@ -64,7 +65,7 @@ pub struct WriteTicket {
 }
 
 impl WriteTicket {
-    /// Creates a ticket and the receiver of its reply.
+    /// Creates a write's reply handle (ticket), and the receiver of the reply.
     pub(super) fn new(progress: Arc<WriteProgress>) -> (WriteTicket, oneshot::Receiver<WriteResult>) {
         let (reply, receiver) = oneshot::channel();
         (WriteTicket { reply, progress }, receiver)

@@ -161,8 +161,8 @@ impl Hub {
         let mut head = shared.head.subscribe();
         let endings = head.borrow_and_update().endings;
         let registration = Registration { shared, filter, interest, head, endings };
-        // Check whether the watch hub is closed only after reading `endings`. If the hub closes after this check, its
-        // final cancellation still reaches this watcher.
+        // Read the watch hub's cancellation count (`endings`) before checking whether the hub is closed. If the hub
+        // closes after this check, its final cancellation still reaches this watcher.
         if *registration.shared.is_closed.borrow() {
             return Err(RegisterError::Closed);
         }
@@ -193,12 +193,12 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Creates a cursor that starts after the revision `after`.
+    /// Creates a cursor over this watcher's events, starting after the revision `after`.
     pub fn cursor(&self, after: u64) -> Cursor {
         Cursor::new(self.filter.clone(), after, self.interest.generation)
     }
 
-    /// Returns the watch hub's current state, and marks it as seen.
+    /// Returns the watch hub's current state, and marks that state as seen by this watcher.
     pub fn head(&mut self) -> Head {
         *self.head.borrow_and_update()
     }

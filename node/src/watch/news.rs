@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 /// Tracks the watches of one stream, and reports which of them may have new events.
 #[derive(Default)]
 pub struct ChangedWatches {
-    /// The groups of watches, keyed by the address of their shared notifier. The registrations keep the notifier alive,
-    /// so its address is not reused.
+    /// The groups of watches on the same keys, keyed by the memory address of each group's shared notifier. The
+    /// watches' registrations keep the notifier alive, so its address is not reused.
     groups: HashMap<usize, Group>,
     group_of: HashMap<i64, usize>,
     listeners: SelectAll<BoxStream<'static, usize>>,

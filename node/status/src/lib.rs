@@ -53,7 +53,7 @@ pub fn describe(status: &Status, store: StoreState) -> ClusterAnswer {
 
 fn describe_member(status: &Status, member: &MemberStatus) -> Member {
     let own = status.node == Some(member.id);
-    // Version reports come from peers, so fill in this node's own version directly.
+    // Software versions are reported only by peers, so fill in this node's own version directly.
     let version = member.version.clone().or_else(|| own.then(|| env!("CARGO_PKG_VERSION").to_owned()));
     Member {
         id: member.id.to_string(),
@@ -157,7 +157,7 @@ impl FaultLog {
                 lines.push(Line::Warning(text));
             }
         }
-        // Without a leader, the state of the other members is unknown, so no fault is declared over.
+        // Without a leader, the state of the other members is unknown, so no fault is logged as cleared.
         if status.leader.is_some() {
             let over = self.episodes.extract_if(.., |_, episode| now_ms >= episode.last_seen_ms + SETTLE_MS);
             lines.extend(over.filter_map(|(_, episode)| episode.logged).map(Line::Cleared));

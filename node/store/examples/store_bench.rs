@@ -168,7 +168,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Measures a `Clear` command after filling an overlay (memtable) with writes that the store has not counted yet.
+    /// Measures how long a `Clear` command takes after filling an overlay (memtable) with puts that are not yet
+    /// included in the store's key count.
     fn clear(&mut self) -> Result<(), StoreError> {
         let mut number = 0;
         while (self.store.stats().overlay_bytes as usize) < StoreConfig::default().overlay_bytes {
@@ -188,8 +189,8 @@ impl Bench {
     }
 }
 
-/// Returns the key for `number`, in a seemingly random order. The permutation is a multiplication that visits each
-/// number once.
+/// Returns the benchmark key for `number`. Multiplication modulo `keys` permutes the numbers, so that the keys come in
+/// a seemingly random order and each comes once.
 fn key(number: u64, keys: u64) -> Bytes {
     let mixed = (u128::from(number) * 2_654_435_761 % u128::from(keys.max(1))) as u64;
     Bytes::from(format!("bench/key/{mixed:012}"))
@@ -204,7 +205,7 @@ fn cpu_ms() -> u64 {
     ticks * 10
 }
 
-/// Returns a value from the process's status, in MiB.
+/// Returns the memory figure `name` from `/proc/self/status`, in MiB.
 fn status_mib(name: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with(name)).unwrap_or_default();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::path::Path;
 
 const OLD: LogIdentity = LogIdentity { cluster: 7, node: 0xa };
-/// The cluster time of all writes.
+/// The timestamp of all writes in these tests, in milliseconds of cluster time.
 const STAMP_MS: u64 = 5;
 
 fn config(home: &Path) -> Config {

@@ -200,7 +200,7 @@ fn a_backup_that_is_too_new_or_inconsistent_is_rejected() {
         let error = restore(&config, &file, Tokens::Kept, true).unwrap_err().to_string();
         assert!(error.contains(word), "{error}");
     }
-    // This backup has valid framing, but lacks the last chunk of the state.
+    // This backup has valid framing, but lacks the last chunk of the store's data.
     let (mut writer, mut bytes) = Writer::begin(&header);
     let chunk = store.begin_snapshot().next_chunk(CHUNK_BYTES).unwrap().unwrap();
     bytes.extend_from_slice(&writer.chunk(&chunk));

@@ -181,7 +181,8 @@ fn a_disk_without_headroom_receives_no_snapshot() {
     }
 }
 
-/// Watches, lock requests and reads of future revisions must be woken by both the fast path and the apply thread.
+/// Watches, lock requests and reads of future revisions must be woken whether an entry is applied on the engine thread
+/// (the fast path) or on the apply thread.
 #[test]
 fn both_apply_paths_wake_waiters() {
     let mut lane = lane(1 << 20);

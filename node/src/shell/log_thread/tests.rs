@@ -41,7 +41,8 @@ fn vote(token: u64) -> LogJob {
     LogJob::Persist { token: PersistToken(token), hard_state, reset: None, entries: Vec::new() }
 }
 
-/// Drops the `LogLane` and runs the log thread until it exits. Returns the tokens that the thread reported as durable.
+/// Drops the `LogLane` and runs the log thread until it exits. Returns the completion tokens of the writes that the
+/// thread reported as durable.
 fn run_out(lane: LogLane, thread: LogThread) -> Vec<PersistToken> {
     drop(lane);
     let (events, mut told) = unbounded_channel();
@@ -167,8 +168,8 @@ fn an_idle_fast_path_notifies_the_thread_once() {
     assert!(thread.work.try_recv().is_err(), "once");
 }
 
-/// Without preallocation, the write that fills a segment would have to wait until the next segment is filled with
-/// zeros.
+/// Without preallocation, the write that fills a log segment would have to wait until the next segment file is filled
+/// with zeros.
 #[test]
 fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     let disk = SimDisk::new();
@@ -195,8 +196,8 @@ fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     running.join().unwrap().unwrap();
 }
 
-/// Unless a failed fsync of the next segment stops the node at once, the log notices the failure only when it first
-/// needs that segment.
+/// A failed fsync of the next log segment must stop the node at once. Otherwise the log notices the failure only when
+/// it first needs that segment.
 #[test]
 fn a_segment_whose_sync_fails_stops_the_node_at_once() {
     let disk = SimDisk::new();

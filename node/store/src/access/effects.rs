@@ -20,7 +20,8 @@ use crate::command::{Caller, Forbidden, Operation, Permission, ReleaseLock};
 use crate::position::Position;
 use crate::tables::lease_table::{LeaseTable, LockRequest};
 
-/// A caller and the state in which its operation takes effect.
+/// A caller's permissions and the store's state, for authorizing the keys and locks that an operation changes
+/// indirectly.
 pub(crate) struct Effects<'a> {
     table: &'a LeaseTable,
     access: &'a Access,

@@ -67,7 +67,7 @@ impl Token {
     }
 }
 
-/// Roles and tokens at one moment.
+/// A snapshot of the cluster's roles and access tokens.
 #[derive(Clone, Debug)]
 pub struct Access {
     roles: BTreeMap<String, Role>,
@@ -82,8 +82,8 @@ pub struct Access {
 #[derive(Debug, Default)]
 struct Member {
     roles: Vec<Arc<str>>,
-    /// The member's permissions. They are computed on first use, so that the cost of a role change does not depend on
-    /// the number of rules.
+    /// The role member's permissions. They are computed on first use, so that the cost of a role change does not depend
+    /// on the number of rules.
     rights: OnceLock<Arc<Rights>>,
 }
 
@@ -225,7 +225,7 @@ impl Access {
     }
 
     /// Returns whether the lock waiter that was queued by the log entry at `index` may still get the lock and write its
-    /// holder key.
+    /// holder key (the key that is set while it holds the lock).
     pub(crate) fn may_hold(&self, index: u64, request: &LockRequest, now_ms: u64) -> bool {
         let has_token = || match &request.token_id[..] {
             // A lock waiter cannot have presented a token that was added after the waiter was queued.
@@ -252,8 +252,8 @@ impl Access {
         self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_expired(now_ms))
     }
 
-    /// Sets or removes a role. Returns whether it existed, and its new row. Removing a built-in role only resets it:
-    /// `anonymous` loses its rules, and `admin` loses its members.
+    /// Sets or removes a role. Returns whether the role existed, and its new definition to store. Removing a built-in
+    /// role only resets it: `anonymous` loses its rules, and `admin` loses its members.
     pub(crate) fn put_role(&mut self, put: &PutRole) -> Result<(bool, Option<Role>), Limit> {
         let role = match (&put.role, &put.name[..]) {
             (None, ANONYMOUS) => Some(Role::default()),
@@ -315,7 +315,7 @@ impl<'a> Account<'a> {
         Some(Account { namespace, account })
     }
 
-    /// Returns the role members with a `*` that match this account.
+    /// Returns the wildcard patterns (with `*`) that match this Kubernetes service account in a role's member list.
     fn patterns(&self) -> [String; 3] {
         [(self.namespace, "*"), ("*", self.account), ("*", "*")]
             .map(|(namespace, account)| format!("{KUBERNETES}{namespace}/{account}"))
@@ -399,9 +399,9 @@ impl Spans {
 pub enum Scope<'a> {
     /// The permission is needed on at least one key, no matter which.
     Any,
-    /// A key, or the name of a lock.
+    /// The permission is needed on one key or lock name.
     One(&'a [u8]),
-    /// All keys in a half-open range. `None` means no upper bound.
+    /// The permission is needed on all keys in a half-open range. `None` means no upper bound.
     Range(&'a [u8], Option<&'a [u8]>),
 }
 
@@ -414,7 +414,7 @@ impl<'a> From<&'a Span> for Scope<'a> {
     }
 }
 
-/// All keys.
+/// The permission is needed on all keys.
 pub const ALL: Scope<'static> = Scope::Range(b"", None);
 
 impl Rights {

@@ -17,7 +17,7 @@ pub struct Caller {
     pub judged_at: u64,
 }
 
-/// A permission.
+/// A permission that a role can grant or an operation can require.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Permission {
@@ -25,7 +25,7 @@ pub enum Permission {
     Read = 0,
     /// Set and delete keys.
     Write = 1,
-    /// Use locks.
+    /// Acquire and release locks.
     Lock = 2,
     /// All permissions, including changing members, roles and tokens.
     Admin = 3,
@@ -50,7 +50,7 @@ pub struct Rule {
     /// The prefix of the keys and lock names that the rule covers. An empty prefix matches everything.
     #[prost(string, tag = "1")]
     pub prefix: String,
-    /// The granted permissions.
+    /// The permissions that the rule grants.
     #[prost(enumeration = "Permission", repeated, tag = "2")]
     pub can: Vec<i32>,
 }
@@ -112,7 +112,7 @@ pub struct AccessChanged {
 /// The caller lacks a permission. The command had no effect.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Forbidden {
-    /// The missing permission.
+    /// The permission that the caller lacks.
     #[prost(enumeration = "Permission", tag = "1")]
     pub can: i32,
     /// The first key or lock name on which the permission is needed.
@@ -124,7 +124,8 @@ pub struct Forbidden {
 }
 
 impl Forbidden {
-    /// Reports a missing permission on a key or lock whose name the caller may not learn. The range is empty.
+    /// Creates the error for a missing permission on a key or lock whose name the caller may not learn. The error
+    /// contains an empty key range in place of the name.
     pub fn undisclosed(can: Permission) -> Forbidden {
         Forbidden { can: can as i32, start: Bytes::new(), end: Some(Bytes::new()) }
     }

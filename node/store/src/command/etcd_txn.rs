@@ -10,7 +10,7 @@ use super::TxnItem;
 /// Comparisons and reads at an explicit revision see the state before the transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EtcdTxn {
-    /// The operations, in order.
+    /// The transaction's operations, in order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<EtcdOp>,
     /// Before the transaction runs, the store's revision is raised to at least this value, for clients that treat
@@ -22,7 +22,8 @@ pub struct EtcdTxn {
 /// One operation of an [`EtcdTxn`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EtcdOp {
-    /// The kind of operation. After decoding, `None` means that this build does not know it.
+    /// The kind of transaction operation. After decoding, `None` means that the kind is unknown to this version of
+    /// Balsa.
     #[prost(oneof = "EtcdOpKind", tags = "1, 2, 3, 4")]
     pub kind: Option<EtcdOpKind>,
 }
@@ -47,7 +48,7 @@ pub enum EtcdOpKind {
 /// A key, or a range of keys.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Span {
-    /// The first key.
+    /// The first key of the range, or the only key if the span has no end.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
     /// The exclusive end of the range. Empty means unbounded, and `None` means the single key `start`.
@@ -79,7 +80,7 @@ pub struct Select {
     /// The revision to read at, or 0 for the current state.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// The maximum number of items, or 0 for no limit.
+    /// The maximum number of keys that the range read returns, or 0 for no limit.
     #[prost(uint64, tag = "3")]
     pub limit: u64,
     /// Whether to return only the keys, without their values.
@@ -88,10 +89,10 @@ pub struct Select {
     /// Whether to return only the number of keys, without any items.
     #[prost(bool, tag = "5")]
     pub count_only: bool,
-    /// The field to sort by.
+    /// The field by which the range read sorts its results.
     #[prost(enumeration = "SortBy", tag = "6")]
     pub sort_by: i32,
-    /// The sort order.
+    /// The direction in which the range read sorts its results.
     #[prost(enumeration = "SortOrder", tag = "7")]
     pub order: i32,
     /// Selects only keys that were last changed at this revision or later. 0 disables the filter.
@@ -108,19 +109,19 @@ pub struct Select {
     pub created_to: i64,
 }
 
-/// The fields that items can be sorted by.
+/// The fields by which a range read can sort its results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortBy {
-    /// The key.
+    /// Sort by key.
     Key = 0,
-    /// The key's version.
+    /// Sort by the key's version.
     Version = 1,
-    /// The revision at which the key was created.
+    /// Sort by the revision at which the key was created.
     Created = 2,
-    /// The revision of the key's last change.
+    /// Sort by the revision of the key's last change.
     Revision = 3,
-    /// The value.
+    /// Sort by the key's value.
     Value = 4,
 }
 
@@ -128,7 +129,8 @@ pub enum SortBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortOrder {
-    /// No sort order was requested. Without a filter, only the first `limit + 1` keys are sorted, in ascending order.
+    /// No sort order was requested, so results are sorted in ascending order. Without a revision filter, the read takes
+    /// only the range's first `limit + 1` keys in key order, and sorts those by the requested field.
     Unsaid = 0,
     /// Ascending order, with the lowest value first.
     Ascending = 1,
@@ -139,10 +141,10 @@ pub enum SortOrder {
 /// Sets a key.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EtcdPut {
-    /// The key.
+    /// The key to set.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The value, byte for byte.
+    /// The key's new value, byte for byte.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
     /// The lease to attach the key to, or 0 for none.
@@ -203,13 +205,13 @@ pub struct Comparison {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Relation {
-    /// The field equals the operand.
+    /// The key's compared field equals the operand.
     Equal = 0,
-    /// The field is greater than the operand.
+    /// The key's compared field is greater than the operand.
     Greater = 1,
-    /// The field is less than the operand.
+    /// The key's compared field is less than the operand.
     Less = 2,
-    /// The field differs from the operand.
+    /// The key's compared field differs from the operand.
     NotEqual = 3,
 }
 
@@ -233,12 +235,13 @@ pub enum CompareTarget {
     Lease(i64),
 }
 
-/// Lease numbers below this limit are log indexes. They are exact as JSON numbers.
+/// The limit below which a lease number is a log index, namely that of the entry that granted the lease. Numbers below
+/// this limit (2^53) are exact in JSON.
 const INDEX_LIMIT: u64 = 1 << 53;
 const TOP_BIT: u64 = 1 << 63;
 
-/// Converts a lease number to the signed ID of etcd's API. Flipping the top bit of small numbers separates them from
-/// log indexes, so that an ID chosen by a client never collides with a number that the store assigns.
+/// Converts a lease number to the signed ID of etcd's API. Flipping the top bit of small IDs separates them from log
+/// indexes, so that an ID chosen by a client never collides with a number that the store assigns.
 pub fn lease_id(number: u64) -> i64 {
     flip_top_bit(number).cast_signed()
 }
@@ -263,7 +266,7 @@ pub struct EtcdTxnDone {
     /// The store's revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// One result for each operation.
+    /// One result for each operation of the transaction.
     #[prost(message, repeated, tag = "2")]
     pub results: Vec<EtcdOpResult>,
 }
@@ -274,12 +277,12 @@ pub struct EtcdOpResult {
     /// The store's revision after this operation; 0 for conditionals.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The kind of result. After decoding, `None` means that this build does not know it.
+    /// The kind of operation result. After decoding, `None` means that the kind is unknown to this version of Balsa.
     #[prost(oneof = "EtcdOpResultKind", tags = "2, 3, 4, 5")]
     pub kind: Option<EtcdOpResultKind>,
 }
 
-/// The kinds of result.
+/// The kinds of result that a transaction's operation can have.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum EtcdOpResultKind {
     /// The result of a read.
@@ -291,7 +294,7 @@ pub enum EtcdOpResultKind {
     /// The keys were deleted.
     #[prost(message, tag = "4")]
     Delete(EtcdDeleteDone),
-    /// The results of the chosen branch.
+    /// The results of the branch that a conditional operation ran.
     #[prost(message, tag = "5")]
     Choose(ConditionalDone),
 }
@@ -321,10 +324,10 @@ pub struct EtcdPutDone {
 /// The keys were deleted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EtcdDeleteDone {
-    /// The number of keys that existed.
+    /// The number of keys that existed in the range and were deleted.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
-    /// The previous values, if requested.
+    /// The deleted keys' previous values, if requested.
     #[prost(message, repeated, tag = "2")]
     pub previous: Vec<TxnItem>,
 }
@@ -332,10 +335,10 @@ pub struct EtcdDeleteDone {
 /// The result of a [`Conditional`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConditionalDone {
-    /// Whether all comparisons held.
+    /// Whether all comparisons of the conditional operation held.
     #[prost(bool, tag = "1")]
     pub held: bool,
-    /// One result for each operation that was run.
+    /// One result for each operation in the branch that was run.
     #[prost(message, repeated, tag = "2")]
     pub results: Vec<EtcdOpResult>,
 }
@@ -343,7 +346,7 @@ pub struct ConditionalDone {
 /// The result of a rejected transaction or lease grant. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rejection {
-    /// The reason for the rejection.
+    /// The reason why the transaction or lease grant was rejected.
     #[prost(enumeration = "RejectReason", tag = "1")]
     pub why: i32,
 }
@@ -352,7 +355,7 @@ pub struct Rejection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum RejectReason {
-    /// A put keeps the value or lease of a key that does not exist.
+    /// A put asks to keep a key's current value or lease, but the key does not exist.
     NoKey = 0,
     /// A requested revision has been compacted.
     Compacted = 1,
@@ -395,8 +398,8 @@ impl EtcdTxn {
         self.any(|kind| matches!(kind, EtcdOpKind::Put(_) | EtcdOpKind::Delete(_)))
     }
 
-    /// Returns the keys that the operations access, if they are a few single keys at the current revision. Such operations are
-    /// cheap.
+    /// Returns the keys that the transaction accesses, if it only accesses a few single keys at the current revision,
+    /// which makes it cheap to run.
     pub fn few_keys(&self) -> Option<Vec<&Bytes>> {
         const KEYS_MAX: usize = 8;
         fn single(span: &Span) -> Option<&Bytes> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 /// Grants a lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GrantLease {
-    /// The time to live, in milliseconds of cluster time.
+    /// The lease's time to live, in milliseconds of cluster time.
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
     /// The lease's number, which must satisfy [`super::is_client_lease_id`], or 0 to use the log entry's index.
@@ -87,7 +87,7 @@ pub struct LeaseActive {
     /// The lease's number.
     #[prost(uint64, tag = "1")]
     pub lease: u64,
-    /// The time to live from now, in milliseconds of cluster time.
+    /// The lease's time to live from now, in milliseconds of cluster time.
     #[prost(uint64, tag = "2")]
     pub ttl_ms: u64,
 }
@@ -134,7 +134,7 @@ pub struct Expired {
 /// A lock request was added to the lock's queue. The first request in the queue holds the lock.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockQueued {
-    /// The fencing token.
+    /// The lock request's fencing token.
     #[prost(uint64, tag = "1")]
     pub token: u64,
     /// The lease that the lock request is attached to.
@@ -162,7 +162,7 @@ pub struct LockBusy {
 /// A lock was released, or a waiting request was withdrawn.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LockReleased {
-    /// Whether the lock request existed.
+    /// Whether the lock request to release existed.
     #[prost(bool, tag = "1")]
     pub released: bool,
     /// Whether the released request held the lock, as opposed to waiting for it.
@@ -176,7 +176,7 @@ pub struct LockReleased {
 /// A resource limit was reached. The command had no effect.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LimitReached {
-    /// The limit that was reached.
+    /// The resource limit that was reached.
     #[prost(enumeration = "Limit", tag = "1")]
     pub limit: i32,
 }
@@ -185,14 +185,14 @@ pub struct LimitReached {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Limit {
-    /// The number of leases.
+    /// The limit on the number of leases.
     Leases = 0,
-    /// The number of keys that are attached to a lease.
+    /// The limit on the number of keys that are attached to a lease.
     LeasedKeys = 1,
-    /// The number of requests in all lock queues together.
+    /// The limit on the number of requests in all lock queues together.
     Locks = 2,
-    /// The number of roles.
+    /// The limit on the number of roles.
     Roles = 3,
-    /// The number of access tokens.
+    /// The limit on the number of access tokens.
     Tokens = 4,
 }
