@@ -39,7 +39,8 @@ pub struct ServeArgs {
     #[command(flatten)]
     pub settings: Settings,
     /// Former name of --client-threads, which takes precedence if both are set
-    // The former name needs its own argument, because clap has no aliases for environment variables.
+    // The former name of `--client-threads` needs its own argument, because clap has no aliases for environment
+    // variables.
     #[arg(long, env = "BALSA_DOOR_THREADS", value_name = "N", help_heading = "Deprecated options")]
     #[arg(value_parser = parser::<usize>("door_threads"))]
     pub door_threads: Option<usize>,

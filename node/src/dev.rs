@@ -373,7 +373,7 @@ async fn next_end(nodes: &mut [Node]) -> (usize, String) {
 async fn stop(nodes: &mut [Node]) {
     for node in nodes.iter().filter(|node| !node.ended) {
         if let Some(pid) = node.child.id().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())) {
-            // Ignore errors, because the node may have exited already.
+            // Ignore errors from signalling the node, because it may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
     }

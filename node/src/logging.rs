@@ -19,7 +19,7 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The queue for log lines. It is set only if writing to standard error may block.
+/// The queue for log lines, which is created only if writing to standard error may block.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
 /// Installs the global `tracing` subscriber with the configured format and filter.

@@ -116,7 +116,7 @@ fn main() -> ExitCode {
 fn exit_with_usage(error: &clap::Error) -> ! {
     let text = error.to_string();
     let shown = masked(&text);
-    // Ignore write errors: if the output is closed, the exit code still reports the failure.
+    // Ignore errors from printing the message: if the output is closed, the exit code still reports the failure.
     let _ = match (shown == text, error.use_stderr()) {
         (true, _) => error.print(),
         (false, true) => write!(std::io::stderr(), "{shown}"),

@@ -23,7 +23,7 @@ pub struct Ready {
     pub apply: Vec<Entry>,
     /// Linearizable reads that a quorum has confirmed. Serve each one after the state machine has applied its `index`.
     pub reads_confirmed: Vec<ReadConfirmed>,
-    /// Reads that cannot be confirmed because this node lost leadership. Retry them on the new leader.
+    /// Linearizable reads that cannot be confirmed because this node lost leadership. Retry them on the new leader.
     pub reads_dropped: Vec<ReadId>,
     /// Followers that need a snapshot. Stream one to each, then report with [`crate::Raft::handle_snapshot_sent`].
     pub snapshots_wanted: Vec<NodeId>,
@@ -106,7 +106,7 @@ pub struct ReadId(pub u64);
 /// A read for which a quorum of voters confirmed this node's leadership after the read arrived (ReadIndex, thesis 6.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadConfirmed {
-    /// The ID that the caller chose when it started the read.
+    /// The ID that the caller chose when it started the linearizable read.
     pub id: ReadId,
     /// The read index: the state machine must apply this index before it serves the read.
     pub index: Index,

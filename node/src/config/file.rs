@@ -146,7 +146,7 @@ pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     })
 }
 
-/// Parses `text` into `value`. Fails if the text is invalid or the setting is already set.
+/// Parses `text` and stores it as the setting's `value`. Fails if the text is invalid or the setting is already set.
 pub(super) fn put<T: Value>(
     setting: &'static str,
     value: &mut Option<T>,

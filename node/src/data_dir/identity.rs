@@ -21,7 +21,8 @@ pub struct Identity {
     pub cluster: Option<ClusterId>,
     /// This node's ID.
     pub node: NodeId,
-    /// The node's member slot, or `None` if it is joining and lets the cluster assign one.
+    /// The node's member slot (its numbered position in the cluster), or `None` if it is joining and lets the cluster
+    /// assign one.
     pub slot: Option<u32>,
     /// The cluster's initial members if this node took part in bootstrap; empty if it joined later.
     pub founders: Vec<InitialMember>,
@@ -35,7 +36,7 @@ pub struct Identity {
     pub begun: bool,
     /// Whether the node is known to have been removed from its cluster. If so, this identity must never be used again.
     pub removed: bool,
-    /// The slots and peer addresses of the other members at the time of this node's removal, used to rejoin the
+    /// The member slots and peer addresses of the other members at the time of this node's removal, used to rejoin the
     /// cluster.
     pub members: Vec<(u32, String)>,
 }

@@ -90,7 +90,7 @@ impl DataDirLock {
 impl Drop for DataDirLock {
     fn drop(&mut self) {
         if let Some(path) = &self.pid_file {
-            let _ = std::fs::remove_file(path); // a leftover PID file is tolerated, as after a kill
+            let _ = std::fs::remove_file(path); // if deleting fails, the PID file stays, as after a kill
         }
         if rustix::process::geteuid().is_root()
             && let Err(error) = leave_to_owner(&self.folder)

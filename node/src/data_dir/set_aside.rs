@@ -48,7 +48,7 @@ pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Id
     Ok(own)
 }
 
-/// Returns the directory that holds the set-aside data of the member `removed`.
+/// Returns the subdirectory that keeps the old data of the removed member `removed`.
 pub fn kept_in(folder: &DiskDir, removed: NodeId) -> DiskDir {
     DiskDir { disk: folder.disk.clone(), path: folder.path.join(format!("{PREFIX}{:016x}", removed.0)) }
 }

@@ -51,7 +51,7 @@ impl Call {
         Call { context, port_offset, needs_leader, has_written: AtomicBool::new(false) }
     }
 
-    /// Starts another call by the same caller, for the next request on a stream.
+    /// Creates the call state for the next request on a gRPC stream, with the same caller as the stream.
     pub(super) fn next_request(&self) -> Call {
         Call::new(self.context.next_request(), self.port_offset, self.needs_leader)
     }

@@ -75,7 +75,7 @@ pub async fn serve(
     service::listen(listener, service, api, spawn, shutdown).await;
 }
 
-/// Runs the tasks of HTTP/2 streams on the same threads as connections.
+/// An executor that runs the tasks of HTTP/2 streams on the threads that serve client connections.
 #[derive(Clone)]
 struct SpawnExecutor(Spawn);
 
@@ -137,8 +137,8 @@ impl ConnectionHandler for EtcdApi {
             sleep(limits.idle_timeout).await;
             !is_used.load(Ordering::Relaxed)
         };
-        // GOAWAY cannot lose a request, so HTTP/2 clients are sent to other nodes as soon as shutdown begins. HTTP/1.1
-        // connections stay open until the node drains.
+        // An HTTP/2 GOAWAY frame cannot lose a request, so HTTP/2 clients are told to reconnect elsewhere as soon as
+        // shutdown begins. HTTP/1.1 connections stay open until the node drains.
         let mut leaving = state.clone();
         let http2_leaves = async {
             is_http2.notified().await;

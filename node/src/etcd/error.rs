@@ -208,7 +208,7 @@ impl EtcdError {
 #[derive(Serialize)]
 pub(super) struct ErrorBody {
     code: i32,
-    /// Balsa's own explanation of an access error.
+    /// Balsa's explanation of an authentication or authorization error, in addition to etcd's message.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
     message: String,

@@ -61,7 +61,7 @@ fn single_result(done: EtcdTxnDone) -> Result<(u64, EtcdOpResultKind), EtcdError
 pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, EtcdError> {
     let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
     let put = write(&call, EtcdTxn::of([EtcdOpKind::Put(step_put(request)?)]), size).await;
-    // Outside of transactions, etcd reports a missing lease before a missing key.
+    // When a put outside a transaction refers to both a missing lease and a missing key, etcd reports the lease.
     let lacks_lease = |error: &EtcdError| {
         *error == RejectReason::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
     };
@@ -124,8 +124,8 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
     // etcd keeps the compaction revision readable and watchable, so the store must discard one revision less.
     let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
     let revision = kept.ok_or(EtcdError::from(RejectReason::Compacted))?;
-    // Send the compaction even if its revision is already compacted: the command postpones automatic compaction, so
-    // that the client's next compaction is not too late as well.
+    // Propose the compaction even if its revision is already compacted: the command postpones automatic compaction,
+    // which would otherwise also overtake the client's next compaction request.
     let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
         CommandResult::Compacted(_) if is_late => Err(RejectReason::Compacted.into()),
@@ -177,7 +177,8 @@ fn returns_values(steps: &EtcdTxn) -> bool {
     returns
 }
 
-/// Returns the largest `size` among the puts in all branches, or 0 if there are none.
+/// Applies `size` to every put in all branches of a transaction, and returns the largest result, or 0 if there is no
+/// put.
 fn largest_put(steps: &EtcdTxn, size: impl Fn(&EtcdPut) -> usize) -> usize {
     let mut largest = 0;
     steps.each(&mut |step| {
@@ -266,7 +267,8 @@ fn step(op: RequestOp) -> Result<EtcdOpKind, EtcdError> {
         RequestOp { request_delete_range: Some(delete), .. } => EtcdOpKind::Delete(step_delete(delete)?),
         RequestOp { request_put: Some(put), .. } => EtcdOpKind::Put(step_put(put)?),
         RequestOp { request_range: Some(range), .. } => EtcdOpKind::Read(select(&range)?),
-        _ => return Err(EtcdError::invalid("key not found")), // etcd's error for an empty operation
+        // An empty operation gets the same error as in etcd: "key not found".
+        _ => return Err(EtcdError::invalid("key not found")),
     })
 }
 

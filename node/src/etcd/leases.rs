@@ -107,7 +107,8 @@ async fn keep_one(
     request: LeaseRequest,
 ) -> Result<LeaseKeepAliveResponse, EtcdError> {
     if call.context.caller.name() != stream.context.caller.name() {
-        // The token is no longer valid. As an anonymous caller, the client would be told that its lease is gone.
+        // The stream's token is no longer valid. Report the invalid token, because a renewal as an anonymous caller
+        // would tell the client that its lease is gone.
         return Err(EtcdError::invalid_token());
     }
     call.ensure_revision().await?;

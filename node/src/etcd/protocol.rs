@@ -38,7 +38,7 @@ const PREFIX_BYTES: usize = 5;
 /// one packet.
 const HEAD_WAIT: Duration = Duration::from_millis(50);
 
-/// The requests or responses of a stream.
+/// The requests or responses of a streaming etcd call.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
 /// An etcd message that can be encoded both as Protocol Buffers and as JSON.
@@ -139,7 +139,7 @@ impl Protocol {
     /// memory budget for responses is exhausted, and the client reconnects.
     pub(super) async fn stream_response<A: Message>(self, call: &Call, responses: Messages<A>) -> Response {
         let mut responses = responses.peekable();
-        // After the timeout, the response headers are sent without a message.
+        // If no message is ready within `HEAD_WAIT`, the response headers are sent without one.
         let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await;
         self.response(match self {
             Protocol::Grpc => {

@@ -277,7 +277,8 @@ impl Route {
         self.service.check_origin(headers)?;
         let mut credentials = call::credentials(headers, client.certificate_name.as_deref());
         if !self.needs_permission {
-            // A client still sends its expired token when it requests a new one. Rejecting that would make it retry forever.
+            // A client still sends its expired token when it requests a new one. Rejecting that request would make the
+            // client retry forever.
             credentials.authorization = None;
         }
         context.authenticate(&credentials).await?;

@@ -42,7 +42,8 @@ fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
     if fits { Ok(()) } else { Err(EtcdError::invalid("too many operations in txn request")) }
 }
 
-/// Counts the comparisons and operations in a transaction. Returns `None` if it exceeds `width` or `depth`.
+/// Counts the comparisons and operations in a transaction. Returns `None` if it has more than `width` comparisons or
+/// operations in a branch, or is nested deeper than `depth`.
 fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     let widths = [txn.compare.len(), txn.success.len(), txn.failure.len()];
     let (width, depth) = (width.checked_sub(*widths.iter().max()?)?, depth.checked_sub(1)?);

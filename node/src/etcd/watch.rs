@@ -70,7 +70,7 @@ struct Session {
     next_id: i64,
     news: ChangedWatches,
     head: Receiver<Head>,
-    /// The watch hub's state when it last woke all watches.
+    /// The state of the watch hub (which distributes changes to watches) when it last woke all watches of this stream.
     seen: Head,
     /// When all watches were last sent a progress notification to stay ahead of age-based history compaction.
     refreshed: Instant,
@@ -104,7 +104,8 @@ impl Session {
                 // failover of the other watches.
                 Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.remove(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
-                // Cancel the watch as if its revision were compacted, which makes the client list the keys again.
+                // The revision's events are too large to send. Cancel the watch as if that revision were compacted,
+                // which makes the client list the keys again.
                 Some(Step::TooLarge(id, revision)) => self.cancel(id, revision + 1, ""),
                 None if self.requests.is_done() && self.watches.is_empty() => break,
                 None if self.ending.is_some() => self.finish()?,
@@ -114,8 +115,8 @@ impl Session {
         Ok(self.responses.pop_front())
     }
 
-    /// Begins a round of serving the stream's watches, and takes a client request if there is one. Waits for new work
-    /// if the round has none.
+    /// Begins a round (one pass over the stream's watches that have something to send), and takes a client request if
+    /// there is one. Waits for new work if the round has none.
     async fn begin_round(&mut self) -> Result<(), EtcdError> {
         while let Some(Some(ids)) = self.news.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
@@ -140,7 +141,7 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a change in the watch hub's state that concerns all watches.
+    /// Handles a notification from the watch hub that concerns all watches, such as shutdown or the loss of the leader.
     fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
@@ -170,8 +171,8 @@ impl Session {
         }
     }
 
-    /// Begins the last round of responses on a stream that is ending, or returns the stream's error once that round is
-    /// over.
+    /// Begins the last pass over the watches of a stream that is ending, or returns the error that ends the stream once
+    /// that pass is over.
     fn finish(&mut self) -> Result<(), EtcdError> {
         if let Some(ending) = self.ending.take_if(|ending| ending.has_last_round_begun) {
             return Err(ending.error);
@@ -250,7 +251,8 @@ impl Session {
     /// sending them.
     fn reauthorize(&mut self) -> Result<(), EtcdError> {
         if self.call.context.caller.has_expired() {
-            return Err(EtcdError::stopped()); // The client may have a newer token by now, so make it reconnect.
+            // The client's token has expired. Make the client reconnect, because it may have a newer token by now.
+            return Err(EtcdError::stopped());
         }
         if self.call.context.caller.is_authorized_at(self.call.context.view().position().access) {
             return Ok(());

@@ -41,7 +41,8 @@ pub(super) struct Activity {
     since_ms: AtomicU64,
     /// Whether the URL of the current request contains a `#`.
     has_fragment: AtomicBool,
-    /// Whether the headers of a watch response have been sent, so that the relay can take over the connection.
+    /// Whether the headers of a watch response have been sent, so that the relay (which streams the body without hyper)
+    /// can take over the connection.
     head: Arc<HeadState>,
     /// Whether a request is waiting for the client to disconnect, and whether the client has done so: [`UNMONITORED`],
     /// [`MONITORED`] or [`DISCONNECTED`].
@@ -65,7 +66,7 @@ impl Activity {
         }
     }
 
-    /// Returns the tracker of whether a watch response's headers have been sent.
+    /// Returns the shared flag that records whether a watch response's headers have been sent.
     pub(super) fn head(&self) -> &Arc<HeadState> {
         &self.head
     }
@@ -84,7 +85,7 @@ impl Activity {
     pub(super) fn set(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
         if phase != Phase::Responding {
-            // The responding phase is not timed, because each request has its own deadline.
+            // No timer runs while the connection is responding, because each request has its own deadline.
             self.since_ms.store(self.now_ms(), Ordering::Relaxed);
         }
         self.disconnect.store(UNMONITORED, Ordering::Relaxed);
@@ -133,8 +134,8 @@ fn begins_with_fragment(bytes: &[u8]) -> bool {
     line.contains(&b'#') && line.windows(8).any(|end| end == b" HTTP/1.")
 }
 
-/// Hyper reads nothing while it waits for a response, so [`TrackedStream`] checks for a client disconnect instead, but
-/// only for requests that wait for one.
+/// Hyper reads nothing from the connection while a handler runs, so [`TrackedStream`] checks for a client disconnect
+/// instead, but only while a request is waiting for a disconnect.
 impl Disconnect for Activity {
     async fn disconnected(&self) {
         poll_fn(|_| match self.disconnect.fetch_max(MONITORED, Ordering::Relaxed) {

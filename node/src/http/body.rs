@@ -38,7 +38,7 @@ pub(super) enum BodyError {
     /// The body is not the expected JSON.
     #[error("the body must be {expected}: {why}")]
     Json {
-        /// The expected shape of the body.
+        /// A description of the JSON that the request body should contain.
         expected: &'static str,
         /// The JSON parser's error message.
         why: String,
@@ -46,7 +46,7 @@ pub(super) enum BodyError {
     /// The body has a field that this endpoint does not support.
     #[error("the body must be {expected}: {why}")]
     UnknownField {
-        /// The expected shape of the body.
+        /// A description of the JSON that the request body should contain.
         expected: &'static str,
         /// The JSON parser's error message, which names the unknown field.
         why: String,

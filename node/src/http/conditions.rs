@@ -22,9 +22,9 @@ pub(super) enum ConditionError {
     Unsupported {
         /// The name of the unsupported header.
         header: HeaderName,
-        /// The requests that do not support the header, for the error message.
+        /// A description of the requests that do not support the conditional header, for the error message.
         on: &'static str,
-        /// The alternative that the error message suggests.
+        /// What to use instead of the unsupported conditional header, for the error message.
         instead: &'static str,
     },
     /// The request has both `If-Match` and `If-None-Match`, or one of them twice.
@@ -84,7 +84,7 @@ pub(super) enum Evaluation {
 }
 
 impl ReadConditions {
-    /// Compares the conditions with the revision of the key.
+    /// Compares a read's `If-Match` and `If-None-Match` conditions with the revision of the key.
     pub(super) fn evaluate(&self, revision: u64) -> Evaluation {
         let has = |tags: &Tags| tags.any || tags.revisions.contains(&revision);
         if self.if_match.as_ref().is_some_and(|tags| !has(tags)) {
@@ -94,7 +94,7 @@ impl ReadConditions {
     }
 }
 
-/// Parses the conditions of a read of a key.
+/// Parses the `If-Match` and `If-None-Match` headers of a single-key read.
 pub(super) fn for_read(headers: &HeaderMap) -> Result<ReadConditions, ConditionError> {
     Ok(ReadConditions {
         if_match: tags(headers, IF_MATCH, Comparison::Strong)?,
@@ -266,7 +266,7 @@ mod tests {
             (&[("if-none-match", " \"1\" ,, W/\"12\",")], NotModified),
             (&[("if-none-match", "\"1\""), ("if-none-match", "\"12\"")], NotModified),
             (&[("if-none-match", "\"1\", \"2\"")], Send),
-            // Entity tags from other servers, and Balsa's tags as a compressing proxy rewrites them.
+            // Entity tags from other servers, and Balsa's own tags after a compressing proxy has rewritten them.
             (&[("if-none-match", "\"12-gzip\"")], Send),
             (&[("if-none-match", "\"a, \", \"12\"")], NotModified),
             (&[("if-none-match", "\"012\", \"\"")], Send),

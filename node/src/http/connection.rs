@@ -37,7 +37,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// Maximum size of a request line and its headers, in bytes: enough for the longest key, percent-encoded, and many
 /// headers.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
-/// How many bytes of a request are examined on a connection that exceeds the connection limit.
+/// How many bytes of a request are read before responding, on a connection that exceeds the connection limit.
 const REJECT_READ_BYTES: usize = 1024;
 
 /// Serves the HTTP API on `listener` until `shutdown` resolves and the requests in flight have finished.
@@ -55,7 +55,7 @@ pub async fn serve(
 enum Event {
     /// The connection has ended.
     Ended,
-    /// The headers of a watch response have been sent, so the relay can take over the connection.
+    /// The headers of a watch response have been sent, so the body can now be streamed without hyper.
     HeadSent,
     /// The periodic check of the connection's timeouts is due.
     Tick,
@@ -67,7 +67,8 @@ impl ConnectionHandler for HttpApi {
     const PROTOCOLS: Protocols = Protocols::Http1;
 
     async fn serve(&self, mut connection: Connection) {
-        // Box the future so that its memory is freed when a watch takes over the connection.
+        // Box hyper's connection future, so that its memory is freed when the connection starts to stream a watch
+        // without hyper.
         let Some(handover) = Box::pin(self.serve_requests(&mut connection)).await else { return };
         let Connection { stream, state } = &mut connection;
         tokio::select! {
@@ -94,7 +95,7 @@ impl ConnectionHandler for HttpApi {
 
 impl HttpApi {
     /// Serves requests with hyper until the connection ends, or until the headers of a watch response have been sent
-    /// and the relay takes over.
+    /// and `relay` takes over to stream its body.
     async fn serve_requests(&self, connection: &mut Connection) -> Option<Handover> {
         let Connection { stream, state } = connection;
         let limits = &self.service.connection_limits;

@@ -88,8 +88,8 @@ pub(super) enum HttpError {
     Metrics(String),
 }
 
-/// Renders the error without a write outcome. The error is also attached to the response, so that the middleware can
-/// record it and add the outcome for a write.
+/// Renders the error without the field that says whether a write was applied. The error is also attached to the
+/// response, so that the middleware can record it and add that field for a write.
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = self.to_response(None);
@@ -108,7 +108,8 @@ impl HttpError {
     pub(super) fn outcome(&self) -> Outcome {
         match self {
             HttpError::Service(
-                // An earlier attempt may have held the lock, or may have been applied.
+                // With these errors the write's outcome is unknown: an earlier attempt may have held the lock, or may
+                // have been applied.
                 Error::LockLost { replayed: true }
                 | Error::SessionExpired
                 | Error::Admin(AdminError::Unknown { .. })

@@ -13,12 +13,13 @@ use serde::Serialize;
 use std::borrow::Cow;
 use std::ops::Bound;
 
-/// Maximum number of keys that are counted in one folder.
+/// Maximum number of keys that a listing counts in one folder (common key prefix).
 const FOLDER_COUNT_MAX: usize = 1_000;
-/// Maximum number of keys that are counted for one response. Past this limit, only the first key of each folder is
-/// counted.
+/// Maximum number of keys that one listing counts across all its folders (common key prefixes). Past this limit, only
+/// the first key of each folder is counted.
 const COUNTED_MAX: usize = 50_000;
-/// Maximum number of keys that a listing reads at a time while it encounters no folder.
+/// Maximum number of keys that a listing reads from the store at a time, as long as it finds no folder (common key
+/// prefix).
 const STEP_MAX: usize = 256;
 /// The byte that is appended to a folder's name in a pagination cursor, to continue after all keys in the folder.
 const AFTER_FOLDER: u8 = 0xFF;
@@ -44,10 +45,10 @@ impl Level {
 #[derive(Default)]
 pub(super) struct Listing {
     items: Vec<(Bytes, Value)>,
-    /// Each folder, the number of its keys, and whether it has more than were counted.
+    /// Each folder (common key prefix), the number of its keys, and whether it has more keys than were counted.
     folders: Vec<(Bytes, usize, bool)>,
     more: bool,
-    /// The position after which the next page continues.
+    /// The position after which the next page of the listing continues.
     last: Option<Bytes>,
 }
 
@@ -86,8 +87,8 @@ pub(super) fn list(
                 continue;
             };
             let end = end_of_prefix(&folder);
-            // Count only the part of the folder that is inside the range: the caller may not be allowed to read the
-            // rest.
+            // Count only the folder's keys that are inside the requested key range: the caller may not be allowed to
+            // read the rest.
             let begins = match scan.start {
                 Bound::Included(start) | Bound::Excluded(start) if *start > folder[..] => scan.start,
                 _ => Bound::Included(&folder[..]),
@@ -106,7 +107,7 @@ pub(super) fn list(
             from = Bound::Excluded(after_folder);
             listing.folders.push((folder, count.keys, count.more));
             jumped = true;
-            break; // the remaining keys of this page may be in the folder that was just skipped
+            break; // the remaining keys of this batch may belong to the folder just skipped
         }
         if !jumped && !page.more {
             return Ok(listing);

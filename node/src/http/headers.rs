@@ -18,8 +18,8 @@ const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(header::IDEMPOT
 /// Tells caches that the representation depends on `Accept`.
 pub(super) const VARY_ACCEPT: [(HeaderName, HeaderValue); 1] = [(VARY, HeaderValue::from_static("Accept"))];
 
-/// The `Balsa-Revision` header: the revision of the response. [`StatusHeaders::add_to`] raises it to the node's
-/// revision.
+/// The `Balsa-Revision` header: the store revision that a response reflects. [`StatusHeaders::add_to`] raises it to the
+/// node's current revision if that is higher.
 pub(super) struct Revision(pub(super) u64);
 
 /// The `ETag` header, which holds the revision of a key.

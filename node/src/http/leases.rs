@@ -112,7 +112,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let mut keys = context.read_history(move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;
     let may_read = |key: &Bytes| rights.check(Permission::Read, Scope::One(key)).is_ok();
     if is_own.is_none() && !keys.iter().all(may_read) {
-        return Err(no_lease().into()); // the lease has no owner, and has keys that the caller may not read
+        // Report "not found": no caller owns the lease, and it has keys that this caller may not read.
+        return Err(no_lease().into());
     }
     let more = keys.len() > LIST_MAX;
     keys.truncate(LIST_MAX);

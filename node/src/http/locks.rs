@@ -56,8 +56,8 @@ pub(super) async fn acquire(
     let wait = Duration::from_millis(command.wait_ms);
     let is_resumable = request_id.is_some();
     let (applied, replayed) = context.write(request_id, Operation::AcquireLock(command)).await?;
-    // Release the write permit before waiting: lock waiters are limited by the size of the lock queues, not by write
-    // admission control.
+    // Release the write's admission permit before waiting for the lock: lock waiters are limited by the size of the
+    // lock queues, not by write admission control.
     drop((permit, request, body));
     let CommandResult::LockQueued(entry) = applied else {
         return Err(Error::from_reply(applied, replayed).into());
@@ -70,7 +70,8 @@ pub(super) async fn acquire(
         is_resumable,
         replayed,
     };
-    // A request that did not arrive on a client connection gets a placeholder, which never reports a disconnect.
+    // A request that did not arrive on a client connection gets a placeholder connection state, which never reports a
+    // disconnect.
     let client = connection
         .map_or_else(|| Arc::new(Activity::new(context.trace.connection)), |Extension(activity)| activity);
     waiter.acquire(&*client).await?;

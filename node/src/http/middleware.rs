@@ -48,7 +48,8 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     response
 }
 
-/// Runs the handler and completes its response. Also returns the error behind an error response.
+/// Runs a request's handler and post-processes its response. For an error response, also returns the error that caused
+/// it.
 async fn run(service: &Service, mut request: Request, next: Next) -> (Response, Option<Arc<HttpError>>) {
     let is_write = !matches!(*request.method(), Method::GET | Method::HEAD);
     let unread = receive::recover_unread(&mut request);

@@ -68,7 +68,8 @@ impl Span {
             .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
     }
 
-    /// Returns the rest of the range from `first`, its first existing key. The result is empty if `first` is `None`.
+    /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty if
+    /// `first` is `None`.
     fn beginning_at(self, first: Option<Bytes>) -> Span {
         match first {
             Some(key) => Span { start: key, end: self.end },
@@ -237,8 +238,8 @@ pub(super) async fn delete(
     Err(Error::UnexpectedReply.into())
 }
 
-/// Moves the start of the range to its first existing key if that key took long to find, because many keys before it
-/// were deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
+/// Moves the start of a range delete to the range's first existing key if that key took long to find, because many keys
+/// before it were deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
 async fn skip_tombstones(context: &RequestContext, span: Span) -> Result<Span, Error> {
     let over = Scope::Range(&span.start, span.end.as_deref());
     context.authorize(Permission::Write, over).await?;
@@ -256,7 +257,8 @@ async fn skip_tombstones(context: &RequestContext, span: Span) -> Result<Span, E
     context.read_history(find).await
 }
 
-/// Returns the request ID for a later batch of a range delete: an idempotency key that no client can send.
+/// Returns the request ID for a batch of a range delete after the first batch: an idempotency key that no client can
+/// send.
 fn batch_request_id(request: &RequestId, batch: u64) -> RequestId {
     let (name, fingerprint) = match request {
         _ if batch == 0 => return request.clone(),

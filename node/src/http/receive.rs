@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
-/// How much of a rejected request's body is still read, in bytes, and for how long.
+/// Limits on reading and discarding the body of a rejected request: a number of bytes and a time.
 const DRAIN_BYTES: u64 = 16 << 20;
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
@@ -96,8 +96,8 @@ async fn read(
             if bytes > limit_bytes {
                 return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
             }
-            // Without a `Content-Length`, memory is reserved in steps, because most bodies are far smaller than the
-            // limit.
+            // Without a `Content-Length`, memory for the body is reserved incrementally, because most bodies are far
+            // smaller than the size limit.
             let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
             let capacity = capacity.clamp(bytes, limit_bytes);
             if bytes > SMALL_BYTES {

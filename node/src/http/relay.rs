@@ -24,11 +24,11 @@ const WRITE_BYTES: usize = 32 << 10;
 /// Maximum number of body frames in one write to a watcher's connection.
 const WRITE_FRAMES: usize = 64;
 
-/// A response extension that makes the relay, instead of hyper, send a long-lived streaming body.
+/// A response extension that marks a long-lived streaming body to be written by this module instead of hyper.
 #[derive(Clone, Copy)]
 pub(super) struct Relayed;
 
-/// A response body that the relay has taken over from hyper.
+/// A streaming response body that this module has taken over from hyper.
 pub(super) struct Handover {
     body: BodyDataStream,
     /// Whether the response headers announced chunked encoding.
@@ -72,7 +72,8 @@ pub(super) fn take(response: &mut Response, head: &Arc<HeadState>, is_chunked: b
     Some(Handover { body: body.into_data_stream(), is_chunked })
 }
 
-/// Sends the body until it ends, the client disconnects, or the client reads nothing for `write_timeout`.
+/// Sends a watch's response body until it ends, the client disconnects, or the client reads nothing for
+/// `write_timeout`.
 pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_timeout: Duration) {
     let Handover { mut body, is_chunked } = handover;
     let mut scratch = [0; 64];
@@ -99,7 +100,7 @@ pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_ti
                 }
                 stream.shutdown().await?;
             }
-            stream.flush().await?; // TLS may buffer the last record
+            stream.flush().await?; // flush, because TLS may buffer the last record
             std::io::Result::Ok(())
         };
         // A client that stops reading is disconnected, and can resume its watch from the last event that it received.

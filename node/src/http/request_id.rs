@@ -99,7 +99,8 @@ pub(super) fn reject(headers: &HeaderMap) -> Result<(), RequestIdError> {
 }
 
 impl RequestIdHeader {
-    /// Combines the header with the request's fingerprint into the request ID that is stored in the Raft log.
+    /// Combines the `Idempotency-Key` or `Balsa-Session` header with the request's fingerprint into the request ID that
+    /// is stored in the Raft log.
     pub(super) fn into_request_id(
         self,
         method: &Method,
@@ -224,7 +225,7 @@ mod tests {
             assert_eq!(one.len(), 16);
             assert!(!all[at + 1..].contains(one), "{at}");
         }
-        // The fingerprint is stored on disk, so its definition must never change.
+        // A request's fingerprint (hash) is stored on disk, so its definition must never change.
         assert_eq!(hex(&all[0]), "54be5672e0e2a2942c15c9c8726fb5e1");
         // The server's address and the `Host` header do not affect the fingerprint.
         let again = fingerprint(&parts("PUT", "http://other:3000/a", &[json[0], ("host", "h")]), b"1");

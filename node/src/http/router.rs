@@ -79,8 +79,8 @@ impl HttpApi {
 fn router(service: &Arc<Service>) -> Router {
     let endpoint = |route, handlers: MethodRouter<RouteState>| -> MethodRouter {
         let state = RouteState { service: Arc::clone(service), route };
-        // The router state is provided before the layer, so that axum builds each layered handler once instead of for
-        // every request.
+        // Provide the state before adding the middleware layer, so that axum builds each wrapped handler once instead
+        // of for every request.
         handlers.with_state(state.clone()).layer(from_fn_with_state(state, middleware::observe))
     };
     let unknown = || endpoint(Route::Nothing, any(not_found));
@@ -96,7 +96,8 @@ fn router(service: &Arc<Service>) -> Router {
         let (before, after) = route.around_variable();
         router = match route {
             Route::KvKey | Route::Lock => router.route(before, endpoint(route, any(name_missing))),
-            // axum would match an empty ID in the middle of a path.
+            // Route a path with an empty ID in the middle to "not found", because axum would otherwise accept the empty
+            // ID.
             _ if !after.is_empty() => router.route(&format!("{before}{after}"), unknown()),
             _ => router,
         };

@@ -76,7 +76,7 @@ pub(super) async fn post(
     txn.check().map_err(rejected)?;
     check_ranges(&txn).map_err(rejected)?;
     let ops = (txn.then.clone(), txn.otherwise.clone());
-    // A transaction that only reads can simply be repeated, so its response is not recorded.
+    // A transaction that only reads can simply be repeated, so its response is not recorded for retries.
     let only_reads = !txn.changes();
     let request_id = request_id.filter(|_| !only_reads);
     let (applied, replayed) = context.write(request_id, Operation::Txn(txn)).await?;
@@ -157,7 +157,8 @@ fn parse_txn(context: &RequestContext, parts: &RawTxn) -> Result<Txn, HttpError>
 fn parse_part<T: DeserializeOwned>(path: &str, part: &RawValue) -> Result<T, HttpError> {
     serde_json::from_str(part.get()).map_err(|error| {
         let why = body::describe_json_error(&error);
-        // Drop the parser's line and column, which are relative to this part instead of the whole request.
+        // Drop the JSON parser's line and column, which are relative to one condition or operation instead of the whole
+        // request.
         at_path(path, invalid("", why.rsplit_once(" at line ").map_or(&why[..], |(why, _)| why)))
     })
 }
@@ -180,7 +181,7 @@ fn parse_op(path: &str, part: &RawValue) -> Result<Op, HttpError> {
     })
 }
 
-/// An invalid part of a transaction: its JSON path relative to the enclosing part, and the reason.
+/// An invalid condition, operation or field of a transaction: its JSON path relative to its parent, and the reason.
 type Invalid = (String, String);
 
 fn at_path(path: &str, (below, why): Invalid) -> HttpError {

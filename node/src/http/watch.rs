@@ -142,11 +142,12 @@ struct EventStream {
     /// The range of watched keys.
     span: Span,
     cursor: Cursor,
-    /// The first event to send.
+    /// The first server-sent event of the watch, if it has yet to be sent.
     first: Option<Bytes>,
-    /// The last revision to send.
+    /// The last revision that the watch sends before it ends.
     until: Option<u64>,
-    /// The watch hub's count of quorum confirmations when the last progress event was sent.
+    /// How many quorum confirmations of the current revision the watch hub had received when this watch last sent a
+    /// progress event.
     proofs_seen: Option<u64>,
     /// The newest revision that was sent to the client as an event's `id`.
     last_id_sent: u64,
@@ -240,7 +241,8 @@ impl EventStream {
                 }
                 Next::Wait if self.proofs_seen != Some(head.proofs) => {
                     self.proofs_seen = Some(head.proofs);
-                    // A watch from a future revision has received nothing yet.
+                    // A watch that starts at a future revision has received nothing yet, so report the quorum-confirmed
+                    // revision instead of the watch's position.
                     let after = self.cursor.after();
                     let reached = if after > head.newest.1 { head.proven } else { after };
                     let bytes =

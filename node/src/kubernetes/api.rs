@@ -174,7 +174,7 @@ impl Api {
         }
     }
 
-    /// Returns the slots and peer addresses of the StatefulSet's other Pods, derived by replacing the ordinal in
+    /// Returns the member slots and peer addresses of the StatefulSet's other Pods, derived by replacing the ordinal in
     /// `own_address`. The list is empty if `own_address` is not a Pod's DNS name. Returns `None` if the StatefulSet
     /// cannot be read.
     pub async fn peers(&self, own_address: &str, own_slot: u32) -> Option<Vec<(u32, String)>> {
@@ -195,12 +195,14 @@ impl Api {
         }
     }
 
-    /// Returns whether the bootstrap marker can be read and names a cluster.
+    /// Returns whether the bootstrap marker (the ConfigMap that records the cluster's ID) can be read and names a
+    /// cluster.
     pub async fn has_mark(&self) -> bool {
         self.mark().await.is_ok_and(|mark| mark.cluster.is_some())
     }
 
-    /// Writes `cluster` to the bootstrap marker, unless the ConfigMap has changed since `read` was fetched.
+    /// Writes the ID `cluster` to the bootstrap marker ConfigMap, unless the ConfigMap has changed since `read` was
+    /// fetched.
     pub async fn write_mark(
         &self,
         read: &MarkContents,
@@ -319,7 +321,7 @@ fn read_mark(body: &Bytes) -> Result<MarkContents, ApiError> {
     Ok(MarkContents { cluster, given_up, version: object.metadata.resource_version })
 }
 
-/// Deserializes the optional hexadecimal cluster ID in the bootstrap marker.
+/// Deserializes the optional hexadecimal cluster ID in the bootstrap marker ConfigMap.
 mod optional_cluster {
     use super::{ClusterId, hex_id};
     use serde::{Deserialize, Deserializer};

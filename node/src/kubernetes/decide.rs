@@ -103,21 +103,21 @@ pub enum Decision {
     Remove {
         /// The ID of the member to remove.
         id: NodeId,
-        /// The slot of the member to remove.
+        /// The member slot (Pod ordinal) of the member to remove.
         slot: u32,
     },
     /// Transfer leadership, because the leader's own Pod was scaled in. The new leader continues the removals.
     HandOver {
         /// The ID of the new leader.
         to: NodeId,
-        /// The member slot of the new leader.
+        /// The member slot (Pod ordinal) of the new leader.
         slot: u32,
     },
     /// Leave the membership as it is for now.
     NoChange(NoChangeReason),
 }
 
-/// The reason why the leader removes no member.
+/// The reason why the leader removes no member from the cluster for now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NoChangeReason {
     /// Every member has a Pod in the StatefulSet.
@@ -146,7 +146,8 @@ impl fmt::Display for NoChangeReason {
     }
 }
 
-/// Returns the leader's next step. `unchanged_for` is how long the leader has seen the same set of desired Pods.
+/// Returns the leader's next step toward a membership that matches the StatefulSet. `unchanged_for` is how long the
+/// leader has seen the same set of desired Pods.
 pub fn decide(seen: &StatefulSetLookup, unchanged_for: Duration, status: &Status) -> Decision {
     let set = match seen.conclusive() {
         Ok(set) => set,

@@ -43,7 +43,7 @@ struct Reconciler {
     /// The first ordinal and replica count last read from the StatefulSet. `since` is when they last changed.
     wanted: Option<(u32, u32)>,
     since: Instant,
-    /// Whether the bootstrap marker was verified in this term.
+    /// Whether this leader has verified, in this term, that the bootstrap marker ConfigMap names this cluster.
     marked: bool,
     told: LastWarning,
     mark_warning: LastWarning,
@@ -153,7 +153,7 @@ fn leads(status: &Status) -> bool {
     status.phase == Phase::Running && status.role == Role::Leader
 }
 
-/// An error from confirming or replacing the bootstrap marker.
+/// An error from confirming or replacing the bootstrap marker, the ConfigMap that records the cluster's ID.
 #[derive(Debug, thiserror::Error)]
 enum MarkError {
     #[error(transparent)]
@@ -170,7 +170,8 @@ async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
         return Ok(());
     }
     if read.given_up.contains(&cluster) {
-        return Err(MarkError::GivenUp(cluster)); // this node's cluster was abandoned, so the node will stop
+        // A disaster recovery replaced this node's cluster, so the node will stop.
+        return Err(MarkError::GivenUp(cluster));
     }
     match read.cluster {
         Some(other) => {

@@ -35,7 +35,8 @@ impl Object {
 pub struct KeyBootstrap<'a> {
     /// The copy of the cluster key from the node's data directory, if any.
     pub copy: Option<&'a [u8]>,
-    /// Whether the node's data directory has an identity.
+    /// Whether the node's data directory has an identity file, which means that it has begun to bootstrap or join a
+    /// cluster.
     pub is_member: bool,
     /// Whether the node has the lowest member slot among the initial members.
     pub is_first: bool,
@@ -98,7 +99,7 @@ impl Api {
             "metadata": {"resourceVersion": read.metadata.resource_version},
             "data": {"ca.crt": certificates, "keys": names},
         });
-        self.patch(&path, patch).await.map(drop) // after a conflict, the next periodic call retries
+        self.patch(&path, patch).await.map(drop) // after an update conflict, the next periodic call retries
     }
 
     async fn data_needs_key(&self) -> Result<bool, ApiError> {
@@ -129,8 +130,8 @@ mod tests {
     use super::*;
     use axum::extract::Request;
 
-    /// Returns the cluster key that a node without a local copy gets if the Secret is empty and the bootstrap marker
-    /// has the data `mark`.
+    /// Returns the cluster key that a node with no copy on disk gets if the key's Secret is empty and the bootstrap
+    /// marker ConfigMap has the data `mark`.
     async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, ApiError> {
         let mark = json!({"metadata": {}, "data": mark}).to_string();
         let routes = axum::Router::new().fallback(async move |request: Request| {

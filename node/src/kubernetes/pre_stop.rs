@@ -51,7 +51,7 @@ pub enum StopReason {
     Removed,
     /// The Pod was scaled in, and its node is not a cluster member.
     NoMember,
-    /// The Pod was not scaled in, so it will come back. Leadership was transferred if possible.
+    /// The Pod was not scaled in, so it will restart as the same member. Leadership was transferred if possible.
     HandedOver,
     /// The Pod's node process does not respond, so the hook has nothing to wait for.
     NodeGone,
@@ -84,9 +84,9 @@ enum PreStopAction {
 struct PreStopTimes {
     /// Time since the preStop hook started.
     waited: Duration,
-    /// Time since the API server and the node last both responded.
+    /// Time since the preStop hook last got responses from both the Kubernetes API server and the local node.
     silent: Duration,
-    /// Maximum total wait for a Pod that will come back, derived from its grace period.
+    /// Maximum time that the preStop hook delays a Pod that will restart, derived from the Pod's grace period.
     limit: Duration,
 }
 

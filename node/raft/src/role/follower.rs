@@ -47,7 +47,8 @@ impl Raft {
         if let Some(other) = self.leader {
             assert_eq!(other, from, "two leaders of term {term}");
         }
-        // Extension: report the gap since the leader's previous message to the adaptive election timeout.
+        // Extension to basic Raft: report the time since the leader's previous message to the adaptive election
+        // timeout.
         let silent = self.heard.filter(|(of, _)| *of == term).map_or(0, |(_, at)| self.now - at);
         self.adaptive_timeout.record_silence(self.now, silent);
         self.heard = Some((term, self.now));
@@ -128,7 +129,8 @@ impl Raft {
         if !is_well_formed(prev_index, prev_term, &entries, self.hard_state.term) {
             return;
         }
-        // Committed entries match every leader's log, so skip the part of the append that is already committed here.
+        // Committed entries match every leader's log, so skip the part of the leader's append that this follower has
+        // already committed.
         let committed = self.log.commit();
         if prev_index < committed {
             let known = (committed.0 - prev_index.0).min(entries.len() as u64) as usize;

@@ -90,8 +90,8 @@ impl Raft {
         (term, index)
     }
 
-    /// Updates the tracked peers after a membership change. Replication to a new peer starts at `next`. A removed peer
-    /// stays tracked until it learns of its removal (see [`Progress::departing`]).
+    /// Updates the tracked peers after a membership change. Replication to a new peer starts at the log index `next`. A
+    /// removed peer stays tracked until it learns of its removal (see [`Progress::departing`]).
     fn update_peers(&mut self, next: Index, active: bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (me, at) = (self.config.id, self.log.membership_index());
@@ -100,8 +100,8 @@ impl Raft {
             let peer = leader.peers.entry(id).or_insert_with(|| Progress::new(next, active, self.now));
             peer.departing = None;
         }
-        // Extension: mark removed peers as departing, and abort a leadership transfer whose target is no longer a
-        // voter.
+        // Extension to basic Raft: mark removed peers as departing (tracked until they learn of their removal), and
+        // abort a leadership transfer whose target is no longer a voter.
         for (id, peer) in &mut leader.peers {
             if !members.contains(id) && peer.departing.is_none() {
                 peer.departing = Some(at);

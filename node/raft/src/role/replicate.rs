@@ -44,7 +44,7 @@ impl Raft {
         let mut messages: Vec<(NodeId, Body)> = Vec::new();
         for (&id, peer) in &mut leader.peers {
             if needs_snapshot(peer, &self.log, window, self.now) {
-                // Request a snapshot only for a responsive peer, because a transfer to a silent one would fail.
+                // Request a snapshot only for a responsive peer, because a transfer to a silent peer would fail.
                 if peer.active {
                     peer.become_snapshot();
                     self.snapshots_wanted.push(id);
@@ -66,8 +66,8 @@ impl Raft {
                 messages.push((id, Body::Heartbeat { commit: verified, context }));
             }
         }
-        // Extension: stop tracking a removed peer once it has the entry that removes it and has been sent that entry's
-        // commit.
+        // Extension to basic Raft: stop tracking a removed peer once it has the entry that removes it and has been told
+        // that the entry is committed.
         leader
             .peers
             .retain(|_, peer| peer.departing.is_none_or(|at| at > peer.matched || at > peer.commit_sent));

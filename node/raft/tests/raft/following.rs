@@ -50,7 +50,7 @@ fn a_new_read_context_always_gets_a_reply() {
     assert_eq!(ask(LEADER, 2, 2, 1), answer(1));
     assert_eq!(ask(LEADER, 2, 3, 1), [], "news alone");
     assert_eq!(ask(LEADER, 2, 4, 2), answer(2));
-    // ReadIndex contexts restart with each new leader.
+    // ReadIndex contexts (the numbers of the heartbeat rounds that confirm reads) restart with each new leader.
     assert_eq!(ask(THIRD, 3, 5, 2), answer(2));
 }
 
@@ -132,7 +132,8 @@ fn a_paused_leader_stretches_the_timeout_but_a_failed_one_does_not() {
 /// once the connection is restored.
 #[test]
 fn a_leader_counts_as_alive_only_while_connected() {
-    // Node 9 is a leader from a membership that this node has not received yet.
+    // Node 9 is a leader that the follower does not know, because it has not yet received the membership that adds node
+    // 9.
     for leader in [LEADER, NodeId(9)] {
         let voters = [LEADER, THIRD].into();
         let mut raft = started(&Membership { voters, learners: [ME].into(), ..Membership::default() });

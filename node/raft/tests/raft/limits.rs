@@ -98,7 +98,7 @@ fn a_state_machine_ahead_of_the_log_resets_it() {
         entries: vec![command(1, 1), command(2, 2), command(3, 2)],
         ..Restored::blank()
     };
-    // If the log contains the state machine's last entry, the whole log is kept.
+    // If the log contains the last entry that the state machine applied, a restart keeps the whole log.
     let known = log().with_state(meta(2, 2));
     assert_eq!((known.entries.len(), known.applied, known.snapshot.index), (3, Index(2), Index::ZERO));
     // If the state machine is ahead of the log or conflicts with it, the log is reset. A vote in the same term is kept.
@@ -201,8 +201,8 @@ fn a_reply_with_an_unissued_context_confirms_no_read() {
     assert!(cluster.events.iter().any(|event| matches!(event, Event::ReadConfirmed(..))));
 }
 
-/// A follower's ReadIndex request confirms the read by itself only if the leader has committed in its term and the two
-/// nodes form a quorum.
+/// A follower's ReadIndex request confirms a read without a heartbeat round only if the leader has committed an entry
+/// of its term, and the leader and that follower form a quorum.
 #[test]
 fn a_follower_read_needs_no_heartbeat_if_two_nodes_are_a_quorum() {
     let (me, asker) = (NodeId(1), NodeId(2));
@@ -273,7 +273,7 @@ fn appends_in_flight_are_bounded() {
     let tight =
         Config { max_append_bytes: 100, max_inflight_appends: 4, max_inflight_bytes: 1 << 20, ..config() };
     let few_bytes = Config { max_inflight_appends: 1_000, max_inflight_bytes: 400, ..tight.clone() };
-    // Each entry takes 72 bytes and is sent in its own message.
+    // Each log entry takes 72 bytes and is sent in its own append.
     for (config, most) in [(tight, 4), (few_bytes, 6)] {
         let mut cluster = led_by_one(config);
         for number in 0..100 {
@@ -307,7 +307,8 @@ fn entries_are_batched_for_at_most_one_tick() {
         propose(&mut cluster);
     }
     assert_eq!(appends(&cluster), [[first]], "the others wait for its answer");
-    // The follower's acknowledgement releases the batched entries, split into as many appends as they need.
+    // The follower's acknowledgement makes the leader send the entries that it held back, in as many appends as they
+    // need.
     let find = |cluster: &Cluster, from, to| {
         let mut network = cluster.network.iter();
         network
@@ -319,7 +320,7 @@ fn entries_are_batched_for_at_most_one_tick() {
     cluster.deliver(find(&cluster, 2, 1));
     assert_eq!(appends(&cluster), [vec![first + 1, first + 2], vec![first + 3]]);
     cluster.settle();
-    // Without an acknowledgement, the batched entries are sent on the next tick.
+    // Without an acknowledgement from the follower, the leader sends the entries that it held back on the next tick.
     propose(&mut cluster);
     propose(&mut cluster);
     assert_eq!(appends(&cluster), [[first + 4]]);
@@ -361,7 +362,7 @@ fn a_transfer_needs_a_target() {
     );
     let mut cluster = led_by_one(config());
     assert!(!cluster.raft(NodeId(1)).is_some_and(Raft::is_transferring));
-    // Repeating the request, or requesting another target, does not change the leadership transfer in progress.
+    // A second leadership transfer request, for the same or another target, does not change the transfer in progress.
     for (to, answer) in [
         (None, Ok(NodeId(2))),
         (None, Ok(NodeId(2))),
@@ -459,7 +460,8 @@ fn a_change_is_under_way_until_it_has_committed_and_is_not_joint() {
     assert!(cluster.raft(NodeId(1)).is_some_and(|raft| raft.membership().learners.contains(&NodeId(4))));
     cluster.settle();
     assert!(!under_way(&cluster));
-    // Start a node that has applied the entry entering joint consensus, but has not received the one leaving it.
+    // Start a node that has applied the log entry that enters joint consensus, but has not received the entry that
+    // leaves it.
     let joint = Membership { outgoing: [NodeId(1)].into(), ..three() };
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: None },

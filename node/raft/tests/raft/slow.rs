@@ -119,7 +119,8 @@ fn a_fixed_timeout_keeps_no_stable_leader() {
     }
 }
 
-/// A late response of any type lengthens the election timeout, even if the node has moved on to the next term.
+/// A late response from a peer, of any message type, lengthens the election timeout, even if the node has moved on to
+/// the next term.
 #[test]
 fn a_late_response_stretches_the_timeout() {
     fn step(raft: &mut Raft, term: u64, body: Body) {

@@ -90,8 +90,9 @@ fn a_snapshot_from_a_future_term_is_rejected() {
     assert_eq!(cluster.raft(ME).map(Raft::last_index), Some(Index(2)));
 }
 
-/// The leader treats the acknowledged index as durable and matching. The response to a stale snapshot must therefore
-/// not exceed the commit index, and must wait for the disk (hazards 2, 21).
+/// The leader treats an acknowledged index as durable and matching its log. The index that a follower acknowledges for
+/// a stale snapshot must therefore not exceed its commit index, and the response must wait for the disk (hazards 2,
+/// 21).
 #[test]
 fn a_stale_snapshot_acknowledges_only_committed_durable_entries() {
     let mut cluster = bootstrapped();

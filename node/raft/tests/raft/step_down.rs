@@ -33,7 +33,7 @@ fn a_silent_quorum_is_tolerated_longer_if_no_successor_can_be_elected() {
     }
 }
 
-/// Returns the newly elected leader of a cluster with this many voters. Its log is durable.
+/// Returns the newly elected leader of a cluster with the given number of voters. The leader's log is durable.
 fn leader_of(voters: u64) -> Raft {
     let mut restored = Restored::blank();
     restored.hard_state.term = Term(1);
@@ -71,7 +71,7 @@ fn answer_heartbeat(raft: &mut Raft) {
     receive(raft, Body::HeartbeatReply { context: 0 });
 }
 
-/// Delivers a message from node 2 in the leader's term.
+/// Delivers a message from node 2 to the leader under test, in the leader's term.
 fn receive(raft: &mut Raft, body: Body) {
     raft.step(Message { from: NodeId(2), to: LEADER, term: Term(2), body });
 }

@@ -20,9 +20,9 @@ pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: SnapshotMeta,
     pub(crate) entries: Vec<Entry>,
-    /// The state machine at its last checkpoint.
+    /// The state machine as of its last checkpoint, the last time that it was made durable.
     pub(crate) state: State,
-    /// The log position of the last checkpoint.
+    /// The log position at which the state machine was last made durable.
     pub(crate) state_meta: SnapshotMeta,
 }
 
@@ -123,13 +123,13 @@ pub(crate) struct Cluster {
     pub(crate) snapshots_wanted: Vec<(NodeId, NodeId, Term)>,
     pub(crate) oracle: Oracle,
     pub(crate) config: Config,
-    /// The directed links that drop all messages.
+    /// The network links, as (sender, receiver), that drop all messages.
     pub(crate) cut: std::collections::BTreeSet<(NodeId, NodeId)>,
     /// Whether to report committed entries as applied immediately.
     pub(crate) eager_apply: bool,
     /// Whether to install a snapshot as soon as it is accepted.
     pub(crate) eager_install: bool,
-    /// Snapshots that were accepted but not installed yet, by receiver.
+    /// Snapshots that were accepted but not installed yet, keyed by the receiving node.
     pub(crate) installing: BTreeMap<NodeId, (SnapshotMeta, State)>,
 }
 
@@ -187,7 +187,7 @@ impl Cluster {
         Some(result)
     }
 
-    /// Applies an input to a running node without taking a `Ready`.
+    /// Applies an input to a running node without processing the node's output (its `Ready`).
     pub(crate) fn input_only<T>(&mut self, id: NodeId, input: impl FnOnce(&mut Raft) -> T) -> Option<T> {
         self.node_mut(id).raft.as_mut().map(input)
     }
@@ -415,7 +415,7 @@ impl Cluster {
         if !self.input_only(to, input).unwrap_or(false) {
             return "too late";
         }
-        // The snapshot is now durable. The log reset follows as an ordinary write.
+        // The snapshot is now durable. The log is reset to the snapshot afterwards, by an ordinary log write.
         let node = self.node_mut(to);
         node.state = state;
         node.disk.state = state;

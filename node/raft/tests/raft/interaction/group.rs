@@ -37,13 +37,13 @@ pub(crate) struct Group {
     /// An election timer set by the script: the node and its remaining ticks.
     timer: Option<(NodeId, u32)>,
     transfers: bool,
-    /// Whether a membership change has been proposed and the cluster has not settled since.
+    /// Whether a membership change has been proposed and the cluster has not become idle since.
     changing: bool,
     /// Whether to hold back the messages with which the leader leaves joint consensus.
     stays_joint: bool,
     /// The messages that would leave joint consensus, held back until the script asks to leave it.
     kept: VecDeque<Message>,
-    /// A mapping from etcd's terms to Balsa's.
+    /// A mapping from the Raft terms of etcd's nodes to the corresponding terms of Balsa's nodes.
     terms: BTreeMap<u64, u64>,
 }
 
@@ -419,7 +419,7 @@ impl Group {
         Ok(())
     }
 
-    /// Compares a leader's replication progress for a peer with etcd's.
+    /// Compares a Balsa leader's replication progress for a peer with the progress that the etcd leader reported.
     pub(crate) fn compare_progress(
         &self,
         leader: u64,

@@ -15,7 +15,7 @@ mod script;
 use group::Group;
 use std::path::PathBuf;
 
-/// The scripts that are skipped because Balsa intentionally behaves differently, each with the reason.
+/// The etcd interaction scripts that are skipped because Balsa intentionally behaves differently, each with the reason.
 const DIFFERENT: [(&str, &str); 4] = [
     (
         "async_storage_writes_append_aba_race.txt",

@@ -5,7 +5,7 @@ use super::group::Group;
 
 /// One command of an etcd interaction script, with its input and output.
 pub(crate) struct Command<'a> {
-    /// The command line, split into words.
+    /// The script's command line, split into words.
     pub(crate) words: Vec<&'a str>,
     /// The command's input: the script lines between the command and its output.
     pub(crate) input: Vec<&'a str>,
@@ -19,12 +19,12 @@ impl<'a> Command<'a> {
         self.words.iter().skip(1).filter_map(|word| word.parse().ok()).collect()
     }
 
-    /// Returns the value of the argument `name=value`.
+    /// Returns the value of a script command's argument `name=value`.
     pub(crate) fn option(&self, name: &str) -> Option<&'a str> {
         self.words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// Returns the numbers in the argument `name=(1,2)` or `name=1`.
+    /// Returns the numbers in a script command's argument `name=(1,2)` or `name=1`.
     pub(crate) fn numbers(&self, name: &str) -> Vec<u64> {
         let text = self.option(name).unwrap_or_default();
         text.split(['(', ',', ')']).filter_map(|word| word.parse().ok()).collect()
@@ -58,7 +58,7 @@ fn parse(text: &str) -> Vec<Command<'_>> {
 /// The state of an etcd node, as parsed from the script's output.
 #[derive(Clone, Default)]
 pub(crate) struct EtcdNodeState {
-    /// Whether the node is the leader, and its term.
+    /// Whether the etcd node is the leader, and the node's term.
     pub(crate) role: Option<(bool, u64)>,
     /// The node's commit index.
     pub(crate) commit: Option<u64>,
@@ -160,7 +160,7 @@ fn learn(command: &Command<'_>, known: &mut [EtcdNodeState]) {
             ["INFO", node, "became", role, "at", "term", term] => {
                 let (node, term) = (node.parse::<usize>().ok(), term.parse().ok());
                 if let (Some(known), Some(term)) = (node.and_then(|node| known.get_mut(node - 1)), term) {
-                    // A pre-candidate has not entered a new term.
+                    // A pre-candidate (a node that runs a pre-vote) has not entered a new term.
                     known.role = Some((role == "leader", term));
                 }
             }

@@ -12,9 +12,9 @@ struct Case {
     /// The test case's file and line, for failure messages.
     place: String,
     command: String,
-    /// The input: the lines between the command and the `----` separator.
+    /// The test case's input: the lines between its command and the `----` separator.
     input: Vec<String>,
-    /// The expected output: the lines from the separator to the next blank line.
+    /// The test case's expected output: the lines from the `----` separator to the next blank line.
     expected: Vec<String>,
 }
 
