@@ -14,7 +14,7 @@ macro_rules! messages {
     };
 }
 
-/// Expands the fields of a message one by one.
+/// Declares one message struct. The macro calls itself, and converts one field declaration in each step.
 macro_rules! message {
     ([$(#[$doc:meta])* $name:ident] [$($done:tt)*]) => {
         $(#[$doc])*

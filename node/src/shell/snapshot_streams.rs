@@ -1,6 +1,6 @@
 //! Sends snapshots to peers, with one task per transfer.
 //!
-//! [`Outgoing`] is the pure protocol state machine; this module adds timers, connections and transfer IDs. A transfer
+//! [`OutgoingSnapshot`] is the pure protocol state machine; this module adds timers, connections and transfer IDs. A transfer
 //! survives a broken connection: the task queries the peer's progress, and resumes from there unless the peer stays
 //! silent for [`StreamSettings::timeout`]. All transfers of a node share one rate limit, so that they do not starve
 //! heartbeats or writes.

@@ -42,10 +42,12 @@ const LIMIT: Expected = Expected(
     "this node has reached its limit of client connections; try another node",
 );
 
-/// Each node state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz` and
+/// A node state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz` and
 /// `/livez`, and the reason under which `balsa_rejected_total` counts each failure.
+type Row = (State, [Expected; 3], [u16; 2], Option<&'static str>);
+
 #[rustfmt::skip]
-const TABLE: [(State, [Expected; 3], [u16; 2], Option<&str>); 10] = [
+const TABLE: [Row; 10] = [
     (State::Healthy,         [OK, OK, OK],                      [200, 200], None),
     (State::Starting,        [NO_LEADER, NO_LEADER, NO_LEADER], [503, 200], None),
     (State::Removed,         [REMOVED, REMOVED, REMOVED],       [503, 200], None),

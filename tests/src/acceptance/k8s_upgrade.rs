@@ -5,7 +5,7 @@
 //! limit, and a leader must transfer leadership before its Pod stops. The feature level must rise when a write first
 //! needs it, and never before the last Pod has the new image.
 //!
-//! Beforehand, [`degraded`] changes the chart's values while a member is down.
+//! Beforehand, the `degraded` module changes the chart's values while a member is down.
 
 mod degraded;
 

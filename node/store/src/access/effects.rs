@@ -1,6 +1,6 @@
 //! Authorization of indirect effects: keys and locks that an operation changes without naming them.
 //!
-//! From [`EFFECTS_LEVEL`] on, the store enforces these rules when it applies an entry:
+//! From [`crate::EFFECTS_LEVEL`] on, the store enforces these rules when it applies an entry:
 //!
 //! - Revoking a lease or releasing a lock needs `write` on every key that it deletes, and `lock` on every other caller's lock
 //!   that it releases.
@@ -9,7 +9,7 @@
 //! - A caller holds at most half of the sessions that other callers leave free, and they close when its last token is revoked.
 //!
 //! Below that level, entries are applied exactly as older builds apply them. The node that receives a request then calls
-//! [`View::check_effects`] itself, and raises the level if [`View::needs_effects_level`] says that this is not enough.
+//! [`crate::View::check_effects`] itself, and raises the level if [`crate::View::needs_effects_level`] says that this is not enough.
 
 use std::sync::Arc;
 

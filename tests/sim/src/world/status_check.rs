@@ -1,7 +1,7 @@
 //! Checks the cluster status report against ground truth: every claim that it makes under lasting faults is tested.
 //!
 //! A [`Scenario`] injects faults and keeps them unchanged for 30 s. By then, each node's status and log must show them.
-//! Every claim, such as "any one may fail" or "this is safe", then becomes an [`Action`]. The simulation is
+//! Every claim, such as "any one may fail" or "this is safe", then becomes an `Action`. The simulation is
 //! deterministic, so each action runs on its own replay of the scenario, and the cluster must commit writes after it.
 
 use super::*;

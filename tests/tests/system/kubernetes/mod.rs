@@ -368,7 +368,7 @@ async fn without_a_jwks_endpoint_callers_learn_why_and_a_file_replaces_it() -> O
     cluster.restart(1)?;
     cluster.wait_until_ready(1).await?;
     let token = [("authorization", FOREIGN_TOKEN)];
-    for (node, status, why) in [(0, 503, "kubernetes_jwks"), (1, 401, "knows the key")] {
+    for (node, status, why) in [(0, 503, "kubernetes_jwks"), (1, 401, "signed with an unknown key")] {
         eventually(why, WAIT_TIMEOUT, async || {
             let response = cluster
                 .request(node, Request { headers: &token, ..Request::get("/a") })
