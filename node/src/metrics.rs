@@ -95,6 +95,7 @@ single_series! {
     revision: IntGauge = gauge "balsa_revision" "The store's revision.";
     log_bytes: IntGauge = gauge "balsa_log_size_bytes" "Bytes of the log on disk.";
     store_bytes: IntGauge = gauge "balsa_store_size_bytes" "Bytes of the store on disk.";
+    store_garbage_bytes: IntGauge = gauge "balsa_store_garbage_bytes" "Estimated bytes of deleted or replaced rows in the store's files, which are reclaimed in the background.";
     overlay_bytes: IntGauge = gauge "balsa_overlay_size_bytes" "Bytes of the store's overlay in memory.";
     reply_table_entries: IntGauge = gauge "balsa_reply_table_entries" "Recorded replies to requests with idempotency keys.";
     sessions: IntGauge = gauge "balsa_sessions" "Open sessions.";

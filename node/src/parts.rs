@@ -175,6 +175,7 @@ impl Config {
             backup_bytes_per_second: self.backup_bytes_per_second,
             history_revisions: self.history_revisions,
             history_age: (self.history_age_ms > 0).then(|| Duration::from_millis(self.history_age_ms)),
+            quota_bytes: (self.quota_bytes > 0).then_some(self.quota_bytes),
             ..Limits::default()
         }
     }

@@ -56,23 +56,22 @@ fn etcd_address(client_address: &str, port_offset: i32) -> String {
 pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, EtcdError> {
     call.ensure_revision().await?;
     let status = call.context.status();
-    // Report a store size of at least 1, because etcd's clients divide by the size.
-    let bytes = call.context.service.metrics.store_bytes.get().max(1);
+    let size = call.context.service.store_size();
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let full = status.storage_full.as_ref().map(|_| "NOSPACE".to_owned());
     Ok(StatusResponse {
         header: call.header(call.context.view().revision()),
         version: VERSION.to_owned(),
-        dbSize: bytes,
+        dbSize: size.total_bytes.cast_signed(),
         leader: status.leader.map_or(0, |leader| leader.0),
         raftIndex: status.commit_index.0,
         raftTerm: status.term.0,
         raftAppliedIndex: status.applied_index.0,
         errors: no_leader.into_iter().chain(full).collect(),
-        dbSizeInUse: bytes,
+        dbSizeInUse: size.in_use_bytes.cast_signed(),
         isLearner: status.role == Role::Learner,
         storageVersion: "3.6.0".to_owned(),
-        dbSizeQuota: 0,
+        dbSizeQuota: i64::try_from(size.quota_bytes).unwrap_or(i64::MAX),
     })
 }
 

@@ -70,6 +70,7 @@ pub(super) async fn measure_space(
 ) {
     let gauge = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
     loop {
+        metrics.store_garbage_bytes.set(gauge(row_store.garbage_bytes()));
         let (folder, row_store) = (folder.clone(), row_store.clone());
         let log_bytes = u64::try_from(metrics.log_bytes.get()).unwrap_or_default();
         // Measure disk space on a blocking thread, so that a hung disk cannot stall the runtime.

@@ -28,6 +28,8 @@ pub struct Limits {
     pub history_revisions: u64,
     /// The maximum time for which automatic compaction keeps an old revision in the history.
     pub history_age: Option<Duration>,
+    /// The size limit of the store, in bytes, which the engine enforces.
+    pub quota_bytes: Option<u64>,
 }
 
 impl Default for Limits {
@@ -43,6 +45,7 @@ impl Default for Limits {
             response_bytes: 256 << 20,
             history_revisions: 100_000,
             history_age: None,
+            quota_bytes: None,
         }
     }
 }

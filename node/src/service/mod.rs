@@ -8,7 +8,7 @@
 //! 4. `context` authorizes and performs reads and writes. `locks` and `backup` build on it.
 //! 5. `admission`, `reads`, `response_budget`, `limits` and `value_size` bound the resources that requests use.
 //! 6. `state` holds the shared state, and records each finished request in the metrics, the `audit` log and the
-//!    slow-request log. `health` has the liveness and readiness checks.
+//!    slow-request log. `health` has the liveness and readiness checks, and `store_size` reports the use of storage.
 //!
 //! Every failure is an `Error`. Limits reject requests instead of queueing them without bound.
 
@@ -31,6 +31,7 @@ mod reads;
 mod response_budget;
 mod service_accounts;
 mod state;
+mod store_size;
 mod trace;
 mod value_size;
 

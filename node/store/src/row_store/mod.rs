@@ -51,6 +51,11 @@ pub trait RowStore: Send + Sync + 'static {
     /// Returns the approximate size on disk, in bytes.
     fn size_bytes(&self) -> u64;
 
+    /// Returns an estimate of how many bytes of [`RowStore::size_bytes`] hold deleted or replaced rows. Does not block.
+    fn garbage_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns the free disk space in bytes. 0 if nothing can be ingested.
     fn free_bytes(&self) -> Result<u64, RowStoreError>;
 

@@ -58,6 +58,7 @@ struct Shared {
     lacks_space: AtomicBool,
     failure: OnceLock<RowStoreError>,
     quota_bytes: AtomicU64,
+    garbage_bytes: AtomicU64,
     last_flush: Mutex<Instant>,
     abandoned: Mutex<Option<KeySpan>>,
 }
@@ -69,6 +70,7 @@ impl Compactor {
             lacks_space: AtomicBool::new(false),
             failure: OnceLock::new(),
             quota_bytes: AtomicU64::new(u64::MAX),
+            garbage_bytes: AtomicU64::new(0),
             last_flush: Mutex::new(Instant::now()),
             abandoned: Mutex::new(None),
         });
@@ -93,6 +95,11 @@ impl Compactor {
 
     pub(super) fn set_quota(&self, bytes: u64) {
         self.shared.quota_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the garbage that the compaction thread last measured, in bytes.
+    pub(super) fn garbage_bytes(&self) -> u64 {
+        self.shared.garbage_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether the compaction thread's last round skipped a compaction of LSM level 0 for lack of disk space.
@@ -239,7 +246,9 @@ impl Worker {
         let shared = &self.shared;
         let is_cancelled =
             || shared.is_stopping() || (precision == Precision::Exact && shared.time_since_flush() < PAUSE);
-        self.garbage.measure(&self.tree.current(), precision, &is_cancelled).map_err(failed("compact"))
+        self.garbage.measure(&self.tree.current(), precision, &is_cancelled).map_err(failed("compact"))?;
+        shared.garbage_bytes.store(self.garbage.total_bytes(), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Drops the tables that lie within `span`, which needs no free disk space. Tombstones stay, or the rows that they

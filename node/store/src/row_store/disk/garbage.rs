@@ -79,6 +79,11 @@ impl Garbage {
         Ok(())
     }
 
+    /// Returns the bytes that merging all measured tables into the last level reclaims.
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.tables.values().flat_map(|table| &table.chunks).map(|chunk| chunk.bytes).sum()
+    }
+
     /// Returns the bytes that merging the rows of these tables within `span` into the last level reclaims.
     pub(super) fn hidden_by<'a>(
         &self,

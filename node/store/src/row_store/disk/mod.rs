@@ -145,6 +145,10 @@ impl RowStore for DiskRows {
         version::total_bytes(self.tree.current().tables())
     }
 
+    fn garbage_bytes(&self) -> u64 {
+        self.compactor.garbage_bytes()
+    }
+
     fn free_bytes(&self) -> Result<u64, RowStoreError> {
         if self.is_stalled_at(LEVEL_0_RUNS_MAX) { Ok(0) } else { (self.free_bytes)() }
     }

@@ -1,0 +1,57 @@
+//! The size of this node's store, and the size to which it may grow.
+
+use super::state::Service;
+use prometheus::IntGauge;
+
+/// The size and capacity of this node's store, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct StoreSize {
+    /// The store's files, plus the overlays (memtables) that have not been flushed to them yet. At least 1, because
+    /// clients divide by it.
+    pub(crate) total_bytes: u64,
+    /// The total, less the estimated garbage that compaction of the LSM tree will reclaim.
+    pub(crate) in_use_bytes: u64,
+    /// The configured quota. Without one, the size at which this node's disk would be nearly full. Never 0.
+    pub(crate) quota_bytes: u64,
+}
+
+impl Service {
+    /// Returns the store's size, from the latest periodic measurement of the disk.
+    pub(crate) fn store_size(&self) -> StoreSize {
+        let bytes = |gauge: &IntGauge| u64::try_from(gauge.get()).unwrap_or_default();
+        let metrics = &self.metrics;
+        let (files, overlays) = (bytes(&metrics.store_bytes), self.view().stats().overlay_bytes);
+        let total_bytes = (files + overlays).max(1);
+        let usable = bytes(&metrics.disk_available_bytes).saturating_sub(bytes(&metrics.disk_headroom_bytes));
+        StoreSize {
+            total_bytes,
+            in_use_bytes: total_bytes - bytes(&metrics.store_garbage_bytes).min(files),
+            quota_bytes: self.limits.quota_bytes.unwrap_or(total_bytes + usable),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::service_without_engine;
+
+    #[test]
+    fn garbage_is_not_in_use_and_the_disk_limits_a_store_without_a_quota() {
+        let service = service_without_engine();
+        let overlays = service.view().stats().overlay_bytes;
+        service.metrics.store_bytes.set(1_000);
+        service.metrics.store_garbage_bytes.set(300);
+        service.metrics.disk_available_bytes.set(5_000);
+        service.metrics.disk_headroom_bytes.set(2_000);
+        let expected = StoreSize {
+            total_bytes: overlays + 1_000,
+            in_use_bytes: overlays + 700,
+            quota_bytes: overlays + 4_000,
+        };
+        assert_eq!(service.store_size(), expected);
+
+        service.metrics.disk_available_bytes.set(1_999);
+        assert_eq!(service.store_size().quota_bytes, expected.total_bytes, "the disk is nearly full");
+    }
+}
