@@ -2,6 +2,7 @@
 
 use super::call::Call;
 use super::error::EtcdError;
+use super::large_range::{LargeRange, RangeReply};
 use super::messages::{
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, Done, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -14,18 +15,43 @@ use balsa_store::command::{
     EtcdOpResult, EtcdOpResultKind, EtcdPut, EtcdTxn, EtcdTxnDone, Operation, Permission, RejectReason,
     Relation, Select, SortBy, SortOrder, Span, TxnItem, Value, lease_id, lease_of_id,
 };
+use balsa_store::{EtcdTxnError, RangeCursor, View};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tonic::Code;
 
 /// Maximum size of a KV request, in bytes.
 const REQUEST_BYTES_MAX: usize = 1536 * 1024;
+/// A range in key order is streamed if it needs more than the memory budget for responses divided by this number.
+const STREAMED_DIVISOR: usize = 16;
+/// Any other read is rejected if it needs more than the memory budget for responses divided by this number.
+const BUFFERED_DIVISOR: usize = 4;
 
 /// Handles etcd's `Range`, which reads a key or a range of keys.
-pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeResponse, EtcdError> {
+pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeReply, EtcdError> {
     let steps = EtcdTxn::of([EtcdOpKind::Read(select(&request)?)]);
-    let (revision, result) = read(&call, steps, request.serializable).await?;
+    let view = view_for(&call, &steps, request.serializable).await?;
+    let cursor = if request.range_end.is_empty() { None } else { RangeCursor::new(&view, select(&request)?) };
+    let Some(cursor) = cursor else {
+        return range_response(&call, read(&call, view, steps).await?).map(RangeReply::Buffered);
+    };
+    let bytes_max = call.context.limits().response_bytes / STREAMED_DIVISOR;
+    if let Some(result) = read_within(&call, view.clone(), steps, bytes_max).await? {
+        return range_response(&call, result).map(RangeReply::Buffered);
+    }
+    let count = EtcdTxn::of([EtcdOpKind::Read(Select { count_only: true, ..select(&request)? })]);
+    let summary = range_response(&call, read(&call, view, count).await?)?;
+    // Boxed so that this rare path does not enlarge every request's future.
+    let range = Box::pin(LargeRange::measure(&call, cursor, summary)).await?;
+    Ok(RangeReply::Streamed(Box::new(range)))
+}
+
+fn range_response(
+    call: &Call,
+    (revision, result): (u64, EtcdOpResultKind),
+) -> Result<RangeResponse, EtcdError> {
     match result {
         EtcdOpResultKind::Read(selected) => Ok(RangeResponse {
             header: call.header(revision),
@@ -37,18 +63,39 @@ pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<Rang
     }
 }
 
-/// Runs a read-only KV operation.
-async fn read(call: &Call, steps: EtcdTxn, is_stale: bool) -> Result<(u64, EtcdOpResultKind), EtcdError> {
+/// Authorizes a read-only KV operation, and returns the view that it must read.
+async fn view_for(call: &Call, steps: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let view = call.read_view(consistency, |caller| caller.check_steps(&steps)).await?;
+    call.read_view(consistency, |caller| caller.check_steps(steps)).await
+}
+
+/// Runs a read-only KV operation whose result must fit into memory.
+async fn read(call: &Call, view: View, steps: EtcdTxn) -> Result<(u64, EtcdOpResultKind), EtcdError> {
+    let bytes_max = call.context.limits().response_bytes / BUFFERED_DIVISOR;
+    read_within(call, view, steps, bytes_max).await?.ok_or_else(|| {
+        let why = format!(
+            "a read that is part of a transaction, or is not sorted by key, is limited to {bytes_max} bytes: set a \
+             lower limit, or use a Range call that is sorted by key"
+        );
+        EtcdError::plain(Code::ResourceExhausted, why)
+    })
+}
+
+/// Runs a read-only KV operation. Returns `None` if it needs more than `bytes_max` bytes.
+async fn read_within(
+    call: &Call,
+    view: View,
+    steps: EtcdTxn,
+    bytes_max: usize,
+) -> Result<Option<(u64, EtcdOpResultKind)>, EtcdError> {
     let is_quick = steps.few_keys().is_some();
-    let bytes_max = call.context.limits().response_bytes / 4;
     let read = move || view.run(&steps, bytes_max);
-    single_result(if is_quick {
-        call.context.read_small(read).await?
-    } else {
-        call.context.read_large(read).await?
-    }?)
+    let done =
+        if is_quick { call.context.read_small(read).await? } else { call.context.read_large(read).await? };
+    match done {
+        Err(EtcdTxnError::RejectReason(RejectReason::TooLarge)) => Ok(None),
+        done => single_result(done?).map(Some),
+    }
 }
 
 /// Returns the revision and the result of a transaction that has exactly one operation.
@@ -103,8 +150,11 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
         check_duplicates(branch)?;
     }
     let steps = EtcdTxn::of([EtcdOpKind::Choose(choice)]);
-    let (revision, result) =
-        if steps.changes() { write(&call, steps, size).await? } else { read(&call, steps, is_stale).await? };
+    let (revision, result) = if steps.changes() {
+        write(&call, steps, size).await?
+    } else {
+        read(&call, view_for(&call, &steps, is_stale).await?, steps).await?
+    };
     match result {
         EtcdOpResultKind::Choose(chosen) => {
             Ok(TxnResponse { header: call.header(revision), ..txn_response(chosen) })

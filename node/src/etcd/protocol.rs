@@ -8,7 +8,7 @@ use super::error::{ErrorBody, EtcdError};
 use super::json;
 use super::messages::TxnRequest;
 use super::txn_size;
-use crate::service::{Error, LARGE_MULTIPLEXED_BYTES};
+use crate::service::{Error, IncompleteResponse, LARGE_MULTIPLEXED_BYTES};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -45,6 +45,18 @@ pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 pub(super) trait Message: prost::Message + Default + Serialize + DeserializeOwned + 'static {}
 
 impl<M: prost::Message + Default + Serialize + DeserializeOwned + 'static> Message for M {}
+
+/// The result of a unary call's handler.
+pub(super) trait UnaryResponse {
+    /// Encodes the result as an HTTP response.
+    fn respond(self, protocol: Protocol, call: &Call) -> Result<Response, EtcdError>;
+}
+
+impl<M: Message> UnaryResponse for M {
+    fn respond(self, protocol: Protocol, call: &Call) -> Result<Response, EtcdError> {
+        protocol.unary_response(call, &self)
+    }
+}
 
 /// One line of a streaming response from the JSON gateway.
 #[derive(Serialize)]
@@ -130,9 +142,18 @@ impl Protocol {
         bytes.put_u8(0);
         bytes.put_u32(u32::try_from(length).map_err(|_| EtcdError::unexpected_reply())?);
         message.encode_raw(&mut bytes);
-        let done = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-        let frames = [Frame::data(counted(bytes)?), Frame::trailers(done)];
+        let frames = [Frame::data(counted(bytes)?), success_trailers()];
         Ok(self.response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))))
+    }
+
+    /// Returns the response of a unary call whose encoded message arrives in chunks. An error resets the HTTP/2 stream or
+    /// closes the HTTP/1.1 connection, so that a partial message never looks complete.
+    pub(super) fn chunked_response(
+        self,
+        chunks: impl Stream<Item = Result<Bytes, IncompleteResponse>> + Send + 'static,
+    ) -> Response {
+        let trailers = (self == Protocol::Grpc).then(|| Ok(success_trailers()));
+        self.response(Body::new(StreamBody::new(chunks.map_ok(Frame::data).chain(stream::iter(trailers)))))
     }
 
     /// Encodes a streaming response. With the JSON gateway, each message is a line. The stream breaks if the node's
@@ -178,6 +199,11 @@ impl Protocol {
         *response.headers_mut() = HeaderMap::from_iter([(CONTENT_TYPE, content_type)]);
         response
     }
+}
+
+/// Returns the trailers of a successful gRPC call.
+fn success_trailers() -> Frame<Bytes> {
+    Frame::trailers(HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]))
 }
 
 /// Returns a body whose frames count against the node's memory budget for responses.

@@ -3,7 +3,7 @@
 
 use super::call::{self, Call, needs_leader};
 use super::error::EtcdError;
-use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX};
+use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::{health, kv, leases, members, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
@@ -167,7 +167,7 @@ impl RouterBuilder {
     }
 
     /// Adds the routes of a unary gRPC method.
-    fn unary<Q: Message, A: Message, F>(
+    fn unary<Q: Message, A: UnaryResponse, F>(
         self,
         kind: EtcdCall,
         paths: &'static str,
@@ -183,7 +183,7 @@ impl RouterBuilder {
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
                     let request = protocol.read(&call, body, bytes_max).await?;
-                    protocol.unary_response(&call, &handler(Arc::clone(&call), request).await?)
+                    handler(Arc::clone(&call), request).await?.respond(protocol, &call)
                 })
             }),
         )

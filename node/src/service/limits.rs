@@ -24,6 +24,8 @@ pub struct Limits {
     pub backup_bytes_per_second: u64,
     /// Maximum total size of the large responses that clients have not read yet, in bytes; further reads get a 503.
     pub response_bytes: usize,
+    /// How long a client may leave a chunk of a streamed range response unread before the response is cancelled.
+    pub response_stall: Duration,
     /// How many revisions of history automatic compaction keeps.
     pub history_revisions: u64,
     /// The maximum time for which automatic compaction keeps an old revision in the history.
@@ -43,6 +45,7 @@ impl Default for Limits {
             slow_request: Duration::from_millis(500),
             backup_bytes_per_second: 80 << 20,
             response_bytes: 256 << 20,
+            response_stall: Duration::from_secs(30),
             history_revisions: 100_000,
             history_age: None,
             quota_bytes: None,

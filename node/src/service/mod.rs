@@ -6,7 +6,8 @@
 //! 2. `trace` starts the request's span and its clock.
 //! 3. `caller` authenticates the `credentials`, with `local_access` and `service_accounts`. `origin` rejects foreign web pages.
 //! 4. `context` authorizes and performs reads and writes. `locks` and `backup` build on it.
-//! 5. `admission`, `reads`, `response_budget`, `limits` and `value_size` bound the resources that requests use.
+//! 5. `admission`, `reads`, `long_reads`, `response_budget`, `limits` and `value_size` bound the resources that requests
+//!    use.
 //! 6. `state` holds the shared state, and records each finished request in the metrics, the `audit` log and the
 //!    slow-request log. `health` has the liveness and readiness checks, and `store_size` reports the use of storage.
 //!
@@ -26,6 +27,7 @@ mod limits;
 mod listener;
 mod local_access;
 mod locks;
+mod long_reads;
 mod origin;
 mod reads;
 mod response_budget;
@@ -53,6 +55,7 @@ pub(crate) use credentials::{Authorization, Credentials};
 pub(crate) use error::{Error, ErrorReport};
 pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, ListenerState, listen};
 pub(crate) use locks::{Disconnect, LockWaiter};
+pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use trace::{RequestSummary, RequestTrace, SERVER_TIMING};
 pub(crate) use value_size::{TooLarge, unescaped_len};

@@ -43,7 +43,8 @@ impl ResponseBudget {
         ResponseBudget { bytes: Arc::default(), bytes_max }
     }
 
-    /// Returns whether unread responses exceed the memory budget. Only responses to writes are admitted beyond it.
+    /// Returns whether unread responses exceed the memory budget. Only responses to writes, and the chunks of long
+    /// reads, are admitted beyond it.
     pub(super) fn is_overfull(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max
     }

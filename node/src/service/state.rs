@@ -7,6 +7,7 @@ use super::audit::{AuditLog, Entry};
 use super::error::{Error, ErrorReport};
 use super::limits::{ConnectionLimits, Limits};
 use super::local_access::LocalAccess;
+use super::long_reads::LONG_READS_MAX;
 use super::origin;
 use super::reads::{HISTORY_READS_MAX, Permits, Reads, WATCHER_READS_MAX};
 use super::response_budget::ResponseBudget;
@@ -137,6 +138,8 @@ pub struct Service {
     /// Permits for watchers' history reads. They are separate from `history_reads`, because thousands of watchers may
     /// be catching up, and requests must not queue behind them.
     watcher_reads: Permits,
+    /// A semaphore with one permit for each long read.
+    pub(super) long_reads: Arc<Semaphore>,
     pub(super) backups: Backups,
     responses: ResponseBudget,
     audit: AuditLog,
@@ -162,6 +165,7 @@ impl Service {
             reads: Reads::default(),
             history_reads: Permits::new(HISTORY_READS_MAX),
             watcher_reads: Permits::new(WATCHER_READS_MAX),
+            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             backups: Backups::new(limits.backup_bytes_per_second),
             responses: ResponseBudget::new(limits.response_bytes),
             audit: AuditLog::new(),
@@ -242,6 +246,12 @@ impl Service {
         has_written: bool,
     ) -> Result<Bytes, Error> {
         self.responses.count(body, large, has_written).ok_or(Error::ResponsesOverloaded)
+    }
+
+    /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a response that has
+    /// begun can no longer be rejected.
+    pub(super) fn track_chunk(&self, chunk: Bytes) -> Bytes {
+        self.responses.count(chunk.clone(), 0, true).unwrap_or(chunk)
     }
 
     /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write

@@ -81,6 +81,7 @@ pub use position::Position;
 pub use read::etcd_txn::EtcdTxnError;
 pub use read::history::{Before, Change, Changed, Changes, HistoryError, Order, Scan};
 pub use read::leases::{LeaseInfo, LockInfo, LockStatus};
+pub use read::range_cursor::RangeCursor;
 pub use read::view::{Count, Page, Reader, Stats, View};
 pub use row_store::disk::DiskRows;
 pub use row_store::memory::MemoryRows;

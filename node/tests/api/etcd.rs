@@ -1,6 +1,7 @@
 //! Tests of the etcd API over gRPC and its JSON gateway. It shares keys and roles with the HTTP API.
 
 mod grpc;
+mod large_ranges;
 mod leases;
 mod watches;
 
@@ -359,9 +360,7 @@ async fn a_range_larger_than_the_response_limit_can_be_paged() {
     let summary = |page: &Value| {
         json!([page["kvs"].as_array().unwrap().last().unwrap()["key"], page["more"], page["count"]])
     };
-    assert_eq!(ask(&server, &[], "kv/range", range(json!({}))).await.status, 429);
-    for (request, last) in
-        [(json!({"limit": 100}), "a2"), (json!({"limit": 1, "sort_order": "DESCEND"}), "a6")]
+    for (request, last) in [(json!({"limit": 5}), "a5"), (json!({"limit": 1, "sort_order": "DESCEND"}), "a6")]
     {
         let page = ask(&server, &[], "kv/range", range(request)).await.json();
         assert_eq!(summary(&page), json!([text(last), true, "6"]));

@@ -20,9 +20,9 @@ use crate::error::StoreError;
 use crate::mvcc::layers::Values;
 
 /// The maximum number of keys that a scan reads at once.
-const PAGE_KEYS: usize = 1_000;
+pub(super) const PAGE_KEYS: usize = 1_000;
 /// The approximate number of bytes that a scan reads at once.
-const PAGE_BYTES: usize = 1 << 20;
+pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// The memory limit for the keys that a transaction writes, or reads after a write. Every node needs this memory at the
 /// same time, and again when it replays the log.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
@@ -88,9 +88,10 @@ impl View {
         Ok((results, run.written))
     }
 
-    /// Runs read-only operations. The results are limited to `bytes_max` bytes; a page in key order is cut short to fit.
+    /// Runs read-only operations. Fails if the results, or the items that a read collects for sorting, exceed
+    /// `bytes_max` bytes.
     pub fn run(&self, steps: &EtcdTxn, bytes_max: usize) -> Result<EtcdTxnDone, EtcdTxnError> {
-        let mut run = Executor { ends_pages_early: true, ..Executor::new(self, bytes_max) };
+        let mut run = Executor { collected_bytes_max: bytes_max, ..Executor::new(self, bytes_max) };
         let planned = run.plan(&steps.steps, &|_| false)?;
         Ok(EtcdTxnDone { revision: self.revision(), results: run.steps(&planned)? })
     }
@@ -194,8 +195,8 @@ struct Executor<'a> {
     /// The number of keys that the transaction may still scan. This is checked only when a range starts, so the last
     /// range may exceed it.
     keys_left: u64,
-    /// Whether a page of keys that exceeds the result size limit is cut short instead of rejected.
-    ends_pages_early: bool,
+    /// The memory limit for the items that one range read collects before it sorts them and applies its limit.
+    collected_bytes_max: usize,
 }
 
 impl<'a> Executor<'a> {
@@ -208,7 +209,7 @@ impl<'a> Executor<'a> {
             steps: 0,
             bytes_left,
             keys_left: u64::MAX,
-            ends_pages_early: false,
+            collected_bytes_max: BUFFERED_BYTES_MAX,
         }
     }
 
@@ -443,9 +444,7 @@ impl<'a> Executor<'a> {
             }
             page.into_iter().for_each(|(key, value)| selector.push(key, value));
             selector.prune();
-            if self.ends_pages_early && select.limit > 0 && is_by_key(select) {
-                selector.limit_to_bytes(self.bytes_left);
-            } else if selector.bytes > self.bytes_left.max(BUFFERED_BYTES_MAX) {
+            if selector.bytes > self.collected_bytes_max {
                 return Err(EtcdTxnError::RejectReason(RejectReason::TooLarge));
             }
         }
@@ -552,18 +551,6 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Lowers the range read's item limit to the number of items that fit into `bytes_max`, but keeps at least one.
-    fn limit_to_bytes(&mut self, bytes_max: usize) {
-        let mut bytes = self.bytes;
-        for (at, (key, value)) in self.items.iter().enumerate().skip(1).rev() {
-            if bytes <= bytes_max {
-                break;
-            }
-            bytes -= item_bytes(key, value);
-            (self.limit, self.first) = (at, at + 1);
-        }
-    }
-
     pub(crate) fn of(mut self, found: impl IntoIterator<Item = (Bytes, Value)>) -> Selection {
         for (key, value) in found {
             self.push(key, value);
@@ -618,7 +605,7 @@ fn has_filter(select: &Select) -> bool {
         .any(|at| *at != 0)
 }
 
-fn passes_filter(select: &Select, value: &Value) -> bool {
+pub(super) fn passes_filter(select: &Select, value: &Value) -> bool {
     let (revision, created) = (value.revision.cast_signed(), value.create_revision.cast_signed());
     (select.revision_from == 0 || revision >= select.revision_from)
         && (select.revision_to == 0 || revision <= select.revision_to)

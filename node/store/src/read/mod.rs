@@ -6,3 +6,4 @@ mod effects;
 pub(crate) mod etcd_txn;
 pub(crate) mod history;
 pub(crate) mod leases;
+pub(crate) mod range_cursor;

@@ -1,0 +1,124 @@
+//! `Range` responses that are too large to buffer.
+//!
+//! gRPC sends the length of a message before its content, so the range is read twice from the same view: once to measure
+//! it, and once to send it page by page. Concatenated Protocol Buffers messages decode as one merged message, so each
+//! page is encoded as a `RangeResponse` that has only `kvs`.
+
+use super::call::Call;
+use super::error::EtcdError;
+use super::kv::key_and_value;
+use super::messages::{KeyValue, RangeResponse};
+use super::protocol::{Protocol, UnaryResponse};
+use crate::service::{Error, LongRead};
+use axum::response::Response;
+use balsa_store::RangeCursor;
+use bytes::{BufMut, Bytes};
+use prost::Message;
+use std::iter::once;
+use tonic::Code;
+
+/// The response to a `Range` call.
+pub(super) enum RangeReply {
+    Buffered(RangeResponse),
+    Streamed(Box<LargeRange>),
+}
+
+impl UnaryResponse for RangeReply {
+    fn respond(self, protocol: Protocol, call: &Call) -> Result<Response, EtcdError> {
+        match self {
+            RangeReply::Buffered(response) => protocol.unary_response(call, &response),
+            RangeReply::Streamed(range) => range.stream(protocol),
+        }
+    }
+}
+
+/// A range that has been measured and is ready to be sent.
+pub(super) struct LargeRange {
+    read: LongRead,
+    pages: Pages,
+    /// The response without its `kvs`.
+    summary: RangeResponse,
+    /// The length of the whole response as Protocol Buffers, in bytes.
+    length: u32,
+}
+
+impl LargeRange {
+    /// Reads the range once to compute the response's length and its `more` field. `summary` has the header and count.
+    pub(super) async fn measure(
+        call: &Call,
+        cursor: RangeCursor,
+        mut summary: RangeResponse,
+    ) -> Result<LargeRange, EtcdError> {
+        let read = call.context.start_long_read().await?;
+        let add = |length: u32, message: &RangeResponse| {
+            let sum = u32::try_from(message.encoded_len()).ok().and_then(|bytes| length.checked_add(bytes));
+            sum.ok_or_else(|| {
+                let why = "the response exceeds gRPC's limit of 4 GiB: read the range in pages, with a limit";
+                EtcdError::plain(Code::ResourceExhausted, why)
+            })
+        };
+        let (mut pages, mut length) = (Pages(cursor.clone()), 0);
+        summary.more = loop {
+            let (page, rest) = read.next(pages).await?;
+            let Some(kvs) = page else { break rest.0.has_more() };
+            length = add(length, &RangeResponse { kvs: kvs?, ..RangeResponse::default() })?;
+            pages = rest;
+        };
+        Ok(LargeRange { read, pages: Pages(cursor), length: add(length, &summary)?, summary })
+    }
+
+    fn stream(self, protocol: Protocol) -> Result<Response, EtcdError> {
+        let LargeRange { read, pages, summary, length } = self;
+        Ok(match protocol {
+            Protocol::Grpc => protocol.chunked_response(read.stream(grpc_chunks(&summary, length, pages))),
+            Protocol::Gateway => protocol.chunked_response(read.stream(json_chunks(&summary, pages)?)),
+        })
+    }
+}
+
+/// An iterator over the pages of a range. It reads from the disk.
+struct Pages(RangeCursor);
+
+impl Iterator for Pages {
+    type Item = Result<Vec<KeyValue>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some(match self.0.next_page().transpose()? {
+            Ok(items) => Ok(items.into_iter().map(|(key, value)| key_and_value(key, &value)).collect()),
+            Err(error) => Err(Error::Store(error.to_string())),
+        })
+    }
+}
+
+/// Encodes a response as one gRPC message of `length` bytes.
+fn grpc_chunks(
+    summary: &RangeResponse,
+    length: u32,
+    pages: Pages,
+) -> impl Iterator<Item = Result<Bytes, Error>> + use<> {
+    let mut head = vec![0];
+    head.put_u32(length);
+    summary.encode_raw(&mut head);
+    let encode = |kvs| Bytes::from(RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec());
+    once(Ok(head.into())).chain(pages.map(move |kvs| kvs.map(encode)))
+}
+
+/// Encodes a response as one JSON object, with `kvs` as its last field.
+fn json_chunks(
+    summary: &RangeResponse,
+    pages: Pages,
+) -> Result<impl Iterator<Item = Result<Bytes, Error>> + use<>, Error> {
+    let mut head = serde_json::to_vec(summary).map_err(|_| Error::UnexpectedReply)?;
+    head.pop(); // Removing the closing brace reopens the object, which always has a header.
+    head.extend_from_slice(br#","kvs":["#);
+    let mut separator = None;
+    let pages = pages.map(move |kvs| {
+        let mut text = Vec::new();
+        for kv in kvs? {
+            text.extend(separator.replace(b','));
+            serde_json::to_writer(&mut text, &kv).map_err(|_| Error::UnexpectedReply)?;
+        }
+        Ok(Bytes::from(text))
+    });
+    Ok(once(Ok(head.into())).chain(pages).chain(once(Ok(Bytes::from_static(b"]}")))))
+}
