@@ -255,6 +255,12 @@ settings! {
         key_bytes_max: usize = 4096, "BALSA_KEY_BYTES_MAX", "BYTES";
         /// Maximum value size, in bytes [default: 1048576]
         value_bytes_max: usize = 1 << 20, "BALSA_VALUE_BYTES_MAX", "BYTES";
+        /// Maximum size of a write request on the etcd API, in bytes, like etcd's --max-request-bytes. At most 3670016
+        /// [default: 1572864]
+        etcd_request_bytes_max: usize = 1536 << 10, "BALSA_ETCD_REQUEST_BYTES_MAX", "BYTES";
+        /// Maximum number of comparisons in an etcd transaction, and of operations in each branch, like etcd's
+        /// --max-txn-ops. At most 10000 [default: 128]
+        etcd_txn_ops_max: usize = 128, "BALSA_ETCD_TXN_OPS_MAX", "N";
         /// Maximum number of client connections, on the HTTP and etcd ports together. Further connections are rejected
         /// [default: 16384]
         connections_max: usize = 16_384, "BALSA_CONNECTIONS_MAX", "N";

@@ -169,6 +169,8 @@ impl Config {
         Limits {
             key_bytes: self.key_bytes_max,
             value_bytes: self.value_bytes_max,
+            etcd_request_bytes: self.etcd_request_bytes_max,
+            etcd_txn_ops: self.etcd_txn_ops_max,
             writes_in_flight: self.writes_in_flight_max,
             write_bytes_in_flight: self.write_bytes_in_flight_max,
             request_timeout: Duration::from_millis(self.request_timeout_ms),

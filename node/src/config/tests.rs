@@ -180,6 +180,15 @@ fn errors_give_the_setting_its_value_and_the_allowed_values() {
             said(|c| c.write_bytes_in_flight_max = 1),
             "write_bytes_in_flight_max is 1: it must be at least twice",
         ),
+        (said(|c| c.etcd_txn_ops_max = 10_001), "etcd_txn_ops_max is 10001: it must be 1 to 10000"),
+        (
+            said(|c| c.etcd_request_bytes_max = 4 << 20),
+            "etcd_request_bytes_max is 4194304: it must be 1 to 3670016",
+        ),
+        (
+            said(|c| (c.etcd_request_bytes_max, c.write_bytes_in_flight_max) = (3 << 20, 4 << 20)),
+            "write_bytes_in_flight_max is 4194304: it must be at least twice etcd_request_bytes_max",
+        ),
         (said(|c| c.overlay_bytes = 1), "overlay_bytes is 1: it must be at least four times value_bytes_max"),
         (said(|c| c.log_segment_bytes = 1), "log_segment_bytes is 1: it must be 1048576 to 1073741824"),
         (said(|c| c.log_segment_bytes = (8 << 20) + 1), "log_segment_bytes is 8388609: "),
@@ -299,6 +308,8 @@ fn settings_reach_the_listeners_watches_and_snapshots() {
         watch_progress_ms: 12,
         snapshot_bytes_per_second: 13,
         snapshot_patience_ms: 14,
+        etcd_request_bytes_max: 15,
+        etcd_txn_ops_max: 16,
         ..valid()
     };
     let ms = Duration::from_millis;
@@ -309,6 +320,7 @@ fn settings_reach_the_listeners_watches_and_snapshots() {
     let writes = (limits.writes_in_flight, limits.write_bytes_in_flight);
     assert_eq!((limits.key_bytes, limits.value_bytes, writes), (5, 6, (7, 8)));
     assert_eq!((limits.request_timeout, limits.backup_bytes_per_second), (ms(9), 10));
+    assert_eq!((limits.etcd_request_bytes, limits.etcd_txn_ops), (15, 16));
     let watches = config.watches();
     assert_eq!((watches.watchers_max, watches.progress_interval), (11, ms(12)));
     let snapshots = config.snapshots(1);

@@ -4,12 +4,19 @@
 //! allowed values.
 
 use super::{Config, ConfigError};
+use crate::service::{Limits, TXN_BYTES_MAX};
 use balsa_wire::address::{host_and_port, of_endpoint, without_tls};
 use std::fmt;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Maximum number of initial members. A larger cluster must start smaller and add members.
 const INITIAL_PEERS_MAX: usize = 9;
+/// The upper limit of `etcd_request_bytes_max`. A request becomes one log record, which every released build can store
+/// and receive in one peer frame.
+const ETCD_REQUEST_BYTES_MAX: usize = 3584 << 10;
+const _: () = assert!(ETCD_REQUEST_BYTES_MAX < TXN_BYTES_MAX);
+/// The upper limit of `etcd_txn_ops_max`. Later log entries wait while a transaction is applied.
+const ETCD_TXN_OPS_MAX: u64 = 10_000;
 
 impl Config {
     /// Validates all settings, and returns the first error.
@@ -20,7 +27,31 @@ impl Config {
         self.validate_times()?;
         let levels = (balsa_store::FIRST_LEVEL.into(), balsa_store::FEATURE_LEVEL.into());
         between("feature_level", self.feature_level.into(), levels.0, levels.1)?;
-        self.validate_sizes()
+        self.validate_sizes()?;
+        self.validate_etcd_limits()
+    }
+
+    fn validate_etcd_limits(&self) -> Result<(), ConfigError> {
+        between("etcd_txn_ops_max", self.etcd_txn_ops_max as u64, 1, ETCD_TXN_OPS_MAX)?;
+        let request = self.etcd_request_bytes_max;
+        require((1..=ETCD_REQUEST_BYTES_MAX).contains(&request), "etcd_request_bytes_max", request, || {
+            format!(
+                "it must be 1 to {ETCD_REQUEST_BYTES_MAX}, so that a request fits into one record of the Raft log"
+            )
+        })?;
+        // Small buffers remain valid with the default, because a node may never receive a large etcd request.
+        if request <= Limits::default().etcd_request_bytes {
+            return Ok(());
+        }
+        let (in_flight, overlay) = (self.write_bytes_in_flight_max, self.overlay_bytes);
+        require(in_flight >= 2 * request, "write_bytes_in_flight_max", in_flight, || {
+            format!(
+                "it must be at least twice etcd_request_bytes_max ({request}), so that the largest request fits"
+            )
+        })?;
+        require(overlay >= 4 * request, "overlay_bytes", overlay, || {
+            format!("it must be at least four times etcd_request_bytes_max ({request})")
+        })
     }
 
     fn validate_addresses(&self) -> Result<(), ConfigError> {

@@ -8,7 +8,7 @@ use super::messages::{
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::txn_size;
-use crate::service::{Consistency, Error};
+use crate::service::{Consistency, Error, TXN_BYTES_MAX};
 use balsa_store::access::ALL;
 use balsa_store::command::{
     CommandResult, Compact, CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdOpKind,
@@ -22,8 +22,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Code;
 
-/// Maximum size of a KV request, in bytes.
-const REQUEST_BYTES_MAX: usize = 1536 * 1024;
 /// A range in key order is streamed if it needs more than the memory budget for responses divided by this number.
 const STREAMED_DIVISOR: usize = 16;
 /// Any other read is rejected if it needs more than the memory budget for responses divided by this number.
@@ -143,7 +141,7 @@ pub(super) async fn delete(
 /// Handles etcd's `Txn`, which runs a transaction.
 pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnResponse, EtcdError> {
     let size = request.encoded_len();
-    txn_size::check(&request)?;
+    txn_size::check(&request, call.context.limits())?;
     let is_stale = reads_only_stale(&request);
     let choice = choice(request)?;
     for branch in [&choice.then, &choice.otherwise] {
@@ -186,7 +184,9 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
 
 /// Runs an operation that may change keys. `size` is the size of the request in bytes.
 async fn write(call: &Call, steps: EtcdTxn, size: usize) -> Result<(u64, EtcdOpResultKind), EtcdError> {
-    if size > REQUEST_BYTES_MAX
+    // A log entry can be larger than its request, so both sizes are checked.
+    if size > call.context.limits().etcd_request_bytes
+        || steps.encoded_len() > TXN_BYTES_MAX
         || largest_put(&steps, |put| put.value.len()) > call.context.limits().untyped_value_bytes()
     {
         return Err(EtcdError::too_large());
@@ -349,28 +349,36 @@ fn check_duplicates(
         EtcdOpKind::Delete(delete) => Some(&delete.span),
         _ => None,
     }));
-    let is_deleted = |deletes: &[&Span], key: &Bytes| deletes.iter().any(|span| span.contains(key));
     for kind in kinds() {
         let EtcdOpKind::Choose(choice) = kind else { continue };
         let (then, otherwise) = (check_duplicates(&choice.then)?, check_duplicates(&choice.otherwise)?);
         let later_deletes: Vec<&Span> = then.1.into_iter().chain(otherwise.1).collect();
         let here: BTreeSet<&Bytes> = then.0.into_iter().chain(otherwise.0).collect();
-        if here.iter().any(|key| puts.contains(key) || is_deleted(&deletes, key))
-            || puts.iter().any(|key| is_deleted(&later_deletes, key))
+        if here.iter().any(|key| puts.contains(key))
+            || deletes_any(&deletes, &here)
+            || deletes_any(&later_deletes, &puts)
         {
             return Err(twice());
         }
         puts.extend(here);
         deletes.extend(later_deletes);
     }
+    let mut own = BTreeSet::new();
     for kind in kinds() {
         if let EtcdOpKind::Put(put) = kind
-            && (is_deleted(&deletes, &put.key) || !puts.insert(&put.key))
+            && !(puts.insert(&put.key) && own.insert(&put.key))
         {
             return Err(twice());
         }
     }
-    Ok((puts, deletes))
+    if deletes_any(&deletes, &own) { Err(twice()) } else { Ok((puts, deletes)) }
+}
+
+/// Returns whether any of the ranges in `deletes` contains one of `keys`.
+fn deletes_any(deletes: &[&Span], keys: &BTreeSet<&Bytes>) -> bool {
+    let first_from = |start: &Bytes| keys.range::<Bytes, _>(start..).next();
+    !keys.is_empty()
+        && deletes.iter().any(|span| first_from(&span.start).is_some_and(|key| span.contains(key)))
 }
 
 /// Converts an item from a transaction's result to etcd's `KeyValue`.

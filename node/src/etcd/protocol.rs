@@ -89,13 +89,13 @@ impl Protocol {
     ) -> Result<Q, EtcdError> {
         let bytes = read_body(call, body, bytes_max).await?;
         if self == Protocol::Gateway {
-            txn_size::check_json(&bytes)?;
+            txn_size::check_json(&bytes, call.context.limits())?;
             return json::read(&bytes).map_err(unreadable);
         }
         match bytes.split_first_chunk::<PREFIX_BYTES>() {
             Some(([0, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
                 if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() {
-                    txn_size::check_encoded(rest)?;
+                    txn_size::check_encoded(rest, call.context.limits())?;
                 }
                 Q::decode(bytes.slice(PREFIX_BYTES..)).map_err(unreadable)
             }

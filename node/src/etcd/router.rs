@@ -4,6 +4,7 @@
 use super::call::{self, Call, needs_leader};
 use super::error::EtcdError;
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
+use super::txn_size::body_bytes_max;
 use super::{health, kv, leases, members, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
@@ -24,9 +25,6 @@ use std::sync::Arc;
 use tonic::Code;
 use tower::ServiceExt;
 use tracing::Instrument;
-
-/// Maximum size of a request body, in bytes. In JSON, base64 makes keys and values a third larger.
-const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
 #[rustfmt::skip]
@@ -176,7 +174,8 @@ impl RouterBuilder {
     where
         F: Future<Output = Result<A, EtcdError>> + Send + 'static,
     {
-        let bytes_max = if self.needs_permission { REQUEST_BYTES_MAX } else { SMALL_BYTES_MAX };
+        let bytes_max =
+            if self.needs_permission { body_bytes_max(&self.service.limits) } else { SMALL_BYTES_MAX };
         self.route(
             kind,
             paths,

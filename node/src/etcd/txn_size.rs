@@ -3,12 +3,10 @@
 
 use super::error::EtcdError;
 use super::messages::TxnRequest;
+use crate::service::Limits;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Maximum width of a transaction: its number of comparisons, or of operations in one branch. A nested transaction may
-/// only use the width that the enclosing ones leave.
-const OPS_MAX: usize = 128;
-/// Maximum total number of comparisons and operations in a transaction, over all branches and nesting levels.
+/// The limit on the total number of comparisons and operations in a transaction, unless `etcd_txn_ops` needs more.
 const ALL_OPS_MAX: usize = 4_096;
 /// Maximum nesting depth of transactions. Each nested transaction adds two levels to the encoded log entry, and every
 /// node would stop at an entry deeper than the 100 levels that it can decode.
@@ -19,22 +17,35 @@ const JSON_VALUES_PER_OP: usize = 20;
 const COMPARE_TAG: u32 = 1;
 const TXN_TAG: u32 = 4;
 
+/// Returns the maximum size of a request body, in bytes. It allows for JSON, whose field names and base64 make a
+/// request larger.
+pub(super) fn body_bytes_max(limits: &Limits) -> usize {
+    2 * limits.etcd_request_bytes.max(Limits::default().etcd_request_bytes) + (1 << 20)
+}
+
+/// Returns the maximum total number of comparisons and operations in a transaction, over all branches and nesting
+/// levels. It allows the comparisons and both branches to have the maximum width.
+fn all_ops_max(limits: &Limits) -> usize {
+    ALL_OPS_MAX.max(3 * limits.etcd_txn_ops)
+}
+
 /// Rejects a transaction that is too wide, is nested too deeply, or has too many comparisons and operations in total.
-pub(super) fn check(txn: &TxnRequest) -> Result<(), EtcdError> {
-    within(parts(txn, OPS_MAX, DEPTH_MAX), ALL_OPS_MAX)
+/// A nested transaction may only use the width that the enclosing ones leave.
+pub(super) fn check(txn: &TxnRequest, limits: &Limits) -> Result<(), EtcdError> {
+    within(parts(txn, limits.etcd_txn_ops, DEPTH_MAX), all_ops_max(limits))
 }
 
 /// Rejects a transaction before it is decoded if it is nested too deeply or has too many comparisons and operations in
 /// total.
-pub(super) fn check_encoded(txn: &[u8]) -> Result<(), EtcdError> {
-    within(encoded_parts(txn, DEPTH_MAX), ALL_OPS_MAX)
+pub(super) fn check_encoded(txn: &[u8], limits: &Limits) -> Result<(), EtcdError> {
+    within(encoded_parts(txn, DEPTH_MAX), all_ops_max(limits))
 }
 
 /// Rejects a request with more JSON values than the largest allowed transaction. It counts commas and opening brackets
 /// and braces, which cannot occur in the base64 of keys and values.
-pub(super) fn check_json(request: &[u8]) -> Result<(), EtcdError> {
+pub(super) fn check_json(request: &[u8], limits: &Limits) -> Result<(), EtcdError> {
     let values = request.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
-    within(Some(values), JSON_VALUES_PER_OP * ALL_OPS_MAX)
+    within(Some(values), JSON_VALUES_PER_OP * all_ops_max(limits))
 }
 
 fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
@@ -95,7 +106,7 @@ mod tests {
             let bytes = [&unknown[..], &txn.encode_to_vec()].concat();
             let expected = (depth <= DEPTH_MAX).then_some(4 * (depth - 1));
             assert_eq!(
-                (encoded_parts(&bytes, DEPTH_MAX), parts(&txn, OPS_MAX, DEPTH_MAX)),
+                (encoded_parts(&bytes, DEPTH_MAX), parts(&txn, Limits::default().etcd_txn_ops, DEPTH_MAX)),
                 (expected, expected)
             );
             let inner = RequestOp { request_txn: Some(txn), ..RequestOp::default() };
@@ -106,10 +117,12 @@ mod tests {
 
     #[test]
     fn too_many_operations_are_rejected_before_decoding() {
+        let limits = Limits::default();
         for (count, fits) in [(ALL_OPS_MAX, true), (1_000_000, false)] {
-            assert_eq!(check_encoded(&[0x12, 0].repeat(count)).is_ok(), fits);
+            assert_eq!(check_encoded(&[0x12, 0].repeat(count), &limits).is_ok(), fits);
             assert_eq!(
-                check_json(format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count)).as_bytes()).is_ok(),
+                check_json(format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count)).as_bytes(), &limits)
+                    .is_ok(),
                 fits
             );
         }

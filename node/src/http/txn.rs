@@ -10,11 +10,10 @@ use super::item::Item;
 use super::middleware::ReadOnly;
 use super::range::Span;
 use super::receive::{self, AdmittedWrite};
-use crate::service::{Error, Limits, RequestContext, unescaped_len};
+use crate::service::{Error, Limits, RequestContext, TXN_BYTES_MAX, unescaped_len};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use balsa_log::RECORD_BYTES_MAX;
 use balsa_store::command::{
     CommandResult, Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnItem, TxnOp, TxnOpKind, TxnPut,
     TxnRange, TxnRejected, TxnResult, TxnResultKind, TxnTest, TxnValue,
@@ -31,9 +30,6 @@ use std::collections::BTreeMap;
 
 /// How many bytes the JSON around the values may add to a transaction's request body.
 const ENVELOPE_BYTES: usize = 128 << 10;
-/// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the request's ID
-/// and time.
-const ENCODED_BYTES_MAX: usize = RECORD_BYTES_MAX - (16 << 10);
 /// Maximum total number of keys that the range reads in one branch of a transaction may return.
 const RANGE_ITEMS_MAX: u64 = 16_000;
 
@@ -66,12 +62,10 @@ pub(super) async fn post(
         body::parse(&body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;
     let txn = parse_txn(&context, &parts)?;
     check_values(&txn, limits)?;
-    if txn.encoded_len() > ENCODED_BYTES_MAX {
-        return Err(BodyError::TooLarge {
-            what: "sum of all keys and values",
-            limit_bytes: ENCODED_BYTES_MAX,
-        }
-        .into());
+    if txn.encoded_len() > TXN_BYTES_MAX {
+        return Err(
+            BodyError::TooLarge { what: "sum of all keys and values", limit_bytes: TXN_BYTES_MAX }.into()
+        );
     }
     txn.check().map_err(rejected)?;
     check_ranges(&txn).map_err(rejected)?;

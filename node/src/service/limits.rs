@@ -12,6 +12,10 @@ pub struct Limits {
     pub key_bytes: usize,
     /// The largest value, in bytes.
     pub value_bytes: usize,
+    /// The largest etcd request that writes, in bytes of Protocol Buffers.
+    pub etcd_request_bytes: usize,
+    /// Maximum number of comparisons in an etcd transaction, and of operations in each of its branches.
+    pub etcd_txn_ops: usize,
     /// Maximum number of writes in flight on this node; further writes get a 503.
     pub writes_in_flight: usize,
     /// Maximum total size of the bodies of writes in flight on this node, in bytes; further writes get a 503.
@@ -39,6 +43,8 @@ impl Default for Limits {
         Limits {
             key_bytes: 4096,
             value_bytes: 1 << 20,
+            etcd_request_bytes: 1536 << 10,
+            etcd_txn_ops: 128,
             writes_in_flight: 16_384,
             write_bytes_in_flight: 64 << 20,
             request_timeout: Duration::from_secs(5),

@@ -58,4 +58,4 @@ pub(crate) use locks::{Disconnect, LockWaiter};
 pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use trace::{RequestSummary, RequestTrace, SERVER_TIMING};
-pub(crate) use value_size::{TooLarge, unescaped_len};
+pub(crate) use value_size::{TXN_BYTES_MAX, TooLarge, unescaped_len};

@@ -4,7 +4,11 @@
 
 use super::error::Error;
 use super::limits::Limits;
+use balsa_log::RECORD_BYTES_MAX;
 
+/// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the request's ID,
+/// caller and time.
+pub(crate) const TXN_BYTES_MAX: usize = RECORD_BYTES_MAX - (16 << 10);
 /// The largest value as stored, including its escapes. With its key and command, it fits into one log record.
 const STORED_BYTES_MAX: usize = 3 << 20;
 /// The length of a JSON `\uXXXX` escape.
@@ -32,9 +36,13 @@ impl Limits {
     }
 
     /// Returns the size limit for values without a content type, which is how the etcd API stores values. The limit is
-    /// etcd's default if the `value_bytes` setting is at its default, and `value_bytes` otherwise.
+    /// `value_bytes` if that setting was changed. Otherwise it is etcd's default, and rises with `etcd_request_bytes`.
     pub(crate) fn untyped_value_bytes(&self) -> usize {
-        if self.value_bytes == Limits::default().value_bytes { ETCD_DEFAULT_BYTES } else { self.value_bytes }
+        if self.value_bytes == Limits::default().value_bytes {
+            self.etcd_request_bytes.clamp(ETCD_DEFAULT_BYTES, STORED_BYTES_MAX)
+        } else {
+            self.value_bytes
+        }
     }
 
     /// Returns the size limit for a JSON value as written. Escapes are stored verbatim, but do not count toward

@@ -400,3 +400,53 @@ async fn a_removed_node_serves_no_serializable_reads() {
     assert_eq!(ask(&server, &[], "kv/txn", json!({"success": [{"request_range": range}]})).await.status, 503);
     assert_eq!(ask(&server, &[], "kv/range", range).await.status, 503);
 }
+
+#[tokio::test]
+async fn the_limits_on_requests_and_transactions_are_configurable() {
+    let raised = Limits { etcd_request_bytes: 3584 << 10, etcd_txn_ops: 5_000, ..Limits::default() };
+    let lowered = Limits { etcd_request_bytes: 1_000, etcd_txn_ops: 2, ..Limits::default() };
+    let small_values = Limits { value_bytes: 100, ..raised.clone() };
+    for (limits, ops, value_bytes) in [
+        (Limits::default(), 128, (1536 << 10) - 7),
+        (raised, 5_000, 3 << 20),
+        (lowered, 2, 994),
+        (small_values, 5_000, 100),
+    ] {
+        let server = start_with(Setup { limits, ..Setup::default() }).await;
+        for (excess, status) in [(0, 200), (1, 400)] {
+            let put = |number: usize| json!({"request_put": {"key": text(&number.to_string())}});
+            let txn = json!({"success": (0..ops + excess).map(put).collect::<Vec<_>>()});
+            assert_eq!(ask(&server, &[], "kv/txn", txn).await.status, status, "{ops} + {excess}");
+            let put = json!({"key": text("a"), "value": text(&"x".repeat(value_bytes + excess))});
+            assert_eq!(ask(&server, &[], "kv/put", put).await.status, status, "{value_bytes} + {excess}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_cannot_put_a_key_that_it_deletes() {
+    let server = start().await;
+    let put = |key| json!({"request_put": {"key": text(key)}});
+    let delete = |key, end| json!({"request_delete_range": {"key": text(key), "range_end": text(end)}});
+    let nested = |op: Value| json!({"request_txn": {"success": [op]}});
+    for (one, other, status) in [
+        (put("b"), delete("b", ""), 400),
+        (put("b"), delete("a", "c"), 400),
+        (put("b"), delete("a", "\0"), 400),
+        (put("b"), put("b"), 400),
+        (put("b"), delete("a", "b"), 200),
+        (put("b"), delete("a", ""), 200),
+        (put("b"), delete("c", "\0"), 200),
+    ] {
+        for (one, other) in [(&one, &other), (&other, &one)] {
+            let (inner, other_inner) = (nested(one.clone()), nested(other.clone()));
+            for ops in [json!([one, other]), json!([inner, other]), json!([inner, other_inner])] {
+                assert_eq!(
+                    ask(&server, &[], "kv/txn", json!({"success": ops})).await.status,
+                    status,
+                    "{ops}"
+                );
+            }
+        }
+    }
+}
