@@ -113,6 +113,10 @@ impl Call {
         self.ensure_revision().await?;
         let _permit = self.context.admit(size)?;
         self.has_written.store(true, Ordering::Relaxed);
-        Ok(self.context.write(None, operation).await?.0)
+        let (result, _) = self.context.write(None, operation).await?;
+        if let CommandResult::NoLease(missing) = &result {
+            Box::pin(self.context.check_lease_owner(missing.lease)).await?;
+        }
+        Ok(result)
     }
 }

@@ -114,7 +114,10 @@ async fn keep_one(
     call.ensure_revision().await?;
     let ttl_ms = match renew(call, lease_of_id(request.ID)).await? {
         CommandResult::LeaseActive(lasts) => lasts.ttl_ms,
-        CommandResult::NoLease(_) => 0,
+        CommandResult::NoLease(missing) => {
+            Box::pin(call.context.check_lease_owner(missing.lease)).await?;
+            0
+        }
         other => return Err(EtcdError::from_reply(other)),
     };
     let header = call.header(call.context.view().revision());
@@ -141,7 +144,8 @@ fn seconds(ms: u64) -> i64 {
     (ms / 1_000).cast_signed()
 }
 
-/// Handles etcd's `LeaseTimeToLive`, which returns the remaining time of a lease.
+/// Handles etcd's `LeaseTimeToLive`, which returns the remaining time of any caller's lease, and those of its keys that
+/// this caller may read.
 pub(super) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,
@@ -150,9 +154,7 @@ pub(super) async fn time_to_live(
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
     let caller = call.context.caller.reauthorized(&view);
-    let is_own = view.owner_of_lease(number).is_none_or(|owner| owner == caller.name());
-    let may_see = is_own || caller.check(Permission::Read, ALL).is_ok();
-    let Some(lease) = view.lease(number).filter(|_| may_see) else {
+    let Some(lease) = view.lease(number) else {
         return Ok(LeaseTimeToLiveResponse {
             header,
             ID: request.ID,

@@ -215,6 +215,29 @@ impl RequestContext {
         let _ = self.wait_for(self.deadline(), || published.next(), is_done).await;
     }
 
+    /// Fails with a permission error if a lease is alive but belongs to another caller. The store reports such a lease as
+    /// missing, which a client would take for expiry.
+    pub(crate) async fn check_lease_owner(&self, lease: u64) -> Result<(), Error> {
+        if self.caller.rights().is_admin() {
+            return Ok(());
+        }
+        self.confirm_read().await?;
+        let view = self.view();
+        if view.lease(lease).is_none() {
+            return Ok(());
+        }
+        let caller = self.caller.reauthorized(&view);
+        let may_write = |key: &[u8]| caller.rights().check(Permission::Write, Scope::One(key)).is_ok();
+        let may_use = match view.owner_of_lease(lease) {
+            Some(owner) => owner == caller.name(),
+            None => {
+                let keys = self.read_large(move || view.keys_of_lease(lease, usize::MAX)).await?;
+                keys.iter().all(|key| may_write(key))
+            }
+        };
+        if may_use { Ok(()) } else { Ok(caller.check(Permission::Admin, ALL)?) }
+    }
+
     /// Calls `check` with this node's published state until it returns a value: at once, and again whenever `next`
     /// resolves. Each `next` is created before the check, so that no change is missed. Returns `None` if the deadline
     /// passes first.

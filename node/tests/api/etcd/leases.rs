@@ -1,14 +1,14 @@
 //! Tests of the etcd API's lease keep-alive streams.
 
-use super::ask;
 use super::grpc::{Id, ResponseStream, framed, open};
+use super::{ask, text};
 use crate::access::SecureServer;
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_node::service::Limits;
 use bytes::Bytes;
 use prost::Message;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 /// The response to a keep-alive.
@@ -78,4 +78,40 @@ async fn a_burst_of_keep_alives_is_answered_completely() {
     for _ in 0..BURST {
         assert_eq!(answers.next::<KeepAliveResponse>().await.ttl, 60);
     }
+}
+
+#[tokio::test]
+async fn a_live_lease_of_another_caller_is_never_reported_as_expired() {
+    let closed = SecureServer::start().await;
+    let server = &closed.server;
+    let owner = closed.caller("owner", json!([{"prefix": "", "can": ["write"]}])).await;
+    let other = closed.caller("other", json!([{"prefix": "shared/", "can": ["read", "write"]}])).await;
+    assert_eq!(ask(server, &[&owner], "lease/grant", json!({"ID": 7, "TTL": 60})).await.status, 200);
+    for key in ["private/a", "shared/a"] {
+        assert_eq!(ask(server, &[&owner], "kv/put", json!({"key": text(key), "lease": 7})).await.status, 200);
+    }
+
+    let time_to_live = async |id: i64| -> Value {
+        ask(server, &[&other], "lease/timetolive", json!({"ID": id, "keys": true})).await.json()
+    };
+    let live = time_to_live(7).await;
+    assert_eq!((&live["grantedTTL"], &live["keys"]), (&json!("60"), &json!([text("shared/a")])));
+    assert!(live["TTL"].as_str().unwrap().parse::<i64>().unwrap() > 0, "{live}");
+    assert_eq!(time_to_live(8).await["TTL"], "-1");
+
+    for (id, status) in [(7, 403), (8, 404)] {
+        let put = json!({"key": text("shared/b"), "lease": id});
+        let txn = json!({"success": [{"request_put": put}]});
+        for (path, body) in [("lease/revoke", json!({"ID": id})), ("kv/put", put), ("kv/txn", txn)] {
+            assert_eq!(ask(server, &[&other], path, body).await.status, status, "{path} {id}");
+        }
+    }
+    assert_eq!(ask(server, &[&other], "lease/leases", json!({})).await.status, 403);
+
+    let (requests, mut answers) =
+        open(server, "Lease/LeaseKeepAlive", other.rsplit(' ').next().unwrap()).await;
+    requests.send(framed(&Id { id: 8 })).unwrap();
+    assert_eq!(answers.next::<KeepAliveResponse>().await.ttl, 0);
+    requests.send(framed(&Id { id: 7 })).unwrap();
+    assert_eq!(answers.end().await, "7");
 }
