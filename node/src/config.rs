@@ -201,6 +201,9 @@ settings! {
         /// authenticated as the common name (CN) of its certificate. The file is reloaded when it changes. Requires a
         /// cluster key
         etcd_client_ca: PathBuf, "BALSA_ETCD_CLIENT_CA", "FILE";
+        /// Principal that all certificates from --etcd-client-ca authenticate as, instead of their common names. Add it
+        /// to a role to give every such certificate that role. The audit log still names the certificate
+        etcd_client_principal: String, "BALSA_ETCD_CLIENT_PRINCIPAL", "NAME";
         /// Treat plain HTTP clients on this machine as administrators, unless another process here listens for remote
         /// connections. Meant for Pods, so that `kubectl port-forward` needs no token [default: false]
         local_access: bool = false, "BALSA_LOCAL_ACCESS", "BOOL";

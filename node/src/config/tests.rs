@@ -189,6 +189,18 @@ fn errors_give_the_setting_its_value_and_the_allowed_values() {
             said(|c| (c.etcd_request_bytes_max, c.write_bytes_in_flight_max) = (3 << 20, 4 << 20)),
             "write_bytes_in_flight_max is 4194304: it must be at least twice etcd_request_bytes_max",
         ),
+        (
+            said(|c| c.etcd_client_principal = Some("root".into())),
+            "etcd_client_principal is root: this name is reserved",
+        ),
+        (
+            said(|c| c.etcd_client_principal = Some("kubernetes:a/b".into())),
+            "etcd_client_principal is kubernetes:a/b: the name is",
+        ),
+        (
+            said(|c| c.etcd_client_principal = Some("a".into())),
+            "etcd_client_principal is a: it needs etcd_client_ca",
+        ),
         (said(|c| c.overlay_bytes = 1), "overlay_bytes is 1: it must be at least four times value_bytes_max"),
         (said(|c| c.log_segment_bytes = 1), "log_segment_bytes is 1: it must be 1048576 to 1073741824"),
         (said(|c| c.log_segment_bytes = (8 << 20) + 1), "log_segment_bytes is 8388609: "),

@@ -4,7 +4,9 @@
 //! allowed values.
 
 use super::{Config, ConfigError};
+use crate::roles;
 use crate::service::{Limits, TXN_BYTES_MAX};
+use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_wire::address::{host_and_port, of_endpoint, without_tls};
 use std::fmt;
 use tracing_subscriber::filter::LevelFilter;
@@ -143,6 +145,18 @@ impl Config {
         for (setting, path) in [("tls", &self.tls), ("etcd_client_ca", &self.etcd_client_ca)] {
             let Some(path) = path else { continue };
             require(has_key, setting, path.display(), || "certificates need TLS; set cluster_key".into())?;
+        }
+        if let Some(name) = self.etcd_client_principal.as_deref() {
+            let setting = "etcd_client_principal";
+            roles::check_name("the name", name).map_err(|right| ConfigError::Setting {
+                setting,
+                value: name.to_owned(),
+                right,
+            })?;
+            require(name != ANONYMOUS && !ADMINISTRATORS.contains(&name), setting, name, || {
+                "this name is reserved; choose another, and add it to a role".into()
+            })?;
+            require(self.etcd_client_ca.is_some(), setting, name, || "it needs etcd_client_ca, too".into())?;
         }
         require(self.roles.is_none() || has_key, "roles", "set", || {
             "roles need a cluster key; set cluster_key".into()

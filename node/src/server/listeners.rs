@@ -145,6 +145,7 @@ impl Listeners {
             tls: key.as_ref().map(|key| key.clients.clone()),
             local_access: config.local_access.then(|| LocalAccess::new(own)),
             plain_tokens: config.plain_tokens,
+            certificate_principal: config.etcd_client_principal.clone(),
             service_accounts: service_accounts.clone(),
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
             recent: recent.clone(),

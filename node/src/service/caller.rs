@@ -53,12 +53,20 @@ struct Principal {
     expires: Option<Instant>,
     /// The cluster key that makes this principal an administrator, and its label for the audit log.
     cluster_key: Option<(HeldKey, String)>,
+    /// The common name of the client certificate, if all certificates share this principal.
+    certificate: Option<String>,
 }
 
 impl Principal {
     /// Creates a principal that is not backed by a stored token.
     fn without_token(name: &str, expires: Option<Instant>) -> Principal {
-        Principal { name: name.to_owned(), token: String::new(), expires, cluster_key: None }
+        Principal {
+            name: name.to_owned(),
+            token: String::new(),
+            expires,
+            cluster_key: None,
+            certificate: None,
+        }
     }
 
     /// Creates an administrator principal that is valid for as long as this node has the cluster key `key`.
@@ -94,12 +102,9 @@ impl Caller {
             Some(authorization) if authorized_at != 0 || service.tls.is_some() => {
                 authenticate_token(service, &view, authorization, connection)?
             }
-            // A client certificate cannot claim a name that is reserved for built-in administrators or Kubernetes
-            // service accounts.
-            None if credentials.certificate_name.is_some() => credentials
-                .certificate_name
-                .filter(|name| !ADMINISTRATORS.contains(name) && !name.starts_with(KUBERNETES))
-                .map(|name| Principal::without_token(name, None)),
+            None if credentials.certificate_name.is_some() => {
+                credentials.certificate_name.and_then(|name| authenticate_certificate(service, name))
+            }
             None if connection.is_local && !connection.is_encrypted => {
                 let admitted =
                     service.local_access.as_ref().map_or(Ok(false), |it| it.admits(credentials.host));
@@ -172,11 +177,19 @@ impl Caller {
         self.principal.as_ref().map_or(ANONYMOUS, |principal| &principal.name)
     }
 
+    /// Returns the caller's name for permission errors. It includes the certificate if all certificates share a principal.
+    pub(super) fn display_name(&self) -> String {
+        match self.principal.as_ref().and_then(|principal| principal.certificate.as_ref()) {
+            Some(certificate) => format!("{} (certificate {certificate})", self.name()),
+            None => self.name().to_owned(),
+        }
+    }
+
     /// Returns the caller's name for the audit log, which distinguishes between administrators.
     pub(crate) fn audit_name(&self) -> String {
         match self.principal.as_ref().and_then(|principal| principal.cluster_key.as_ref()) {
             Some((_, label)) if label != self.name() => format!("{} as {label}", self.name()),
-            _ => self.name().to_owned(),
+            _ => self.display_name(),
         }
     }
 
@@ -225,8 +238,8 @@ impl Caller {
                 hint: self.suspension.map(|why| format!(". {why}")).unwrap_or_default(),
                 missing,
             },
-            Some(principal) => AccessError::Forbidden {
-                name: principal.name.clone(),
+            Some(_) => AccessError::Forbidden {
+                name: self.display_name(),
                 what,
                 may: self.describe_permissions(missing.can()),
                 missing,
@@ -278,6 +291,19 @@ impl Caller {
     }
 }
 
+/// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved for
+/// built-in administrators or Kubernetes service accounts.
+fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Principal> {
+    if let Some(shared) = &service.certificate_principal {
+        return Some(Principal {
+            certificate: Some(common_name.to_owned()),
+            ..Principal::without_token(shared, None)
+        });
+    }
+    let is_reserved = ADMINISTRATORS.contains(&common_name) || common_name.starts_with(KUBERNETES);
+    (!is_reserved).then(|| Principal::without_token(common_name, None))
+}
+
 /// Authenticates another node that connects as a client.
 fn authenticate_node(service: &Service, connection: ConnectionInfo) -> Result<Principal, AccessError> {
     match service.tls.as_ref().zip(connection.node_key).map(|(tls, id)| tls.held(id)) {
@@ -324,7 +350,13 @@ fn authenticate_token(
     }
     let expires =
         (token.ends_ms != 0).then(|| Instant::now() + Duration::from_millis(token.ends_ms - now_ms));
-    Ok(Some(Principal { name: token.name.clone(), token: id.to_owned(), expires, cluster_key: None }))
+    Ok(Some(Principal {
+        name: token.name.clone(),
+        token: id.to_owned(),
+        expires,
+        cluster_key: None,
+        certificate: None,
+    }))
 }
 
 /// Handles credentials that are not Balsa's, such as those for a proxy in front of this node.

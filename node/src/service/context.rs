@@ -389,7 +389,7 @@ impl RequestContext {
                 _ if has_effects && self.caller.lacks(&missing) => {
                     return Err(self.caller.denied(missing).into());
                 }
-                _ => return Err(AccessError::revoked(self.caller.name(), missing).into()),
+                _ => return Err(AccessError::revoked(&self.caller.display_name(), missing).into()),
             }
         }
     }

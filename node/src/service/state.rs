@@ -96,6 +96,8 @@ pub struct ServiceParts {
     pub local_access: Option<LocalAccess>,
     /// Whether tokens are accepted over plaintext connections from other machines.
     pub plain_tokens: bool,
+    /// The principal that all client certificates authenticate as, or `None` to use their common names.
+    pub certificate_principal: Option<String>,
     /// Set if Kubernetes service account tokens are accepted.
     pub service_accounts: Option<Arc<ServiceAccounts>>,
     /// The roles that the settings declare, which the API cannot change.
@@ -123,6 +125,7 @@ pub struct Service {
     pub(crate) tls: Option<ClientTls>,
     pub(super) local_access: Option<LocalAccess>,
     pub(super) plain_tokens: bool,
+    pub(super) certificate_principal: Option<String>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
     pub(super) declared_roles: Vec<String>,
     pub(crate) recent: Recent,
@@ -182,6 +185,7 @@ impl Service {
             tls: parts.tls,
             local_access: parts.local_access,
             plain_tokens: parts.plain_tokens,
+            certificate_principal: parts.certificate_principal,
             service_accounts: parts.service_accounts,
             declared_roles: parts.declared_roles,
             recent: parts.recent,
@@ -343,6 +347,7 @@ pub(super) mod tests {
             tls: None,
             local_access: None,
             plain_tokens: false,
+            certificate_principal: None,
             service_accounts: None,
             declared_roles: Vec::new(),
             recent: Recent::default(),

@@ -149,6 +149,7 @@ fn node() -> HttpApi {
         tls: None,
         local_access: None,
         plain_tokens: false,
+        certificate_principal: None,
         service_accounts: None,
         recent: Default::default(),
         place: Default::default(),

@@ -31,9 +31,14 @@ impl Files {
 
     /// Writes NAME.crt and NAME.key, for the host `localhost` and the caller `web`.
     fn issue(&self, name: &str, issuer: &Issuer<'_, KeyPair>, last_year: i32) {
+        self.issue_to("web", name, issuer, last_year);
+    }
+
+    /// Writes NAME.crt and NAME.key, for the host `localhost` and the given common name.
+    fn issue_to(&self, common_name: &str, name: &str, issuer: &Issuer<'_, KeyPair>, last_year: i32) {
         let (key, mut params) =
             (KeyPair::generate().unwrap(), CertificateParams::new(["localhost".into()]).unwrap());
-        params.distinguished_name.push(DnType::CommonName, "web");
+        params.distinguished_name.push(DnType::CommonName, common_name);
         params.not_after = date_time_ymd(last_year, 1, 1);
         fs::write(self.path(&format!("{name}.crt")), params.signed_by(&key, issuer).unwrap().pem()).unwrap();
         fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
@@ -46,6 +51,10 @@ impl Files {
     }
 
     async fn start(&self, setting: &str, name: &str) -> Outcome<Cluster> {
+        self.start_with(setting, name, &[]).await
+    }
+
+    async fn start_with(&self, setting: &str, name: &str, more: &[&str]) -> Outcome<Cluster> {
         let (key, path) = (self.0.key(), self.path(name));
         let arguments = [
             "--cluster-key",
@@ -55,7 +64,7 @@ impl Files {
             "--etcd-listen",
             OWN_ADDRESS,
         ];
-        Cluster::start(1, &arguments).await
+        Cluster::start(1, &[&arguments, more].concat()).await
     }
 
     fn curl(&self, arguments: &str) -> Command {
@@ -225,6 +234,46 @@ async fn a_client_certificate_must_be_unexpired_and_from_a_configured_ca() -> Ou
     })
     .await?;
     assert!(!files.is_served(&put("of-old")).await && stays.try_wait().unwrap().is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn all_certificates_of_a_ca_can_share_a_principal() -> Outcome<()> {
+    let files = Files(KeyFiles::new()?);
+    let (ours, foreign) = (files.authority("clients"), files.authority("foreign"));
+    for (name, issuer) in [("node-1", &ours), ("root", &ours), ("outsider", &foreign)] {
+        files.issue_to(name, name, issuer, 3000);
+    }
+    let mut cluster =
+        files.start_with("--etcd-client-ca", "clients.crt", &["--etcd-client-principal", "fleet"]).await?;
+    let (etcd, endpoint) = (cluster.argument(0, "--etcd-listen")?, format!("http://{}", cluster.address(0)));
+    let (cli, token) = (binary::cli()?, files.0.admin_token()?);
+    let balsa = async |arguments: &str| {
+        let mut balsa = Command::new(&cli);
+        balsa.args(["--endpoints", &endpoint]).args(arguments.split(' ')).env("BALSA_TOKEN", &token);
+        let said = balsa.output().await.unwrap();
+        assert!(said.status.success(), "{said:?}");
+    };
+    // Deleting all keys is recorded in the audit log.
+    let clear = |who: &str| {
+        let call = r#"kv/deleterange -d {"key":"AA==","range_end":"AA=="}"#;
+        format!("--cacert ca.crt --cert {who}.crt --key {who}.key https://{etcd}/v3/{call}")
+    };
+
+    balsa("role put anonymous --allow public/=read").await;
+    assert!(!files.is_served(&clear("root")).await, "the principal has no role yet");
+    balsa("role add-member admin fleet").await;
+    for (who, is_served) in [("node-1", true), ("root", true), ("outsider", false)] {
+        assert_eq!(files.is_served(&clear(who)).await, is_served, "{who}");
+    }
+    for (who, status) in [("root", 403), ("node-1", 200)] {
+        let (caller, status) = (format!("fleet (certificate {who})"), format!("status={status}"));
+        eventually(&caller, WAIT_TIMEOUT, async || {
+            let log = cluster.process(0).log();
+            Ok(log.lines().any(|line| line.contains(&caller) && line.contains(&status)).then_some(()))
+        })
+        .await?;
+    }
     Ok(())
 }
 
