@@ -2,7 +2,6 @@
 
 use super::call::Call;
 use super::error::EtcdError;
-use super::large_range::{LargeRange, RangeReply};
 use super::messages::{
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, Done, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -15,60 +14,28 @@ use balsa_store::command::{
     EtcdOpResult, EtcdOpResultKind, EtcdPut, EtcdTxn, EtcdTxnDone, Operation, Permission, RejectReason,
     Relation, Select, SortBy, SortOrder, Span, TxnItem, Value, lease_id, lease_of_id,
 };
-use balsa_store::{EtcdTxnError, RangeCursor, View};
+use balsa_store::{EtcdTxnError, View};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Code;
 
-/// A range in key order is streamed if it needs more than the memory budget for responses divided by this number.
-const STREAMED_DIVISOR: usize = 16;
-/// Any other read is rejected if it needs more than the memory budget for responses divided by this number.
+/// A buffered read is rejected if it needs more than the memory budget for responses divided by this number.
 const BUFFERED_DIVISOR: usize = 4;
 
-/// Handles etcd's `Range`, which reads a key or a range of keys.
-pub(super) async fn range(call: Arc<Call>, request: RangeRequest) -> Result<RangeReply, EtcdError> {
-    let steps = EtcdTxn::of([EtcdOpKind::Read(select(&request)?)]);
-    let view = view_for(&call, &steps, request.serializable).await?;
-    let cursor = if request.range_end.is_empty() { None } else { RangeCursor::new(&view, select(&request)?) };
-    let Some(cursor) = cursor else {
-        return range_response(&call, read(&call, view, steps).await?).map(RangeReply::Buffered);
-    };
-    let bytes_max = call.context.limits().response_bytes / STREAMED_DIVISOR;
-    if let Some(result) = read_within(&call, view.clone(), steps, bytes_max).await? {
-        return range_response(&call, result).map(RangeReply::Buffered);
-    }
-    let count = EtcdTxn::of([EtcdOpKind::Read(Select { count_only: true, ..select(&request)? })]);
-    let summary = range_response(&call, read(&call, view, count).await?)?;
-    // Boxed so that this rare path does not enlarge every request's future.
-    let range = Box::pin(LargeRange::measure(&call, cursor, summary)).await?;
-    Ok(RangeReply::Streamed(Box::new(range)))
-}
-
-fn range_response(
-    call: &Call,
-    (revision, result): (u64, EtcdOpResultKind),
-) -> Result<RangeResponse, EtcdError> {
-    match result {
-        EtcdOpResultKind::Read(selected) => Ok(RangeResponse {
-            header: call.header(revision),
-            kvs: selected.items.into_iter().map(key_value).collect(),
-            more: selected.more,
-            count: selected.count.cast_signed(),
-        }),
-        _ => Err(EtcdError::unexpected_reply()),
-    }
-}
-
 /// Authorizes a read-only KV operation, and returns the view that it must read.
-async fn view_for(call: &Call, steps: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
+pub(super) async fn view_for(call: &Call, steps: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
     call.read_view(consistency, |caller| caller.check_steps(steps)).await
 }
 
 /// Runs a read-only KV operation whose result must fit into memory.
-async fn read(call: &Call, view: View, steps: EtcdTxn) -> Result<(u64, EtcdOpResultKind), EtcdError> {
+pub(super) async fn read(
+    call: &Call,
+    view: View,
+    steps: EtcdTxn,
+) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     let bytes_max = call.context.limits().response_bytes / BUFFERED_DIVISOR;
     read_within(call, view, steps, bytes_max).await?.ok_or_else(|| {
         let why = format!(
@@ -80,7 +47,7 @@ async fn read(call: &Call, view: View, steps: EtcdTxn) -> Result<(u64, EtcdOpRes
 }
 
 /// Runs a read-only KV operation. Returns `None` if it needs more than `bytes_max` bytes.
-async fn read_within(
+pub(super) async fn read_within(
     call: &Call,
     view: View,
     steps: EtcdTxn,
@@ -252,7 +219,7 @@ pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, EtcdError> {
     Ok(Span { start: key.clone(), end })
 }
 
-fn select(request: &RangeRequest) -> Result<Select, EtcdError> {
+pub(super) fn select(request: &RangeRequest) -> Result<Select, EtcdError> {
     let span = span(&request.key, &request.range_end)?;
     let invalid = |_| EtcdError::invalid("invalid sort option");
     Ok(Select {

@@ -5,7 +5,7 @@
 //! - `connection`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
-//! - `kv`, `large_range`, `txn_size`, `leases`, `members`, `health`, `watch`: the handlers.
+//! - `kv`, `range`, `txn_size`, `leases`, `members`, `health`, `watch`: the handlers.
 //! - `messages`, `json`: the message types, defined once for both encodings.
 //!
 //! Invariant: the revision in a response is that of its data, and a watch reports progress only for events that it has sent.
@@ -18,11 +18,11 @@ mod error;
 mod health;
 mod json;
 mod kv;
-mod large_range;
 mod leases;
 mod members;
 mod messages;
 mod protocol;
+mod range;
 mod router;
 mod txn_size;
 mod watch;

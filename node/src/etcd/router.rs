@@ -5,7 +5,7 @@ use super::call::{self, Call, needs_leader};
 use super::error::EtcdError;
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::txn_size::body_bytes_max;
-use super::{health, kv, leases, members, watch};
+use super::{health, kv, leases, members, range, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
 use axum::Json;
@@ -99,7 +99,7 @@ impl Router {
 pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
     let version = Version { etcdcluster: "3.6.0", etcdserver: members::VERSION, storage: "3.6.0" };
     let calls = RouterBuilder { service: Arc::clone(&service), port_offset, routes: HashMap::new(), needs_permission: true }
-        .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", kv::range)
+        .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", range::serve)
         .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
         .unary(Delete, "/etcdserverpb.KV/DeleteRange /v3/kv/deleterange", kv::delete)
         .unary(Txn, "/etcdserverpb.KV/Txn /v3/kv/txn", kv::txn)

@@ -14,8 +14,6 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Maximum number of concurrent long reads.
-pub(super) const LONG_READS_MAX: usize = 8;
 /// Maximum duration of a long read.
 const DURATION_MAX: Duration = Duration::from_secs(600);
 

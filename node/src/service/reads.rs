@@ -36,6 +36,8 @@ const OFFLOADED_READS_MAX: usize = 16;
 pub(super) const HISTORY_READS_MAX: usize = 8;
 /// Maximum number of concurrent history reads for watchers that are catching up.
 pub(super) const WATCHER_READS_MAX: usize = 4;
+/// Maximum number of concurrent long reads, each of which pins a view of the store.
+pub(super) const LONG_READS_MAX: usize = 8;
 /// Number of blocking pool threads reserved for the disk probe and two snapshot streams.
 const OTHER_BLOCKING_THREADS: usize = 3;
 const _: () = assert!(

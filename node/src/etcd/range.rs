@@ -1,21 +1,60 @@
-//! `Range` responses that are too large to buffer.
+//! etcd's `Range` call. A small response is buffered, and a large one in key order is streamed.
 //!
-//! gRPC sends the length of a message before its content, so the range is read twice from the same view: once to measure
+//! gRPC sends the length of a message before its content, so a large range is read twice from the same view: once to measure
 //! it, and once to send it page by page. Concatenated Protocol Buffers messages decode as one merged message, so each
 //! page is encoded as a `RangeResponse` that has only `kvs`.
 
 use super::call::Call;
 use super::error::EtcdError;
-use super::kv::key_and_value;
-use super::messages::{KeyValue, RangeResponse};
+use super::kv::{key_and_value, key_value, read, read_within, select, view_for};
+use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::protocol::{Protocol, UnaryResponse};
 use crate::service::{Error, LongRead};
 use axum::response::Response;
 use balsa_store::RangeCursor;
+use balsa_store::command::{EtcdOpKind, EtcdOpResultKind, EtcdTxn, Select};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use std::iter::once;
+use std::sync::Arc;
 use tonic::Code;
+
+/// A range in key order is streamed if it needs more than the memory budget for responses divided by this number.
+const STREAMED_DIVISOR: usize = 16;
+
+/// Handles etcd's `Range`, which reads a key or a range of keys.
+pub(super) async fn serve(call: Arc<Call>, request: RangeRequest) -> Result<RangeReply, EtcdError> {
+    let steps = EtcdTxn::of([EtcdOpKind::Read(select(&request)?)]);
+    let view = view_for(&call, &steps, request.serializable).await?;
+    let cursor = if request.range_end.is_empty() { None } else { RangeCursor::new(&view, select(&request)?) };
+    let Some(cursor) = cursor else {
+        return range_response(&call, read(&call, view, steps).await?).map(RangeReply::Buffered);
+    };
+    let bytes_max = call.context.limits().response_bytes / STREAMED_DIVISOR;
+    if let Some(result) = read_within(&call, view.clone(), steps, bytes_max).await? {
+        return range_response(&call, result).map(RangeReply::Buffered);
+    }
+    let count = EtcdTxn::of([EtcdOpKind::Read(Select { count_only: true, ..select(&request)? })]);
+    let summary = range_response(&call, read(&call, view, count).await?)?;
+    // Boxed so that this rare path does not enlarge every request's future.
+    let range = Box::pin(LargeRange::measure(&call, cursor, summary)).await?;
+    Ok(RangeReply::Streamed(Box::new(range)))
+}
+
+fn range_response(
+    call: &Call,
+    (revision, result): (u64, EtcdOpResultKind),
+) -> Result<RangeResponse, EtcdError> {
+    match result {
+        EtcdOpResultKind::Read(selected) => Ok(RangeResponse {
+            header: call.header(revision),
+            kvs: selected.items.into_iter().map(key_value).collect(),
+            more: selected.more,
+            count: selected.count.cast_signed(),
+        }),
+        _ => Err(EtcdError::unexpected_reply()),
+    }
+}
 
 /// The response to a `Range` call.
 pub(super) enum RangeReply {
@@ -44,7 +83,7 @@ pub(super) struct LargeRange {
 
 impl LargeRange {
     /// Reads the range once to compute the response's length and its `more` field. `summary` has the header and count.
-    pub(super) async fn measure(
+    async fn measure(
         call: &Call,
         cursor: RangeCursor,
         mut summary: RangeResponse,
