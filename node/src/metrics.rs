@@ -3,12 +3,14 @@
 //! This module only defines the metrics; other modules update them. Every label has a fixed set of values, so the
 //! number of series is constant. Series on hot paths are looked up once at startup instead of for each request. Names
 //! have the prefix `balsa_`, use base units, and end in `_total` for counters. On Linux, the standard `process_*`
-//! metrics are exported too.
+//! metrics are exported too. The etcd port exports some of the same metrics under etcd's names (`etcd_names`).
 
 use crate::routes::Route;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
 use balsa_peer::HandshakeRejection;
+use etcd_methods::EtcdMethods;
 use prometheus::core::{Collector, Metric as _};
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Encoder, Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
     Opts, Registry, TextEncoder,
@@ -16,9 +18,12 @@ use prometheus::{
 use std::ops::Deref;
 use std::time::Duration;
 
+mod etcd_methods;
+pub(crate) mod etcd_names;
 mod labels;
 
-pub use labels::{EtcdCall, Method, Rejected, RoleLabel, SnapshotEvent, WriteStage};
+pub use etcd_methods::EtcdMethodSeries;
+pub use labels::{EtcdCall, GrpcType, Method, Rejected, RoleLabel, SnapshotEvent, WriteStage};
 
 /// The content type of [`Metrics::render`].
 pub const CONTENT_TYPE: &str = prometheus::TEXT_FORMAT;
@@ -76,6 +81,8 @@ single_series! {
     connections: IntGauge = gauge "balsa_http_connections" "Open client connections.";
     writes_in_flight: IntGauge = gauge "balsa_writes_in_flight" "Writes that were accepted and have no response yet.";
     write_bytes_in_flight: IntGauge = gauge "balsa_write_bytes_in_flight" "Bytes reserved for the bodies of writes in flight.";
+    proposals_pending: IntGauge = gauge "balsa_proposals_pending" "Commands of this node's clients that were submitted to the engine and have no result yet.";
+    proposals_failed: IntCounter = counter "balsa_proposals_failed_total" "Commands of this node's clients that were rejected before they were committed, or whose outcome is unknown.";
     term: IntGauge = gauge "balsa_term" "The current term.";
     has_leader: IntGauge = gauge "balsa_has_leader" "1 if the node knows a leader, otherwise 0.";
     leader_changes: IntCounter = counter "balsa_leader_changes_total" "Leader changes seen since start.";
@@ -96,6 +103,9 @@ single_series! {
     log_bytes: IntGauge = gauge "balsa_log_size_bytes" "Bytes of the log on disk.";
     store_bytes: IntGauge = gauge "balsa_store_size_bytes" "Bytes of the store on disk.";
     store_garbage_bytes: IntGauge = gauge "balsa_store_garbage_bytes" "Estimated bytes of deleted or replaced rows in the store's files, which are reclaimed in the background.";
+    store_total_bytes: IntGauge = gauge "balsa_store_total_bytes" "Bytes of the store, on disk and in its overlay.";
+    store_in_use_bytes: IntGauge = gauge "balsa_store_in_use_bytes" "Bytes of the store, on disk and in its overlay, without the estimated garbage.";
+    store_quota_bytes: IntGauge = gauge "balsa_store_quota_bytes" "The setting `quota_bytes`. Without a quota, the size of the store at which this node's disk would be nearly full.";
     overlay_bytes: IntGauge = gauge "balsa_overlay_size_bytes" "Bytes of the store's overlay in memory.";
     reply_table_entries: IntGauge = gauge "balsa_reply_table_entries" "Recorded replies to requests with idempotency keys.";
     sessions: IntGauge = gauge "balsa_sessions" "Open sessions.";
@@ -107,6 +117,8 @@ single_series! {
     watch_events: IntCounter = counter "balsa_watch_events_total" "Events sent to watchers.";
     backups_in_progress: IntGauge = gauge "balsa_backups_in_progress" "Backups being sent.";
     backup_sent_bytes: IntCounter = counter "balsa_backup_sent_bytes_total" "Bytes of backups sent.";
+    etcd_received_bytes: IntCounter = counter "balsa_etcd_received_bytes_total" "Bytes of request bodies received by the etcd API.";
+    etcd_sent_bytes: IntCounter = counter "balsa_etcd_sent_bytes_total" "Bytes of response messages sent by the etcd API.";
     peer_sent_bytes: IntCounter = counter "balsa_peer_sent_bytes_total" "Bytes sent to peers.";
     peer_received_bytes: IntCounter = counter "balsa_peer_received_bytes_total" "Bytes received from peers.";
     peer_dropped: IntCounter = counter "balsa_peer_dropped_total" "Messages to peers that were dropped because a queue was full.";
@@ -147,6 +159,8 @@ pub struct Metrics {
     http_at: Vec<usize>,
     /// Request series of the etcd API, indexed by [`EtcdCall`].
     etcd: Vec<HttpSeries>,
+    /// Call counters of the etcd API, by gRPC method.
+    etcd_methods: EtcdMethods,
     /// Rejection counters, indexed by [`Rejected`].
     rejected: Vec<IntCounter>,
     /// Role gauges, indexed by [`RoleLabel`]: 1 for the current role, 0 for the others.
@@ -204,6 +218,22 @@ impl Deref for Metrics {
 /// Advances `counter` to `to`, to mirror a count that another component maintains. Never decreases it.
 pub(crate) fn raise(counter: &IntCounter, to: u64) {
     counter.inc_by(to.saturating_sub(counter.get()));
+}
+
+/// A guard that adds 1 to a gauge for as long as it lives, so that the gauge stays correct if a future is cancelled.
+pub(crate) struct GaugeGuard<'a>(&'a IntGauge);
+
+impl<'a> GaugeGuard<'a> {
+    pub(crate) fn new(gauge: &'a IntGauge) -> GaugeGuard<'a> {
+        gauge.inc();
+        GaugeGuard(gauge)
+    }
+}
+
+impl Drop for GaugeGuard<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
 }
 
 /// Creates metrics and adds them to a registry. Registering a name twice is an error.
@@ -343,6 +373,7 @@ impl Metrics {
             http,
             http_at,
             etcd: EtcdCall::ALL.map(|call| HttpSeries::new(&etcd_requests, &etcd_seconds, &[call.label()])).into(),
+            etcd_methods: EtcdMethods::new(&r)?,
             rejected: Rejected::ALL.map(|reason| rejected.with_label_values(&[reason.label()])).into(),
             role: RoleLabel::ALL.map(|it| role.with_label_values(&[it.label()])).into(),
             peer_refused: HandshakeRejection::ALL
@@ -403,6 +434,11 @@ impl Metrics {
     /// Counts a response of the etcd API.
     pub fn observe_etcd(&self, call: EtcdCall, status: u16, took: Duration) {
         self.etcd[call as usize].observe(status, took);
+    }
+
+    /// Creates the series of the etcd method at the gRPC path `/service/method`.
+    pub fn register_etcd_method(&self, grpc_type: GrpcType, path: &str) -> EtcdMethodSeries {
+        self.etcd_methods.register(grpc_type, path)
     }
 
     /// Returns the current values of the counters in [`Counts`].
@@ -479,16 +515,25 @@ impl Metrics {
 
     /// Renders all metrics in the Prometheus text format.
     pub fn render(&self) -> prometheus::Result<Vec<u8>> {
-        let mut text = Vec::with_capacity(64 * 1024);
-        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
-        Ok(text)
+        encode(&self.registry.gather())
+    }
+
+    /// Renders the metrics that etcd also has, under etcd's names, in the Prometheus text format.
+    pub fn render_as_etcd(&self) -> prometheus::Result<Vec<u8>> {
+        encode(&self.registry.gather().into_iter().filter_map(etcd_names::rename).collect::<Vec<_>>())
     }
 
     /// Returns all metric families, for generating the metrics reference in the documentation.
     #[cfg(test)]
-    pub(crate) fn gather(&self) -> Vec<prometheus::proto::MetricFamily> {
+    pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         self.registry.gather()
     }
+}
+
+fn encode(families: &[MetricFamily]) -> prometheus::Result<Vec<u8>> {
+    let mut text = Vec::with_capacity(64 * 1024);
+    TextEncoder::new().encode(families, &mut text)?;
+    Ok(text)
 }
 
 /// Returns the histogram's cumulative bucket counts, followed by its total count.

@@ -4,7 +4,8 @@
 //! `BALSA_BLESS=1 cargo test -p balsa-node --lib reference`.
 
 use crate::config::ServeArgs;
-use crate::metrics::Metrics;
+use crate::metrics::etcd_names::ETCD_NAMES;
+use crate::metrics::{GrpcType, Metrics};
 use balsa_wire::problem::all_codes;
 use clap::Args;
 use prometheus::proto::MetricType;
@@ -117,7 +118,10 @@ that use them. The `process_*` metrics are exported on Linux only, and `process_
 | --- | --- | --- | --- |
 "
     .to_owned();
-    for family in Metrics::new().unwrap().gather() {
+    let metrics = Metrics::new().unwrap();
+    metrics.register_etcd_method(GrpcType::Unary, "/etcdserverpb.KV/Range");
+    let families = metrics.gather();
+    for family in &families {
         let kind = match family.get_field_type() {
             MetricType::COUNTER => "counter",
             MetricType::GAUGE => "gauge",
@@ -127,6 +131,22 @@ that use them. The `process_*` metrics are exported on Linux only, and `process_
         let labels = family.get_metric()[0].get_label().iter().map(|label| format!("`{}`", label.name()));
         let labels = labels.collect::<Vec<_>>().join(", ");
         writeln!(page, "| `{}` | {kind} | {labels} | {} |", family.name(), cell(family.help())).unwrap();
+    }
+    page.push_str(
+        "
+## Metrics on the etcd port
+
+`/metrics` on the etcd port exports the `process_*` metrics, and the following metrics under etcd's names. Each has the kind,
+labels and value of its Balsa metric. [etcd compatibility](../using/etcd-compatibility.md#dashboards-and-alerts) describes how
+etcd's dashboards and alerts behave.
+
+| etcd metric | Balsa metric |
+| --- | --- |
+",
+    );
+    for (etcd_name, source) in ETCD_NAMES {
+        assert!(families.iter().any(|family| family.name() == *source), "{source} is not a metric");
+        writeln!(page, "| `{etcd_name}` | `{source}` |").unwrap();
     }
     check("metrics.md", &page);
 }

@@ -6,6 +6,7 @@
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
 //! - `kv`, `range`, `txn_size`, `leases`, `members`, `health`, `watch`: the handlers.
+//! - `metrics`: the `/metrics` endpoint, and the counting of calls.
 //! - `messages`, `json`: the message types, defined once for both encodings.
 //!
 //! Invariant: the revision in a response is that of its data, and a watch reports progress only for events that it has sent.
@@ -21,6 +22,7 @@ mod kv;
 mod leases;
 mod members;
 mod messages;
+mod metrics;
 mod protocol;
 mod range;
 mod router;

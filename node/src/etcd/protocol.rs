@@ -7,6 +7,7 @@ use super::call::Call;
 use super::error::{ErrorBody, EtcdError};
 use super::json;
 use super::messages::TxnRequest;
+use super::metrics::StreamEnd;
 use super::txn_size;
 use crate::service::{Error, IncompleteResponse, LARGE_MULTIPLEXED_BYTES};
 use axum::Json;
@@ -112,13 +113,18 @@ impl Protocol {
     ) -> Result<Messages<Q>, EtcdError> {
         Ok(match self {
             Protocol::Grpc => {
+                let received_bytes = call.context.service.metrics.etcd_received_bytes.clone();
+                let body = body.map_frame(move |frame| {
+                    received_bytes.inc_by(frame.data_ref().map_or(0, |data| data.len() as u64));
+                    frame
+                });
                 let requests = Streaming::new_request(
                     ProstCodec::<Q, Q>::raw_decoder(buffer()),
                     body,
                     None,
                     Some(SMALL_BYTES_MAX),
                 );
-                requests.map_err(|status| EtcdError::plain(status.code(), status.message())).boxed()
+                requests.map_err(|status| stream_error(&status)).boxed()
             }
             Protocol::Gateway => {
                 let requests =
@@ -131,7 +137,9 @@ impl Protocol {
     /// Encodes the response of a unary call.
     pub(super) fn unary_response(self, call: &Call, message: &impl Message) -> Result<Response, EtcdError> {
         let counted = |bytes: Vec<u8>| {
-            call.context.service.track_response(bytes.into(), LARGE_MULTIPLEXED_BYTES, call.has_written())
+            let service = &call.context.service;
+            let tracked = service.track_response(bytes.into(), LARGE_MULTIPLEXED_BYTES, call.has_written());
+            tracked.inspect(|bytes| service.metrics.etcd_sent_bytes.inc_by(bytes.len() as u64))
         };
         if self == Protocol::Gateway {
             let text = serde_json::to_vec(message).map_err(|_| EtcdError::unexpected_reply())?;
@@ -153,16 +161,19 @@ impl Protocol {
         chunks: impl Stream<Item = Result<Bytes, IncompleteResponse>> + Send + 'static,
     ) -> Response {
         let trailers = (self == Protocol::Grpc).then(|| Ok(success_trailers()));
-        self.response(Body::new(StreamBody::new(chunks.map_ok(Frame::data).chain(stream::iter(trailers)))))
+        let end = StreamEnd::default();
+        let frames = end.observe_success(chunks.map_ok(Frame::data)).chain(stream::iter(trailers));
+        end.attach(self.response(Body::new(StreamBody::new(frames))))
     }
 
     /// Encodes a streaming response. With the JSON gateway, each message is a line. The stream breaks if the node's
     /// memory budget for responses is exhausted, and the client reconnects.
     pub(super) async fn stream_response<A: Message>(self, call: &Call, responses: Messages<A>) -> Response {
-        let mut responses = responses.peekable();
+        let end = StreamEnd::default();
+        let mut responses = end.observe(call, responses).peekable();
         // If no message is ready within `HEAD_WAIT`, the response headers are sent without one.
         let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await;
-        self.response(match self {
+        end.attach(self.response(match self {
             Protocol::Grpc => {
                 let (encoder, responses) =
                     (ProstCodec::<A, A>::raw_encoder(buffer()), responses.map_err(Status::from));
@@ -179,7 +190,7 @@ impl Protocol {
                 };
                 counted(call, responses.map(line))
             }
-        })
+        }))
     }
 
     /// Encodes an error as a gRPC or JSON gateway response.
@@ -229,6 +240,13 @@ fn buffer() -> BufferSettings {
     BufferSettings::new(256, 32 << 10)
 }
 
+/// Converts an error in a stream of requests. A status with a source comes from the transport, which means that the client
+/// has gone, not that the call has failed.
+fn stream_error(status: &Status) -> EtcdError {
+    let code = if std::error::Error::source(status).is_some() { Code::Cancelled } else { status.code() };
+    EtcdError::plain(code, status.message())
+}
+
 fn unreadable(why: impl ToString) -> EtcdError {
     EtcdError::plain(Code::InvalidArgument, why)
 }
@@ -239,6 +257,7 @@ async fn read_body(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<
         let (mut bytes, mut permit) = (BytesMut::new(), None);
         while let Some(frame) = body.frame().await {
             let Ok(more) = frame.map_err(unreadable)?.into_data() else { continue };
+            call.context.service.metrics.etcd_received_bytes.inc_by(more.len() as u64);
             match (bytes.len() + more.len(), &mut permit) {
                 (size, _) if size > bytes_max => return Err(EtcdError::too_large()),
                 (..=UNCOUNTED_BYTES, _) => {}

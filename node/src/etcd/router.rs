@@ -3,10 +3,12 @@
 
 use super::call::{self, Call, needs_leader};
 use super::error::EtcdError;
+use super::metrics::{self, CountedCall};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::txn_size::body_bytes_max;
 use super::{health, kv, leases, members, range, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
+use crate::metrics::{EtcdMethodSeries, GrpcType};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -89,6 +91,9 @@ impl Router {
             return self.others.clone().oneshot(request).await;
         }
         let (path, error) = (request.uri().path(), EtcdError::from(Error::TooManyConnections));
+        if let Some(route) = self.calls.get(path) {
+            CountedCall::start(&route.series).fail(&error);
+        }
         let is_watch = self.calls.get(path).is_some_and(|route| route.kind == Watch);
         Ok(Protocol::of(path).error_response(if is_watch { error.for_watches(false) } else { error }))
     }
@@ -127,6 +132,7 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .route("/livez", get(health::live))
         .route("/readyz", get(health::ready))
         .route("/health", get(health::health))
+        .route("/metrics", get(metrics::serve))
         .fallback(unknown)
         .with_state(service);
     Router { calls, others }
@@ -143,7 +149,7 @@ async fn unknown(uri: Uri) -> Response {
             }
             None => EtcdError::plain(
                 Code::NotFound,
-                format!("etcd's v3 API has no {path:?}; Balsa's own API and /metrics are on the client port"),
+                format!("etcd's v3 API has no {path:?}; Balsa's own API is on the client port"),
             ),
         };
     Protocol::of(path).error_response(error)
@@ -178,6 +184,7 @@ impl RouterBuilder {
             if self.needs_permission { body_bytes_max(&self.service.limits) } else { SMALL_BYTES_MAX };
         self.route(
             kind,
+            GrpcType::Unary,
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
@@ -197,6 +204,7 @@ impl RouterBuilder {
     ) -> RouterBuilder {
         self.route(
             kind,
+            GrpcType::BidiStream,
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
@@ -207,7 +215,16 @@ impl RouterBuilder {
         )
     }
 
-    fn route(mut self, kind: EtcdCall, paths: &'static str, handler: Handler) -> RouterBuilder {
+    /// Adds the routes of a method, which share its counters. The first of `paths` is the gRPC path.
+    fn route(
+        mut self,
+        kind: EtcdCall,
+        grpc_type: GrpcType,
+        paths: &'static str,
+        handler: Handler,
+    ) -> RouterBuilder {
+        let grpc_path = paths.split(' ').next().unwrap_or_default();
+        let series = Arc::new(self.service.metrics.register_etcd_method(grpc_type, grpc_path));
         for path in paths.split(' ') {
             let older = path.strip_prefix("/v3/").map(|rest| format!("/v3beta/{rest}"));
             let (service, needs_permission, handler) =
@@ -218,6 +235,7 @@ impl RouterBuilder {
                 path,
                 protocol: Protocol::of(path),
                 kind,
+                series: Arc::clone(&series),
                 needs_permission,
                 handler,
             });
@@ -239,6 +257,7 @@ struct Route {
     path: &'static str,
     protocol: Protocol,
     kind: EtcdCall,
+    series: Arc<EtcdMethodSeries>,
     needs_permission: bool,
     handler: Handler,
 }
@@ -246,6 +265,7 @@ struct Route {
 impl Route {
     /// Runs a call inside its tracing span, and records it in the metrics and logs once it has a response.
     async fn respond(self: Arc<Route>, headers: HeaderMap, body: Incoming, client: Client) -> Response {
+        let counted = CountedCall::start(&self.series);
         let trace = RequestTrace::start(client.connection);
         let span = trace.span("POST", self.path);
         let context = RequestContext::new(Arc::clone(&self.service), Arc::clone(&trace));
@@ -255,12 +275,15 @@ impl Route {
         let summary = call::summary(self.path, result.as_ref().err());
         self.service.metrics.observe_etcd(self.kind, summary.status, trace.started.elapsed());
         let timing = self.service.finish_request(&trace, &summary);
-        let mut response = result.unwrap_or_else(|error| {
-            self.protocol.error_response(match self.kind {
-                Watch => error.for_watches(needs_leader(&headers)),
-                _ => error,
-            })
-        });
+        let mut response = match result {
+            Ok(response) => counted.respond(&self.service, response),
+            Err(error) => {
+                let error =
+                    if self.kind == Watch { error.for_watches(needs_leader(&headers)) } else { error };
+                counted.fail(&error);
+                self.protocol.error_response(error)
+            }
+        };
         response.headers_mut().extend(timing.map(|timing| (SERVER_TIMING, timing)));
         response
     }

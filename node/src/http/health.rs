@@ -45,6 +45,7 @@ pub(super) async fn ready(context: RequestContext, head: RequestHead) -> Result<
 
 /// Handles `GET /metrics`, which serves the Prometheus metrics.
 pub(super) async fn metrics(context: RequestContext) -> Result<Response, HttpError> {
-    let text = context.service.metrics.render().map_err(|error| HttpError::Metrics(error.to_string()))?;
+    let text =
+        context.service.current_metrics().render().map_err(|error| HttpError::Metrics(error.to_string()))?;
     Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }

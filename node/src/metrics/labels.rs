@@ -105,6 +105,16 @@ labels! {
         Failed "failed",
     }
 
+    /// The type of a gRPC method.
+    GrpcType {
+        /// One request and one response.
+        Unary "unary",
+        /// One request and a stream of responses.
+        ServerStream "server_stream",
+        /// A stream of requests and a stream of responses.
+        BidiStream "bidi_stream",
+    }
+
     /// The kind of an etcd API call.
     EtcdCall {
         /// Reads keys.

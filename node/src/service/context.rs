@@ -9,6 +9,7 @@ use super::error::Error;
 use super::limits::Limits;
 use super::state::Service;
 use super::trace::{RequestTrace, Stage};
+use crate::metrics::GaugeGuard;
 use crate::shell::WriteProgress;
 use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable, WriteError};
 use balsa_engine::status::{Phase, Status};
@@ -402,7 +403,11 @@ impl RequestContext {
         };
         let progress = WriteProgress::start();
         let write = self.service.handle.write_traced(command, self.deadline(), &progress);
+        let _pending = GaugeGuard::new(&self.service.metrics.proposals_pending);
         let reply = within_grace(self.deadline(), write).await;
+        if !matches!(reply, Ok(Ok(_))) {
+            self.service.metrics.proposals_failed.inc();
+        }
         self.service.admission.record_latency(progress.submitted().elapsed());
         self.trace.notes().timings.add_write(&progress, was_leader, matches!(reply, Ok(Ok(_))));
         Ok(reply??)

@@ -1,6 +1,7 @@
 //! The size of this node's store, and the size to which it may grow.
 
 use super::state::Service;
+use crate::metrics::Metrics;
 use prometheus::IntGauge;
 
 /// The size and capacity of this node's store, in bytes.
@@ -28,6 +29,16 @@ impl Service {
             in_use_bytes: total_bytes - bytes(&metrics.store_garbage_bytes).min(files),
             quota_bytes: self.limits.quota_bytes.unwrap_or(total_bytes + usable),
         }
+    }
+
+    /// Returns the metrics for a scrape, after updating the gauges that mirror [`Service::store_size`].
+    pub(crate) fn current_metrics(&self) -> &Metrics {
+        let gauge = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let size = self.store_size();
+        self.metrics.store_total_bytes.set(gauge(size.total_bytes));
+        self.metrics.store_in_use_bytes.set(gauge(size.in_use_bytes));
+        self.metrics.store_quota_bytes.set(gauge(size.quota_bytes));
+        &self.metrics
     }
 }
 

@@ -3,6 +3,7 @@
 mod grpc;
 mod large_ranges;
 mod leases;
+mod metrics;
 mod watches;
 
 use crate::access::SecureServer;
@@ -212,8 +213,8 @@ async fn health_checks_require_a_quorum_and_free_space_unless_excluded() {
     assert_eq!(statuses().await, [200, 503, 200, 200]);
     server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
     assert_eq!(statuses().await, [503, 503, 503, 200]);
-    let metrics = client::send(server.etcd, "GET", "/metrics", &[], "").await;
-    assert!(metrics.status == 404 && metrics.text().contains("client port"), "{}", metrics.text());
+    let unknown = client::send(server.etcd, "GET", "/v1/cluster", &[], "").await;
+    assert!(unknown.status == 404 && unknown.text().contains("client port"), "{}", unknown.text());
 }
 
 #[tokio::test]

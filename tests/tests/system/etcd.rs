@@ -73,3 +73,43 @@ async fn the_audit_log_says_why_a_call_was_refused() -> Outcome<()> {
     })
     .await
 }
+
+/// Returns the value of a series without labels from a node's etcd port.
+async fn etcd_metric(cluster: &Cluster, node: usize, name: &str) -> Outcome<f64> {
+    let address = cluster.argument(node, "--etcd-listen")?;
+    let page = send(&address, Request::get("/metrics"), WAIT_TIMEOUT).await.context("/metrics")?.text();
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    Ok(value.unwrap_or_else(|| panic!("{name} is not in\n{page}")))
+}
+
+#[tokio::test]
+async fn etcd_metrics_follow_writes_and_the_loss_of_the_leader() -> Outcome<()> {
+    let mut cluster =
+        Cluster::start(3, &["--etcd-listen", OWN_ADDRESS, "--quota-bytes", "1000000000"]).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let put = json!({"key": encode(b"a"), "value": encode(&[b'v'; 100_000])});
+    call(&cluster, leader, "/v3/kv/put", &put).await?.ensure_success("a put")?;
+    assert_eq!(etcd_metric(&cluster, leader, "etcd_server_quota_backend_bytes").await?, 1e9);
+    for (name, least) in [
+        ("etcd_server_has_leader", 1.0),
+        ("etcd_server_leader_changes_seen_total", 1.0),
+        ("etcd_server_proposals_committed_total", 2.0),
+        ("etcd_server_proposals_applied_total", 2.0),
+        ("etcd_disk_wal_fsync_duration_seconds_count", 1.0),
+        ("etcd_disk_backend_commit_duration_seconds_count", 1.0),
+        ("etcd_mvcc_db_total_size_in_bytes", 1e5),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", 1e5),
+        ("etcd_network_peer_sent_bytes_total", 1e5),
+    ] {
+        let is_reached = async || Ok((etcd_metric(&cluster, leader, name).await? >= least).then_some(()));
+        eventually(name, WAIT_TIMEOUT, is_reached).await?;
+    }
+
+    let survivor = (leader + 1) % 3;
+    cluster.kill(leader)?;
+    cluster.kill((leader + 2) % 3)?;
+    eventually("the loss of the leader", WAIT_TIMEOUT, async || {
+        Ok((etcd_metric(&cluster, survivor, "etcd_server_has_leader").await? == 0.0).then_some(()))
+    })
+    .await
+}

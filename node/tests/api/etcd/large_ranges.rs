@@ -1,8 +1,9 @@
 //! Tests of range responses that are too large to buffer.
 
 use super::grpc::{call, connect, framed};
+use super::metrics::sum;
 use super::{ask, text};
-use crate::server::{Server, Setup, start_with};
+use crate::server::{Server, Setup, eventually, start_with};
 use balsa_node::service::Limits;
 use http_body_util::{BodyExt, Full};
 use hyper::Response;
@@ -78,6 +79,9 @@ async fn a_range_larger_than_the_memory_budget_is_a_consistent_snapshot() {
     let revision = &deleted.json::<Value>()["header"]["revision"];
     assert_eq!(ask(&server, &[], "kv/compaction", json!({"revision": revision})).await.status, 200);
     assert!(finish_range(response).await == RangeResponse { kvs: items, more: false, count: 16 });
+    let succeeded = || sum(&server, &[r#"grpc_code="OK",grpc_method="Range""#]);
+    eventually("both calls to be counted", || succeeded() == 2.0).await;
+    assert!(sum(&server, &["client_grpc_sent_bytes_total"]) > 31e6);
 }
 
 #[tokio::test]
