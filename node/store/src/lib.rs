@@ -39,6 +39,7 @@
 //! | `mvcc` | the overlays, and lookups and scans through all layers |
 //! | `flush` | writing a frozen overlay to the row store, and the sweep |
 //! | `snapshot` | streaming the durable state to another node or a backup |
+//! | [`import`] | building a state from the history of another key-value store |
 //! | `read` | the read path: [`Reader`] and [`View`] |
 //! | `store` | the write path: [`Store`] and its operations |
 //! | `model` | a reference implementation for tests, behind the `model` feature |
@@ -63,6 +64,8 @@ mod mvcc;
 
 mod flush;
 mod snapshot;
+
+pub mod import;
 
 mod read;
 

@@ -378,6 +378,10 @@ pub struct StagedSnapshot {
 }
 
 impl StagedSnapshot {
+    pub(crate) fn new(replacement: Box<dyn Replacement>, index: u64) -> Self {
+        Self { replacement, index }
+    }
+
     /// Returns the index of the last entry in the snapshot.
     pub fn index(&self) -> u64 {
         self.index
