@@ -2,8 +2,10 @@
 
 use crate::context::{Context, DEFAULT_NAME};
 use crate::progress::Progress;
+use crate::restore::Source;
 use crate::status::{Severity, diagnose};
 use crate::{Failure, Outcome, backup, failover, recover, render, restore, scale, upgrade};
+use balsa_etcd_snapshot::{Authentication, Summary};
 use balsa_wire::backup::BackupAnswer;
 use balsa_wire::duration::parse_ms;
 use clap::{Parser, Subcommand};
@@ -82,9 +84,9 @@ pub enum Command {
         /// File to write the backup to, or `-` for standard output
         file: PathBuf,
     },
-    /// Create a new cluster from a backup. The installation must be scaled to zero and its volumes must be empty
+    /// Create a new cluster from a backup or an etcd snapshot. The installation must be scaled to zero and its volumes must be empty
     Restore {
-        /// Backup file written by `backup` or `balsa backup`
+        /// Backup file written by `backup` or `balsa backup`, or snapshot written by `etcdctl snapshot save`
         file: PathBuf,
         /// Perform the restore. Without this flag, the command only verifies the backup and prints the plan
         #[arg(long)]
@@ -95,6 +97,10 @@ pub enum Command {
         /// Do not restore the access tokens in the backup, which may have been revoked after it was taken
         #[arg(long)]
         without_tokens: bool,
+        /// For an etcd snapshot: whether the new cluster requires authentication. Must be given if etcd required it
+        /// [default: disabled]
+        #[arg(long, value_name = "MODE")]
+        auth: Option<Authentication>,
     },
     /// Rebuild a cluster that has permanently lost its quorum. Only prints the plan unless you pass --yes
     Recover {
@@ -168,15 +174,13 @@ pub async fn run(args: Args) -> Outcome<()> {
             }
             Ok(())
         }
-        Command::Restore { file, yes, replicas, without_tokens } => {
-            let summary = restore::check(&file)?;
-            println!("{}", describe_backup(&file, &summary));
-            let plan = restore::plan(
-                &context.observe().await?,
-                summary.backup.feature_level,
-                replicas,
-                without_tokens,
-            )?;
+        Command::Restore { file, yes, replicas, without_tokens, auth } => {
+            let source = restore::check(&file, auth)?;
+            match &source {
+                Source::Backup(backup) => println!("{}", describe_backup(&file, backup)),
+                Source::Etcd(snapshot, _) => println!("{}", describe_snapshot(&file, snapshot)),
+            }
+            let plan = restore::plan(&context.observe().await?, &source, replicas, without_tokens)?;
             if !yes {
                 println!("{plan}");
                 return Ok(());
@@ -192,6 +196,16 @@ pub async fn run(args: Args) -> Outcome<()> {
             recover::execute(&context, &plan, timeout, &mut Progress::start()).await
         }
     }
+}
+
+fn describe_snapshot(file: &Path, snapshot: &Summary) -> String {
+    let Summary { version, revision, leases, checksum, .. } = snapshot;
+    format!(
+        "{}: snapshot of etcd {version}, revision {revision}, {leases} leases, {} bytes. Not imported: {}",
+        file.display(),
+        checksum.bytes,
+        snapshot.not_imported()
+    )
 }
 
 fn describe_backup(file: &Path, BackupAnswer { backup, bytes }: &BackupAnswer) -> String {

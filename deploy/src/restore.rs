@@ -1,5 +1,5 @@
-//! The `restore` command, which creates a new cluster from a backup. The installation must be scaled to zero and its
-//! volumes must be empty.
+//! The `restore` command, which creates a new cluster from a backup or an etcd snapshot. The installation must be
+//! scaled to zero and its volumes must be empty.
 //!
 //! 1. Read and verify the whole backup.
 //! 2. Inspect each volume, and abort if one holds a member's data or cannot be inspected. Nothing is overwritten:
@@ -18,15 +18,27 @@ use crate::observed::{Observed, STUCK_POD_ADVICE};
 use crate::progress::Progress;
 use crate::recover::{inspect, start_cluster};
 use crate::{Failure, Outcome};
+use balsa_etcd_snapshot::{Authentication, Snapshot, Summary, is_snapshot};
 use balsa_wire::backup::BackupAnswer;
 use balsa_wire::cluster::ACCESS_LEVEL;
 use balsa_wire::repair::{RecoveryLook, RestorationAnswer};
 use std::fmt;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 /// The slot (Pod ordinal) whose volume receives the backup.
 const SLOT: u32 = 0;
+
+/// A verified file to restore from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Source {
+    /// A Balsa backup.
+    Backup(BackupAnswer),
+    /// An etcd snapshot, and whether the new cluster requires authentication.
+    Etcd(Summary, Authentication),
+}
 
 /// A validated restore plan. Its `Display` output is the dry run that the user sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,13 +51,19 @@ pub struct Plan {
     pub may_have_roles: bool,
     /// Whether to drop the backup's access tokens.
     pub without_tokens: bool,
+    /// The choice about authentication, if the source is an etcd snapshot.
+    pub authentication: Option<Authentication>,
 }
 
 impl Plan {
     /// Returns the `balsa-node` arguments that restore the backup from standard input.
     fn command(&self) -> Vec<&'static str> {
         let more = self.without_tokens.then_some("--without-tokens");
-        ["restore", "-", "--json", "--yes"].into_iter().chain(more).collect()
+        let auth = self.authentication.map(|choice| match choice {
+            Authentication::Required => "--auth=required",
+            Authentication::Disabled => "--auth=disabled",
+        });
+        ["restore", "-", "--json", "--yes"].into_iter().chain(more).chain(auth).collect()
     }
 }
 
@@ -54,14 +72,18 @@ impl fmt::Display for Plan {
         let claims: Vec<&str> = self.claims.iter().map(|(_, claim)| claim.as_str()).collect();
         let claims = if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") };
         writeln!(f, "1. check that all volumes are empty: {claims};")?;
-        let tokens = match (self.may_have_roles, self.without_tokens) {
-            (false, _) => "",
-            (true, true) => ", without its tokens",
-            (true, false) => {
+        let access = match self.authentication {
+            Some(Authentication::Required) => ". It rejects clients until they have roles",
+            Some(Authentication::Disabled) => {
+                ". Any client can read and write all keys, unless the chart sets security.closed"
+            }
+            None if !self.may_have_roles => "",
+            None if self.without_tokens => ", without its tokens",
+            None => {
                 ". Its tokens become valid again, including those revoked since the backup, unless you add --without-tokens"
             }
         };
-        writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{tokens};")?;
+        writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{access};")?;
         write!(
             f,
             "3. start {} Pods, which join it. To proceed, run this command again with --yes.",
@@ -70,9 +92,14 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Plans the restore of a backup with feature level `level`. Fails unless the installation is scaled to zero and all
+/// Plans the restore of a verified file. Fails unless the installation is scaled to zero and all
 /// its Pods have stopped.
-pub fn plan(observed: &Observed, level: u32, replicas: Option<u32>, without_tokens: bool) -> Outcome<Plan> {
+pub fn plan(
+    observed: &Observed,
+    source: &Source,
+    replicas: Option<u32>,
+    without_tokens: bool,
+) -> Outcome<Plan> {
     let Some(set) = &observed.set else {
         return Err(Failure(
             "there is no such StatefulSet: install the chart with replicaCount=0 and initialSize=3 first"
@@ -97,16 +124,39 @@ pub fn plan(observed: &Observed, level: u32, replicas: Option<u32>, without_toke
         return Err(Failure("--replicas 0: must be at least 1".into()));
     }
     let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
-    Ok(Plan { claims: observed.volumes(), replicas, may_have_roles: level >= ACCESS_LEVEL, without_tokens })
+    let (may_have_roles, authentication) = match source {
+        Source::Backup(found) => (found.backup.feature_level >= ACCESS_LEVEL, None),
+        Source::Etcd(_, choice) => (true, Some(*choice)),
+    };
+    Ok(Plan { claims: observed.volumes(), replicas, may_have_roles, without_tokens, authentication })
 }
 
-/// Reads and verifies the whole backup, and returns its header and size.
-pub fn check(file: &Path) -> Outcome<BackupAnswer> {
+/// Reads and verifies a whole backup or etcd snapshot. The sizes of a snapshot's keys and values are checked later, by the
+/// maintenance Pod, which has the nodes' settings.
+pub fn check(file: &Path, chosen: Option<Authentication>) -> Outcome<Source> {
     if file.as_os_str() == "-" || file.metadata().is_ok_and(|data| !data.is_file()) {
         let what = "the backup must be a file, not a pipe, because it is verified first and then read again";
         return Err(Failure(format!("{}: {what}", file.display())));
     }
-    balsa_client::verify_backup(file).map_err(|error| Failure(format!("{}: {error}", file.display())))
+    let failure = |error: &dyn fmt::Display| Failure(format!("{}: {error}", file.display()));
+    if let Some(snapshot) = open_if_snapshot(file) {
+        let summary =
+            Snapshot::open(snapshot).and_then(|it| it.summary()).map_err(|error| failure(&error))?;
+        let choice = summary.authentication(chosen).map_err(|error| failure(&error))?;
+        return Ok(Source::Etcd(summary, choice));
+    }
+    let backup = balsa_client::verify_backup(file).map_err(|error| failure(&error))?;
+    match chosen {
+        None => Ok(Source::Backup(backup)),
+        Some(_) => Err(failure(&"--auth is only for etcd snapshots. A Balsa backup contains its own roles")),
+    }
+}
+
+/// Opens a file if it starts like an etcd snapshot.
+fn open_if_snapshot(path: &Path) -> Option<File> {
+    let (file, mut start) = (File::open(path).ok()?, [0; 64]);
+    file.read_exact_at(&mut start, 0).ok()?;
+    is_snapshot(&start).then_some(file)
 }
 
 /// Executes a restore plan. `timeout` applies to each step.
@@ -181,11 +231,42 @@ fn obstacle(ordinal: u32, look: &Outcome<RecoveryLook>, replicas: u32) -> Option
 mod tests {
     use super::*;
     use crate::sample::installation;
+    use balsa_etcd_snapshot::testing::etcd_3_6;
+    use balsa_wire::backup::Header;
     use balsa_wire::repair::RecoveryAnswer;
+
+    fn backup(feature_level: u32) -> Source {
+        let backup = Header {
+            cluster: "c".into(),
+            node: "n".into(),
+            version: "0".into(),
+            revision: 1,
+            index: 1,
+            time_ms: 0,
+            feature_level,
+            digest: "d".into(),
+            keys: 1,
+        };
+        Source::Backup(BackupAnswer { backup, bytes: 1 })
+    }
+
+    #[test]
+    fn an_etcd_snapshot_is_verified_and_needs_a_choice_about_authentication() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("etcd.db");
+        std::fs::write(&file, etcd_3_6()).unwrap();
+        assert!(check(&file, None).unwrap_err().to_string().contains("--auth required"));
+        let source = check(&file, Some(Authentication::Required)).unwrap();
+        let plan = plan(&installation(0, "", None), &source, None, false).unwrap();
+        assert_eq!(plan.command(), ["restore", "-", "--json", "--yes", "--auth=required"]);
+        assert!(plan.may_have_roles && plan.to_string().contains("rejects clients"), "{plan}");
+        std::fs::write(&file, &etcd_3_6()[..5_000]).unwrap();
+        assert!(check(&file, None).unwrap_err().to_string().contains("cut off at byte 5000"));
+    }
 
     #[test]
     fn restore_requires_scaling_to_zero() {
-        let plan = |observed: &Observed, replicas| plan(observed, 2, replicas, false);
+        let plan = |observed: &Observed, replicas| plan(observed, &backup(2), replicas, false);
         let awake = plan(&installation(3, "0 1 2", Some(0)), None).unwrap_err().to_string();
         assert!(awake.contains("has 3 replicas, but"), "{awake}");
         let mut scaled_to_zero = installation(3, "0 1 2", None);
@@ -208,15 +289,15 @@ mod tests {
     #[test]
     fn tokens_are_restored_unless_excluded() {
         let scaled_to_zero = installation(0, "", None);
-        let old = plan(&scaled_to_zero, 2, None, false).unwrap();
+        let old = plan(&scaled_to_zero, &backup(2), None, false).unwrap();
         assert!(!old.may_have_roles && !old.to_string().contains("tokens"), "{old}");
-        let with = plan(&scaled_to_zero, 3, None, false).unwrap();
+        let with = plan(&scaled_to_zero, &backup(3), None, false).unwrap();
         assert!(
             with.may_have_roles && with.to_string().contains("unless you add --without-tokens"),
             "{with}"
         );
         assert_eq!(with.command(), ["restore", "-", "--json", "--yes"]);
-        let without = plan(&scaled_to_zero, 3, None, true).unwrap();
+        let without = plan(&scaled_to_zero, &backup(3), None, true).unwrap();
         assert!(without.to_string().contains("without its tokens"), "{without}");
         assert_eq!(without.command().last(), Some(&"--without-tokens"));
     }
@@ -246,11 +327,14 @@ mod tests {
     fn rejects_invalid_backup_files() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("backup");
-        assert!(check(&file).unwrap_err().to_string().contains("backup: "));
+        assert!(check(&file, None).unwrap_err().to_string().contains("backup: "));
         std::fs::write(&file, "no backup at all").unwrap();
-        assert!(check(&file).is_err());
+        assert!(check(&file, None).is_err());
         for pipe in ["-", "/dev/null"] {
-            assert!(check(Path::new(pipe)).unwrap_err().to_string().contains("must be a file"), "{pipe}");
+            assert!(
+                check(Path::new(pipe), None).unwrap_err().to_string().contains("must be a file"),
+                "{pipe}"
+            );
         }
     }
 }

@@ -2,12 +2,13 @@
 //! other subcommands manage the cluster key, support Kubernetes, and repair data directories.
 
 use anyhow::{Context as _, anyhow};
+use balsa_etcd_snapshot::Authentication;
 use balsa_node::config::{self, Config, ServeArgs, Settings};
 use balsa_node::data_dir::cluster_key;
 use balsa_node::dev::{self, DevArgs};
 use balsa_node::kubernetes::pre_stop;
 use balsa_node::logging;
-use balsa_node::repair::{self, RepairError, Tokens};
+use balsa_node::repair::{self, RepairError, RestoreOptions, Tokens};
 use balsa_node::server;
 use balsa_node::shell::BLOCKING_THREADS_MAX;
 use balsa_tls::{ca_certificates, jwt, new_key};
@@ -56,7 +57,7 @@ enum Command {
         #[arg(long, value_name = "ID", value_parser = parse_cluster)]
         new_cluster: Option<u64>,
     },
-    /// Restore a backup into an empty data directory, as a new single-node cluster
+    /// Restore a backup or an etcd snapshot into an empty data directory, as a new single-node cluster
     Restore(RestoreArgs),
     /// Move a node's data into a subdirectory, so that the node joins a cluster as a new member at its next start
     SetAside(RepairArgs),
@@ -222,8 +223,9 @@ fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
 /// Arguments of `restore`.
 #[derive(Args)]
 struct RestoreArgs {
-    /// Backup file written by `balsa backup`, or `-` for standard input. The whole backup is verified before it is
-    /// restored
+    /// Backup file written by `balsa backup`, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.6), or `-` for
+    /// standard input. The whole file is verified before it is restored. From etcd, keys keep their revisions and leases;
+    /// users, roles and history are not imported
     file: PathBuf,
     #[command(flatten)]
     repair: RepairArgs,
@@ -258,6 +260,21 @@ struct RestoreArgs {
     /// signed with the cluster key remain valid
     #[arg(long)]
     without_tokens: bool,
+    /// For an etcd snapshot: whether the new cluster requires authentication. Must be given if etcd required it
+    /// [default: disabled]
+    #[arg(long, value_name = "MODE")]
+    auth: Option<Authentication>,
+    /// For an etcd snapshot: the maximum key length that the nodes will be started with, in bytes [default: 4096]
+    #[arg(long, env = "BALSA_KEY_BYTES_MAX", value_name = "BYTES", value_parser = config::parser::<usize>("key_bytes_max"))]
+    key_bytes_max: Option<usize>,
+    /// For an etcd snapshot: the maximum value size that the nodes will be started with, in bytes [default: 1048576]
+    #[arg(
+        long,
+        env = "BALSA_VALUE_BYTES_MAX",
+        value_name = "BYTES",
+        value_parser = config::parser::<usize>("value_bytes_max")
+    )]
+    value_bytes_max: Option<usize>,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -269,14 +286,22 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         slot: Some(args.slot),
         advertise: Some(args.advertise),
         peer_advertise: Some(args.peer_advertise),
+        key_bytes_max: args.key_bytes_max,
+        value_bytes_max: args.value_bytes_max,
         ..Settings::default()
     };
     let mut config = Config::from_settings(settings);
     let tokens = if args.without_tokens { Tokens::Dropped } else { Tokens::Kept };
-    let report = config.complete().map_err(Into::into).and_then(|()| {
-        let restored = repair::restore(&config, &args.file, tokens, args.repair.yes)?;
-        if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
-    });
+    let options = RestoreOptions { tokens, authentication: args.auth };
+    let report =
+        config.complete().and_then(|()| config.validate_size_limits()).map_err(Into::into).and_then(|()| {
+            let restored = repair::restore(&config, &args.file, options, args.repair.yes)?;
+            if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
+                // The JSON report has no fields for what the import leaves out.
+                etcd.to_string().lines().for_each(print_message);
+            }
+            if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
+        });
     print_report(report, args.repair.report.as_deref())
 }
 

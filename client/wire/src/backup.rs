@@ -201,7 +201,7 @@ impl fmt::Display for BackupError {
 impl std::error::Error for BackupError {}
 
 /// Describes a file that failed with [`BackupError::NotABackup`], from its first bytes, for use in an error message.
-/// Recognizes compressed files and text, and returns `None` for anything else.
+/// Recognizes compressed files, etcd snapshots and text, and returns `None` for anything else.
 pub fn mistaken(start: &[u8]) -> Option<String> {
     const TEXT_CHARS_MAX: usize = 60;
     const COMPRESSED: [(&[u8], &str); 5] = [
@@ -213,6 +213,13 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
     ];
     if let Some((_, program)) = COMPRESSED.into_iter().find(|(magic, _)| start.starts_with(magic)) {
         return Some(format!("it is compressed, and `{program} -dc` decompresses it"));
+    }
+    // An etcd snapshot is a bbolt database, which has its magic number after the header of its first page.
+    if start.get(16..20) == Some(b"\xED\xDA\x0C\xED") {
+        return Some(
+            "it is an etcd snapshot, which `balsa restore FILE --data DIR` verifies, and imports with --yes"
+                .into(),
+        );
     }
     // A text file is most likely a server's error response that was saved instead of a backup.
     let text = start.utf8_chunks().next()?.valid().lines().next()?;
@@ -516,6 +523,7 @@ mod tests {
         for (start, says) in [
             (&b"\x1F\x8B\x08\0\0\0\0\0\0\x03"[..], "`gzip -dc`"),
             (b"\x28\xB5\x2F\xFD\x04\x58", "`zstd -dc`"),
+            (b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xED\xDA\x0C\xED", "an etcd snapshot"),
             (b"{\"code\":\"no_leader\"}\nmore", "it begins with `{\"code\":\"no_leader\"}`"),
         ] {
             let mistaken = mistaken(start).unwrap();

@@ -218,11 +218,16 @@ impl Config {
         between("drain_timeout_ms", self.drain_timeout_ms, 100, 600_000)
     }
 
-    fn validate_sizes(&self) -> Result<(), ConfigError> {
+    /// Validates the limits on the size of keys and values.
+    pub fn validate_size_limits(&self) -> Result<(), ConfigError> {
         // Percent-encoding can triple a key's length, and a request path is limited to 64 KiB.
         between("key_bytes_max", self.key_bytes_max as u64, 1, 16_384)?;
         // A value, its key and the command's other fields must fit into one log record and one peer frame.
-        between("value_bytes_max", self.value_bytes_max as u64, 1, 3 << 20)?;
+        between("value_bytes_max", self.value_bytes_max as u64, 1, 3 << 20)
+    }
+
+    fn validate_sizes(&self) -> Result<(), ConfigError> {
+        self.validate_size_limits()?;
         between("client_threads", self.client_threads.unwrap_or_default() as u64, 0, 512)?;
         between("connections_max", self.connections_max as u64, 1, 1_000_000)?;
         between("writes_in_flight_max", self.writes_in_flight_max as u64, 1, 1_000_000)?;

@@ -1,7 +1,9 @@
-//! Marker files of an unfinished [repair](crate::repair).
+//! Marker files and temporary files of an unfinished [repair](crate::repair).
 
-use balsa_log::DiskDir;
-use std::io;
+use super::random_id;
+use balsa_log::{Disk, DiskDir, RealDisk};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// Name of the file that records the progress of `balsa-node recover`.
 pub(crate) const RECOVERY: &str = "recovering.json";
@@ -9,6 +11,8 @@ pub(crate) const RECOVERY: &str = "recovering.json";
 pub(crate) const RESTORE: &str = "restoring.json";
 /// Name of the temporary copy of a backup that `balsa-node restore` reads from a pipe.
 pub(crate) const INCOMING: &str = "incoming.backup";
+/// Prefix of the name of a [`ScratchDir`].
+const SCRATCH: &str = "sorting-";
 
 /// Returns the name of the repair command that was interrupted in this data directory, if any. A node must not start
 /// until that command has finished.
@@ -21,26 +25,74 @@ pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static
     Ok(None)
 }
 
-/// Deletes the temporary backup copy that a killed restore left behind. The caller must hold the data directory's lock.
+/// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's lock.
 pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
+    ScratchDir::sweep(&folder.path)?;
     let left = folder.path.join(INCOMING);
     if folder.disk.exists(&left)? { folder.disk.remove(&left) } else { Ok(()) }
+}
+
+/// A temporary directory in which a restore sorts the keys of an etcd snapshot. It is inside the data directory, because the
+/// system's temporary directory may be small, read-only or in memory.
+///
+/// Dropping it deletes it, along with any directories that were created for it and are still empty.
+#[derive(Debug)]
+pub(crate) struct ScratchDir {
+    path: PathBuf,
+    /// The directories that were created to contain this one, innermost first.
+    created: Vec<PathBuf>,
+}
+
+impl ScratchDir {
+    /// Creates a scratch directory, and the data directory `data` if that is missing.
+    pub(crate) fn create(data: &Path) -> io::Result<ScratchDir> {
+        let created = data.ancestors().take_while(|path| !path.exists()).map(Path::to_owned).collect();
+        let scratch = ScratchDir { path: data.join(format!("{SCRATCH}{:016x}", random_id())), created };
+        RealDisk.create_dir_all(&scratch.path)?;
+        Ok(scratch)
+    }
+
+    /// Deletes the scratch directories of killed restores. The caller must hold the data directory's lock.
+    pub(crate) fn sweep(data: &Path) -> io::Result<()> {
+        let is_scratch = |name: &str| {
+            name.strip_prefix(SCRATCH).is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
+        };
+        for entry in fs::read_dir(data)? {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(is_scratch) {
+                fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        // If deleting the scratch directory fails, the next restore or the node's start deletes it.
+        let _ = fs::remove_dir_all(&self.path);
+        let _ = self.created.iter().try_for_each(fs::remove_dir);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use balsa_log::RealDisk;
     use std::sync::Arc;
 
     #[test]
-    fn sweep_deletes_the_backup_copy_of_a_killed_restore() {
+    fn sweep_deletes_the_temporary_files_of_a_killed_restore() {
         let home = tempfile::tempdir().unwrap();
         let left = home.path().join(INCOMING);
         std::fs::write(&left, "half").unwrap();
+        let scratch = ScratchDir::create(home.path()).unwrap();
         let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
         sweep(&folder).unwrap();
         sweep(&folder).unwrap();
-        assert!(!left.exists());
+        assert!(!left.exists() && !scratch.path().exists());
     }
 }

@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// Minimum time to live of a lease, in seconds. A shorter one is raised to this minimum.
-const TTL_SECONDS_MIN: i64 = 2;
+pub(crate) const TTL_SECONDS_MIN: i64 = 2;
 /// Maximum time to live of a lease, in seconds.
-const TTL_SECONDS_MAX: i64 = 9_000_000_000;
+pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
 /// Maximum number of keys that revoking a lease deletes at once. Any remaining keys are deleted gradually, as when a
 /// lease expires.

@@ -30,3 +30,4 @@ mod txn_size;
 mod watch;
 
 pub use connection::serve;
+pub(crate) use leases::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};

@@ -11,6 +11,8 @@ use std::path::Path;
 
 /// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 1 << 20;
+/// The number of bytes that identify the format of a file.
+const START_BYTES: u64 = 64;
 
 /// Verifies the backup at `path` while streaming all of it into `sink`. Returns its header and its size in bytes.
 pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<(Header, u64), RepairError> {
@@ -44,12 +46,17 @@ pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<(Header,
 
 /// Converts a backup error. If the file is not a backup at all, adds a guess of what kind of file it is.
 pub(super) fn explained(error: BackupError, path: &Path) -> RepairError {
-    let mut start = [0; 64];
-    let read = File::open(path).and_then(|mut file| file.read(&mut start));
-    match mistaken(&start[..read.unwrap_or_default()]) {
+    match mistaken(&File::open(path).and_then(read_start).unwrap_or_default()) {
         Some(what) if error == BackupError::NotABackup => RepairError::Refused(format!("{error}: {what}")),
         _ => error.into(),
     }
+}
+
+/// Reads the first bytes of a file, which identify its format. Every backup is longer than that.
+pub(super) fn read_start(file: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut start = Vec::new();
+    file.take(START_BYTES).read_to_end(&mut start)?;
+    Ok(start)
 }
 
 fn check_feature_level(header: Header) -> Result<Header, RepairError> {

@@ -1,10 +1,12 @@
-//! Spools a backup from a pipe to a temporary file in the data directory, because a restore reads the backup twice.
+//! Spools a backup or an etcd snapshot from a pipe to a temporary file in the data directory, because a restore reads it
+//! more than once.
 
 use super::RepairError;
-use super::backup_file::explained;
+use super::backup_file::{explained, read_start};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::repair_work::INCOMING;
+use balsa_etcd_snapshot::{is_snapshot, verify};
 use balsa_wire::backup::Reader;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -52,6 +54,12 @@ impl Incoming {
         let incoming = Incoming { path: config.data.join(INCOMING) };
         let unreadable = |error: io::Error| RepairError::BackupFile { path: name.into(), error };
         let mut file = File::create(&incoming.path)?;
+        let start = read_start(&mut *input).map_err(unreadable)?;
+        let mut input = start.as_slice().chain(input);
+        if is_snapshot(&start) {
+            verify(input, |bytes| Ok::<_, RepairError>(file.write_all(bytes)?))?;
+            return Ok(incoming);
+        }
         let mut buffer = vec![0; READ_BYTES];
         let mut reader = Reader::default();
         while reader.finish().is_err() {
@@ -136,6 +144,18 @@ mod tests {
         assert_eq!(std::fs::read(incoming.path()).unwrap(), bytes);
         drop(incoming);
         assert!(files(&data).is_empty());
+    }
+
+    #[test]
+    fn stops_at_the_checksum_of_an_etcd_snapshot() {
+        let home = tempfile::tempdir().unwrap();
+        let (bytes, config) = (balsa_etcd_snapshot::testing::etcd_3_4(), config(home.path()));
+        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config, check).unwrap();
+        assert_eq!(std::fs::read(incoming.path()).unwrap(), bytes);
+        drop(incoming);
+        let error = Incoming::take(&mut &bytes[..5_000], "a pipe", &config, check).unwrap_err().to_string();
+        assert!(error.contains("cut off at byte 5000"), "{error}");
+        assert!(files(home.path()).is_empty());
     }
 
     #[test]

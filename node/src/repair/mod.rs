@@ -6,6 +6,7 @@
 
 mod backup_file;
 mod clear_aside;
+mod etcd_file;
 mod incoming;
 mod progress;
 mod recover;
@@ -14,8 +15,9 @@ mod set_aside;
 mod successor;
 
 pub use clear_aside::clear_aside;
+pub use etcd_file::EtcdReport;
 pub use recover::{Recovery, recover};
-pub use restore::{Restoration, Tokens, restore};
+pub use restore::{Restoration, RestoreOptions, Tokens, restore};
 pub use set_aside::set_aside;
 
 use crate::data_dir::LockError;
@@ -53,6 +55,9 @@ pub enum RepairError {
     /// The file is not a backup, or is corrupt.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// The etcd snapshot is corrupt or cannot be imported.
+    #[error(transparent)]
+    EtcdSnapshot(#[from] balsa_etcd_snapshot::Error),
     /// The backup's contents cannot be installed.
     #[error("the backup cannot be installed: {0}")]
     Contents(StoreError),

@@ -13,22 +13,26 @@
 //! ```
 //! The next step is derived from the files on disk ([`next_step`]), so a rerun with the same backup finishes an
 //! interrupted restore.
+//!
+//! An etcd snapshot takes the same steps. It differs only in how it is verified and converted to the store's rows ([`Source`]).
 
+use super::etcd_file::{EtcdFile, EtcdReport};
 use super::incoming::Incoming;
 use super::successor::{RepairDir, RevisionJump, Successor};
 use super::{RepairError, backup_file, now_ms};
 use crate::config::Config;
-use crate::data_dir::DataDirLock;
-use crate::data_dir::identity;
-use crate::data_dir::repair_work::{RESTORE, unfinished_command};
+use crate::data_dir::repair_work::{RESTORE, ScratchDir, unfinished_command};
+use crate::data_dir::{DataDirLock, cluster_key, identity};
 use balsa_engine::status::ClusterId;
+use balsa_etcd_snapshot::{Authentication, is_snapshot};
 use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::{NodeId, Term};
-use balsa_store::{SnapshotSink, Succession};
+use balsa_store::{SnapshotSink, StagedSnapshot, Store, Succession};
 use balsa_wire::backup::Header;
 use balsa_wire::repair::RestorationAnswer;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -44,6 +48,18 @@ struct RestoreRecord {
     leap: RevisionJump,
     #[serde(default)]
     tokens: Tokens,
+    /// The choice about authentication, if the source is an etcd snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    authentication: Option<Authentication>,
+}
+
+/// The user's choices about access to the restored cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RestoreOptions {
+    /// Whether to keep the access tokens in a backup.
+    pub tokens: Tokens,
+    /// Whether a cluster from an etcd snapshot requires authentication. Must be set if etcd required it.
+    pub authentication: Option<Authentication>,
 }
 
 /// Whether a restore keeps the access tokens that are stored in the backup.
@@ -67,6 +83,8 @@ pub struct Restoration {
     /// The user name of each restored access token. A long list is truncated, and its last item gives the number of
     /// omitted names.
     pub token_owners: Vec<String>,
+    /// The description of the source, if it is an etcd snapshot.
+    pub etcd: Option<EtcdReport>,
     /// The revision at which the new cluster starts.
     pub new_revision: u64,
     /// The new cluster ID and node ID, or `None` for a dry run.
@@ -89,15 +107,19 @@ impl Restoration {
 
 impl fmt::Display for Restoration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Restoration { backup, bytes, token_owners, new_revision, new } = self;
-        writeln!(f, "backup        of cluster {}, node {}", backup.cluster, backup.node)?;
-        writeln!(
-            f,
-            "state         revision {}, index {}, {} keys",
-            backup.revision, backup.index, backup.keys
-        )?;
-        writeln!(f, "digest        {}", backup.digest)?;
-        writeln!(f, "undamaged     {bytes} bytes")?;
+        let Restoration { backup, bytes, token_owners, etcd, new_revision, new } = self;
+        if let Some(etcd) = etcd {
+            write!(f, "{etcd}")?;
+        } else {
+            writeln!(f, "backup        of cluster {}, node {}", backup.cluster, backup.node)?;
+            writeln!(
+                f,
+                "state         revision {}, index {}, {} keys",
+                backup.revision, backup.index, backup.keys
+            )?;
+            writeln!(f, "digest        {}", backup.digest)?;
+            writeln!(f, "undamaged     {bytes} bytes")?;
+        }
         if !token_owners.is_empty() {
             let owners = token_owners.join(", ");
             writeln!(f, "tokens        of {owners}: valid again, unless you add --without-tokens")?;
@@ -148,19 +170,19 @@ fn next_step(completed: CompletedSteps) -> RestoreStep {
     }
 }
 
-/// Restores the backup in `file` (`-` for standard input) into the empty data directory of `config`. Without
+/// Restores the backup or etcd snapshot in `file` (`-` for standard input) into the empty data directory of `config`. Without
 /// `confirmed`, only reports what would be done.
 ///
 /// A backup that is truncated, corrupt or too new for this build is rejected before anything is restored.
 pub fn restore(
     config: &Config,
     file: &Path,
-    tokens: Tokens,
+    options: RestoreOptions,
     confirmed: bool,
 ) -> Result<Restoration, RepairError> {
     match Incoming::of(file, config, check_restore_target)? {
-        Some(incoming) => restore_file(config, incoming.path(), tokens, confirmed),
-        None => restore_file(config, file, tokens, confirmed),
+        Some(incoming) => restore_file(config, incoming.path(), options, confirmed),
+        None => restore_file(config, file, options, confirmed),
     }
 }
 
@@ -168,30 +190,41 @@ pub fn restore(
 fn restore_file(
     config: &Config,
     file: &Path,
-    tokens: Tokens,
+    options: RestoreOptions,
     confirmed: bool,
 ) -> Result<Restoration, RepairError> {
-    let mut sink = SnapshotSink::checking();
-    let (backup, bytes) = backup_file::read_into(file, &mut sink)?;
-    let token_owners = match tokens {
-        Tokens::Kept => truncate_names(sink.token_owners()),
-        Tokens::Dropped => Vec::new(),
+    // Opening an etcd snapshot creates a missing data directory temporarily.
+    let has_directory = config.data.exists();
+    let (source, tokens) = (Source::open(config, file, options.authentication)?, options.tokens);
+    let (backup, bytes, token_owners, etcd) = match &source {
+        Source::Backup(file) => {
+            let mut sink = SnapshotSink::checking();
+            let (backup, bytes) = backup_file::read_into(file, &mut sink)?;
+            let token_owners = match tokens {
+                Tokens::Kept => truncate_names(sink.token_owners()),
+                Tokens::Dropped => Vec::new(),
+            };
+            (backup, bytes, token_owners, None)
+        }
+        Source::Etcd(etcd) => {
+            (etcd.header(), etcd.report.summary.checksum.bytes, Vec::new(), Some(etcd.report.clone()))
+        }
     };
     let Some(to) = Succession::of(backup.index, backup.revision, now_ms()) else {
         return Err(RepairError::Refused(
             "the backup's revision is too high to start a new cluster above it".into(),
         ));
     };
-    let found = Restoration { backup, bytes, token_owners, new_revision: to.revision, new: None };
-    if !confirmed && !config.data.exists() {
+    let found = Restoration { backup, bytes, token_owners, etcd, new_revision: to.revision, new: None };
+    if !confirmed && !has_directory {
         return Ok(found);
     }
     let _lock = DataDirLock::try_take(&config.data)?;
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, file };
+    let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, source };
     match work.dir.begun::<RestoreRecord>()? {
         None => {
-            work.require_blank()?;
+            require_blank(&work.dir)?;
             if !confirmed {
                 return Ok(found);
             }
@@ -209,6 +242,12 @@ fn restore_file(
                 "a restore into this data directory has not finished, and was started {} --without-tokens: finish it the same way",
                 if tokens == Tokens::Kept { "with" } else { "without" }
             )));
+        }
+        Some(begun) if begun.authentication != work.source.authentication() => {
+            return Err(RepairError::Refused(
+                "a restore into this data directory has not finished, and was started with a different --auth: finish it the same way"
+                    .into(),
+            ));
         }
         Some(_) if !confirmed => {
             return Err(RepairError::Refused(
@@ -228,41 +267,107 @@ fn restore_file(
 /// Fails unless the data directory is empty or contains an interrupted restore.
 pub(super) fn check_restore_target(config: &Config) -> Result<(), RepairError> {
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, file: Path::new("") };
-    match work.dir.begun::<RestoreRecord>()? {
+    let dir = RepairDir { config, folder, file: RESTORE };
+    match dir.begun::<RestoreRecord>()? {
         Some(_) => Ok(()),
-        None => work.require_blank(),
+        None => require_blank(&dir),
     }
+}
+
+fn require_blank(dir: &RepairDir<'_>) -> Result<(), RepairError> {
+    let DiskDir { disk, path } = &dir.folder;
+    let blank = identity::load(&dir.folder)?.is_none_or(|own| own.is_joining())
+        && !dir.has_log()?
+        && !disk.exists(&path.join("state"))?
+        && unfinished_command(&dir.folder)?.is_none();
+    if blank {
+        return Ok(());
+    }
+    Err(RepairError::Refused(
+            "this data directory is not blank: restore into another one, or set it aside first (balsa-node set-aside)"
+                .into(),
+        ))
+}
+
+/// The file that a restore takes its state from.
+enum Source<'a> {
+    /// A Balsa backup, which is verified whenever it is read.
+    Backup(&'a Path),
+    /// An etcd snapshot, which has been verified and sorted.
+    Etcd(Box<EtcdFile>),
+}
+
+impl<'a> Source<'a> {
+    /// Identifies the format of a file by its first bytes, and opens it.
+    fn open(
+        config: &Config,
+        path: &'a Path,
+        chosen: Option<Authentication>,
+    ) -> Result<Source<'a>, RepairError> {
+        let unreadable = |error| RepairError::BackupFile { path: path.display().to_string(), error };
+        let file = File::open(path).map_err(unreadable)?;
+        if is_snapshot(&backup_file::read_start(&file).map_err(unreadable)?) {
+            return Ok(Source::Etcd(Box::new(EtcdFile::open(file, config, chosen, || {
+                make_scratch(config)
+            })?)));
+        }
+        match chosen {
+            None => Ok(Source::Backup(path)),
+            Some(_) => Err(RepairError::Refused(
+                "--auth is only for etcd snapshots, and this file is not one. A Balsa backup contains its own roles".into(),
+            )),
+        }
+    }
+
+    fn authentication(&self) -> Option<Authentication> {
+        match self {
+            Source::Backup(_) => None,
+            Source::Etcd(etcd) => Some(etcd.report.authentication),
+        }
+    }
+
+    /// Writes the source's state to the disk of `store`, ready to be installed.
+    fn stage(&self, store: &Store, begun: &RestoreRecord) -> Result<StagedSnapshot, RepairError> {
+        let file = match self {
+            Source::Backup(file) => file,
+            Source::Etcd(etcd) => return etcd.stage(store),
+        };
+        let sink = store.begin_install()?;
+        let mut sink = match begun.tokens {
+            Tokens::Kept => sink,
+            Tokens::Dropped => sink.without_tokens(),
+        };
+        let (backup, _) = backup_file::read_into(file, &mut sink)?;
+        if backup != begun.backup {
+            return Err(RepairError::Refused("the backup was changed while it was being restored".into()));
+        }
+        Ok(sink.stage()?)
+    }
+}
+
+/// Creates a scratch directory in the data directory, unless that is in use or holds a node's data.
+fn make_scratch(config: &Config) -> Result<ScratchDir, RepairError> {
+    if config.data.exists() {
+        let _lock = DataDirLock::try_take(&config.data)?;
+        check_restore_target(config)?;
+        ScratchDir::sweep(&config.data)?;
+    }
+    Ok(ScratchDir::create(&config.data)?)
 }
 
 struct RestoreJob<'a> {
     dir: RepairDir<'a>,
-    /// The path of the backup file.
-    file: &'a Path,
+    source: Source<'a>,
 }
 
 impl RestoreJob<'_> {
-    fn require_blank(&self) -> Result<(), RepairError> {
-        let DiskDir { disk, path } = &self.dir.folder;
-        let blank = identity::load(&self.dir.folder)?.is_none_or(|own| own.is_joining())
-            && !self.dir.has_log()?
-            && !disk.exists(&path.join("state"))?
-            && unfinished_command(&self.dir.folder)?.is_none();
-        if blank {
-            return Ok(());
-        }
-        Err(RepairError::Refused(
-            "this data directory is not blank: restore into another one, or set it aside first (balsa-node set-aside)"
-                .into(),
-        ))
-    }
-
     fn begin(&self, backup: &Header, to: Succession, tokens: Tokens) -> Result<(), RepairError> {
         let config = self.dir.config;
         let successor =
             Successor::mint(config.bootstrap_slot(), config.peer_address(), config.client_address());
         let leap = RevisionJump::new(to, FIRST_TERM);
-        self.dir.record(&RestoreRecord { backup: backup.clone(), successor, leap, tokens })
+        let authentication = self.source.authentication();
+        self.dir.record(&RestoreRecord { backup: backup.clone(), successor, leap, tokens, authentication })
     }
 
     fn completed(&self, begun: &RestoreRecord) -> Result<CompletedSteps, RepairError> {
@@ -289,17 +394,13 @@ impl RestoreJob<'_> {
     }
 
     fn install(&self, begun: &RestoreRecord) -> Result<(), RepairError> {
-        let mut store = self.dir.open_store()?;
-        let sink = store.begin_install()?;
-        let mut sink = match begun.tokens {
-            Tokens::Kept => sink,
-            Tokens::Dropped => sink.without_tokens(),
-        };
-        let (backup, _) = backup_file::read_into(self.file, &mut sink)?;
-        if backup != begun.backup {
-            return Err(RepairError::Refused("the backup was changed while it was being restored".into()));
+        if begun.authentication == Some(Authentication::Required) {
+            // Reject peers without the cluster key from the first start, as a cluster that is bootstrapped with a key does.
+            cluster_key::close(&self.dir.folder)?;
         }
-        Ok(store.install_snapshot(sink.stage()?)?)
+        let mut store = self.dir.open_store()?;
+        let staged = self.source.stage(&store, begun)?;
+        Ok(store.install_snapshot(staged)?)
     }
 }
 
@@ -311,5 +412,7 @@ fn truncate_names(names: &[String]) -> Vec<String> {
     names.iter().take(NAMED_MAX).cloned().chain(others).collect()
 }
 
+#[cfg(test)]
+mod etcd_tests;
 #[cfg(test)]
 mod tests;

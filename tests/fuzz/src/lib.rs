@@ -6,6 +6,7 @@
 //! would otherwise reject nearly every input.
 
 mod credentials;
+mod etcd_snapshot;
 pub mod http;
 pub mod mutate;
 pub mod targets;

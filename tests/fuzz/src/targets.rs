@@ -1,6 +1,6 @@
 //! The fuzz targets: one for each parser of untrusted bytes.
 
-use super::{Target, credentials, http, mutate};
+use super::{Target, credentials, etcd_snapshot, http, mutate};
 use crate::random::Random;
 use balsa_engine::health::SelfReport;
 use balsa_engine::message::{self, BUILD, ForwardResult, MemberProgress, PeerMessage};
@@ -48,6 +48,12 @@ pub fn all() -> Vec<Target> {
             about: "snapshot chunks with correct checksums, and the resulting state",
             bytes_max: 8 << 20,
             feed: snapshot_chunks(),
+        },
+        Target {
+            name: "etcd-snapshots",
+            about: "etcd snapshots with correct checksums",
+            bytes_max: 16 << 20,
+            feed: etcd_snapshot::files(),
         },
         Target {
             name: "commands",

@@ -9,6 +9,7 @@ mod cluster;
 mod cluster_key;
 mod disk_faults;
 mod etcd;
+mod etcd_import;
 mod failover;
 mod kubernetes;
 mod membership;

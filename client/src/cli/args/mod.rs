@@ -306,14 +306,15 @@ To start a new cluster from it:
 
 Exit code 1 means that the backup is incomplete; with --verify, that the file is damaged, truncated or not a backup.")]
     Backup(BackupArgs),
-    /// Create a new single-node cluster from a backup, in an empty data directory on this machine
+    /// Create a new single-node cluster from a backup or an etcd snapshot, in an empty data directory on this machine
     #[command(
         after_help = "\
 Runs `balsa-node restore`; `balsa restore --help` lists its flags. The `balsa-node` binary must be in the same directory
 as `balsa` or on the PATH.
 
   balsa restore balsa.backup --data DIR          verify the backup and show the plan (dry run)
-  balsa restore balsa.backup --data DIR --yes    restore the backup",
+  balsa restore balsa.backup --data DIR --yes    restore the backup
+  balsa restore etcd.db --data DIR --yes         import the file of `etcdctl snapshot save`",
         disable_help_flag = true
     )]
     Restore {

@@ -101,13 +101,13 @@ fn check(home: &Path, done: &Restoration) {
 fn a_dry_run_only_reports_and_a_confirmed_run_creates_the_cluster() {
     let (home, file) = home();
     let config = config(home.path());
-    let told = restore(&config, &file, Tokens::Kept, false).unwrap();
+    let told = restore(&config, &file, RestoreOptions::default(), false).unwrap();
     assert_eq!((told.new, told.backup.keys), (None, 5));
     assert!(told.to_string().contains("Add --yes"), "{told}");
     assert!(!config.data.exists(), "nothing was done");
-    let done = restore(&config, &file, Tokens::Kept, true).unwrap();
+    let done = restore(&config, &file, RestoreOptions::default(), true).unwrap();
     check(home.path(), &done);
-    let again = restore(&config, &file, Tokens::Kept, true).unwrap_err().to_string();
+    let again = restore(&config, &file, RestoreOptions::default(), true).unwrap_err().to_string();
     assert!(again.contains("is not blank"), "{again}");
 }
 
@@ -125,8 +125,11 @@ fn resumes_after_any_step_with_the_same_identity() {
         let config = config(home.path());
         let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
         std::fs::create_dir(&config.data).unwrap();
-        let work = RestoreJob { dir: RepairDir { config: &config, folder, file: RESTORE }, file: &file };
-        let backup = restore(&config, &file, Tokens::Kept, false).unwrap().backup;
+        let work = RestoreJob {
+            dir: RepairDir { config: &config, folder, file: RESTORE },
+            source: Source::Backup(&file),
+        };
+        let backup = restore(&config, &file, RestoreOptions::default(), false).unwrap().backup;
         work.begin(&backup, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
             .unwrap();
         for step in &steps[..cut] {
@@ -136,12 +139,12 @@ fn resumes_after_any_step_with_the_same_identity() {
         let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
         assert_eq!(unfinished_command(&work.dir.folder).unwrap(), Some("restore"), "after {cut} steps");
         assert!(
-            restore(&config, &file, Tokens::Kept, false)
+            restore(&config, &file, RestoreOptions::default(), false)
                 .unwrap_err()
                 .to_string()
                 .contains("has not finished")
         );
-        let done = restore(&config, &file, Tokens::Kept, true).unwrap();
+        let done = restore(&config, &file, RestoreOptions::default(), true).unwrap();
         assert_eq!(done.new, Some(begun.successor.names()), "after {cut} steps");
         check(home.path(), &done);
     }
@@ -153,12 +156,15 @@ fn an_interrupted_restore_rejects_a_different_backup() {
     let config = config(home.path());
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
     std::fs::create_dir(&config.data).unwrap();
-    let work = RestoreJob { dir: RepairDir { config: &config, folder, file: RESTORE }, file: &file };
-    let backup = restore(&config, &file, Tokens::Kept, false).unwrap().backup;
+    let work = RestoreJob {
+        dir: RepairDir { config: &config, folder, file: RESTORE },
+        source: Source::Backup(&file),
+    };
+    let backup = restore(&config, &file, RestoreOptions::default(), false).unwrap().backup;
     let other = Header { node: "b".into(), ..backup.clone() };
     work.begin(&other, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
         .unwrap();
-    let error = restore(&config, &file, Tokens::Kept, true).unwrap_err().to_string();
+    let error = restore(&config, &file, RestoreOptions::default(), true).unwrap_err().to_string();
     assert!(error.contains("another backup"), "{error}");
 }
 
@@ -169,7 +175,7 @@ fn a_corrupt_or_truncated_backup_changes_nothing() {
     let good = std::fs::read(&file).unwrap();
     let refused = |bytes: &[u8], what: &str| {
         std::fs::write(&file, bytes).unwrap();
-        assert!(restore(&config, &file, Tokens::Kept, true).is_err(), "{what}");
+        assert!(restore(&config, &file, RestoreOptions::default(), true).is_err(), "{what}");
         assert!(!config.data.exists(), "{what}");
     };
     for at in 0..good.len() {
@@ -183,7 +189,7 @@ fn a_corrupt_or_truncated_backup_changes_nothing() {
     refused(&[&good[..], b"x"].concat(), "a byte too many");
     refused(b"{\"some\":\"other file\"}", "no backup");
     std::fs::write(&file, &good).unwrap();
-    restore(&config, &file, Tokens::Kept, true).unwrap();
+    restore(&config, &file, RestoreOptions::default(), true).unwrap();
 }
 
 #[test]
@@ -197,7 +203,7 @@ fn a_backup_that_is_too_new_or_inconsistent_is_rejected() {
         (Header { keys: 4, ..header.clone() }, "does not match"),
     ] {
         std::fs::write(&file, backup(&store, &header)).unwrap();
-        let error = restore(&config, &file, Tokens::Kept, true).unwrap_err().to_string();
+        let error = restore(&config, &file, RestoreOptions::default(), true).unwrap_err().to_string();
         assert!(error.contains(word), "{error}");
     }
     // This backup has valid framing, but lacks the last chunk of the store's data.
@@ -207,9 +213,11 @@ fn a_backup_that_is_too_new_or_inconsistent_is_rejected() {
     bytes.extend_from_slice(&chunk);
     bytes.extend_from_slice(&writer.end());
     std::fs::write(&file, bytes).unwrap();
-    let error = restore(&config, &file, Tokens::Kept, true).unwrap_err().to_string();
+    let error = restore(&config, &file, RestoreOptions::default(), true).unwrap_err().to_string();
     assert!(error.contains("is incomplete"), "{error}");
-    let missing = restore(&config, &home.path().join("nothing"), Tokens::Kept, true).unwrap_err().to_string();
+    let missing = restore(&config, &home.path().join("nothing"), RestoreOptions::default(), true)
+        .unwrap_err()
+        .to_string();
     assert!(missing.contains("cannot be read"), "{missing}");
     assert!(!config.data.exists());
 }
@@ -226,10 +234,11 @@ fn tokens_are_restored_unless_dropped() {
         let home = tempfile::tempdir().unwrap();
         let (file, config) = (home.path().join("backup"), config(home.path()));
         std::fs::write(&file, backup(&store, &header(&store))).unwrap();
-        let told = restore(&config, &file, tokens, false).unwrap();
+        let options = RestoreOptions { tokens, authentication: None };
+        let told = restore(&config, &file, options, false).unwrap();
         assert_eq!(told.token_owners, owners);
         assert_eq!(told.to_string().contains("--without-tokens"), tokens == Tokens::Kept, "{told}");
-        assert!(restore(&config, &file, tokens, true).unwrap().new.is_some());
+        assert!(restore(&config, &file, options, true).unwrap().new.is_some());
         let restored = DiskRows::open(&config.data.join("state")).unwrap();
         let restored = Store::open(Arc::new(restored), config.store()).unwrap();
         assert_eq!(restored.reader().view().access().tokens().len(), left);
