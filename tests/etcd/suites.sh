@@ -37,7 +37,7 @@ suite_go() {
   go_tests client
 }
 
-# jetcd's own tests need Docker. Its locks and elections are not called: they need the services for these, which Balsa refuses.
+# jetcd's own tests need Docker.
 suite_java() {
   [ classpath -nt "$here/java/pom.xml" ] || mvn --batch-mode --quiet --file "$here/java/pom.xml" \
     org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile="$work/classpath" -Dmdep.regenerateFile

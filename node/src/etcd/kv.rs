@@ -150,7 +150,11 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
 }
 
 /// Runs an operation that may change keys. `size` is the size of the request in bytes.
-async fn write(call: &Call, steps: EtcdTxn, size: usize) -> Result<(u64, EtcdOpResultKind), EtcdError> {
+pub(super) async fn write(
+    call: &Call,
+    steps: EtcdTxn,
+    size: usize,
+) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     // A log entry can be larger than its request, so both sizes are checked.
     if size > call.context.limits().etcd_request_bytes
         || steps.encoded_len() > TXN_BYTES_MAX

@@ -240,6 +240,27 @@ messages! {
     /// One entry in the list of leases.
     LeaseStatus { 1 ID int64, }
 
+    /// A request to acquire a lock, which is held until it is unlocked or the lease expires.
+    LockRequest { 1 name bytes, 2 lease int64, }
+    /// The response to a lock request, with the key that exists while the lock is held.
+    LockResponse { 1 header ResponseHeader, 2 key bytes, }
+    /// A request to release the lock that is held with this key.
+    UnlockRequest { 1 key bytes, }
+    /// A request to become the leader of an election.
+    CampaignRequest { 1 name bytes, 2 lease int64, 3 value bytes, }
+    /// The response to a campaign that has won its election.
+    CampaignResponse { 1 header ResponseHeader, 2 leader LeaderKey, }
+    /// One leadership in an election. `rev` is the key's create revision.
+    LeaderKey { 1 name bytes, 2 key bytes, 3 rev int64, 4 lease int64, }
+    /// A request to read or observe the leader of an election.
+    LeaderRequest { 1 name bytes, }
+    /// The key and value of an election's leader.
+    LeaderResponse { 1 header ResponseHeader, 2 kv KeyValue, }
+    /// A request to change the value of an election's leader.
+    ProclaimRequest { 1 leader LeaderKey, 2 value bytes, }
+    /// A request to end a leadership.
+    ResignRequest { 1 leader LeaderKey, }
+
     /// A request to list the cluster's members.
     MemberListRequest { 1 linearizable bool, }
     /// The response that lists the cluster's members.

@@ -6,6 +6,7 @@
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
 //! - `kv`, `range`, `txn_size`, `leases`, `members`, `health`, `watch`: the handlers.
+//! - `concurrency`, `queue`, `key_watch`: the Lock and Election services, composed of transactions and watches.
 //! - `metrics`: the `/metrics` endpoint, and the counting of calls.
 //! - `messages`, `json`: the message types, defined once for both encodings.
 //!
@@ -13,17 +14,20 @@
 //! A revision that is too high would make clients' caches stale without any error.
 
 mod call;
+mod concurrency;
 mod connection;
 mod delayed_acks;
 mod error;
 mod health;
 mod json;
+mod key_watch;
 mod kv;
 mod leases;
 mod members;
 mod messages;
 mod metrics;
 mod protocol;
+mod queue;
 mod range;
 mod router;
 mod txn_size;

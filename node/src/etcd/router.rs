@@ -6,7 +6,7 @@ use super::error::EtcdError;
 use super::metrics::{self, CountedCall};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::txn_size::body_bytes_max;
-use super::{health, kv, leases, members, range, watch};
+use super::{concurrency, health, kv, leases, members, range, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::metrics::{EtcdMethodSeries, GrpcType};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
@@ -30,15 +30,13 @@ use tracing::Instrument;
 
 /// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
 #[rustfmt::skip]
-const UNIMPLEMENTED: [([&str; 2], &str, &str); 8] = [
+const UNIMPLEMENTED: [([&str; 2], &str, &str); 6] = [
     (["/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot"], "snapshots", "balsa backup"),
     (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "membership changes", "balsa-node serve --join"),
     (["/etcdserverpb.Cluster/", "/v3/cluster/"], "membership changes", "balsa members"),
     (["/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable"], "enabling authentication", "balsa-node serve --cluster-key"),
     (["/etcdserverpb.Auth/User", "/v3/auth/user/"], "users", "balsa token"),
     (["/etcdserverpb.Auth/", "/v3/auth/"], "roles", "balsa role"),
-    (["/v3lockpb.", "/v3/lock/"], "locks", "balsa lock"),
-    (["/v3electionpb.", "/v3/election/"], "elections", "balsa elect"),
 ];
 
 /// The client at the other end of a connection.
@@ -122,6 +120,13 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .unary(Other, "/etcdserverpb.Maintenance/Hash /v3/maintenance/hash", members::hash)
         .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", members::hash)
         .unary(Other, "/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership", members::move_leader)
+        .unary(Other, "/v3lockpb.Lock/Lock /v3/lock/lock", concurrency::lock)
+        .unary(Other, "/v3lockpb.Lock/Unlock /v3/lock/unlock", concurrency::unlock)
+        .unary(Other, "/v3electionpb.Election/Campaign /v3/election/campaign", concurrency::campaign)
+        .unary(Other, "/v3electionpb.Election/Proclaim /v3/election/proclaim", concurrency::proclaim)
+        .unary(Other, "/v3electionpb.Election/Leader /v3/election/leader", concurrency::leader)
+        .stream(Other, "/v3electionpb.Election/Observe /v3/election/observe", concurrency::observe)
+        .unary(Other, "/v3electionpb.Election/Resign /v3/election/resign", concurrency::resign)
         .public()
         .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", members::authenticate)
         .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", members::auth_status)
@@ -195,7 +200,7 @@ impl RouterBuilder {
         )
     }
 
-    /// Adds the routes of a bidirectional streaming gRPC method.
+    /// Adds the routes of a streaming gRPC method.
     fn stream<Q: Message, A: Message>(
         self,
         kind: EtcdCall,

@@ -239,6 +239,12 @@ impl RequestContext {
         if may_use { Ok(()) } else { Ok(caller.check(Permission::Admin, ALL)?) }
     }
 
+    /// Runs `waiting`, whose duration does not count towards making the request slow.
+    pub(crate) async fn wait_intentionally<T>(&self, waiting: impl Future<Output = T>) -> T {
+        let _timer = self.trace.time(Stage::Wait);
+        waiting.await
+    }
+
     /// Calls `check` with this node's published state until it returns a value: at once, and again whenever `next`
     /// resolves. Each `next` is created before the check, so that no change is missed. Returns `None` if the deadline
     /// passes first.

@@ -179,6 +179,14 @@ impl LockWaiter<'_> {
     }
 }
 
+/// Runs an idempotent operation that removes what a failed request has left in a lock's queue. It runs with the node's
+/// own authority, because the caller may have lost its permissions.
+pub(crate) async fn release_as_node(service: Arc<Service>, operation: Operation) {
+    let has_roles = service.view().position().access != 0;
+    let caller = has_roles.then(|| Caller { name: "root".to_owned(), ..Caller::default() });
+    release(service, Command { caller, ..Command::of(operation) }).await;
+}
+
 /// Removes a lock queue entry, or releases the lock if the entry holds it by now. The command is idempotent, so it is
 /// retried on failure.
 async fn release(service: Arc<Service>, command: Command) {

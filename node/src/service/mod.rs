@@ -54,7 +54,7 @@ pub(crate) use context::RequestContext;
 pub(crate) use credentials::{Authorization, Credentials};
 pub(crate) use error::{Error, ErrorReport};
 pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, ListenerState, listen};
-pub(crate) use locks::{Disconnect, LockWaiter};
+pub(crate) use locks::{Disconnect, LockWaiter, release_as_node};
 pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use trace::{RequestSummary, RequestTrace, SERVER_TIMING};

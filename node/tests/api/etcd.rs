@@ -1,5 +1,6 @@
 //! Tests of the etcd API over gRPC and its JSON gateway. It shares keys and roles with the HTTP API.
 
+mod concurrency;
 mod grpc;
 mod large_ranges;
 mod leases;

@@ -2,7 +2,11 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.Client;
+import io.etcd.jetcd.Election;
 import io.etcd.jetcd.KV;
+import io.etcd.jetcd.election.LeaderResponse;
+import io.etcd.jetcd.election.NoLeaderException;
+import io.etcd.jetcd.election.NotLeaderException;
 import io.etcd.jetcd.op.Cmp;
 import io.etcd.jetcd.op.CmpTarget;
 import io.etcd.jetcd.op.Op;
@@ -83,6 +87,39 @@ public class Calls {
       leases.revoke(lease).get();
       equal(0L, kv.get(key).get().getCount());
     });
+    check("lock", key -> {
+      var locks = client.getLockClient();
+      var held = locks.lock(key, lease()).get();
+      var queued = new LinkedBlockingQueue<WatchResponse>();
+      var options = WatchOption.builder().isPrefix(true).withRevision(held.getHeader().getRevision() + 1).build();
+      try (var watcher = client.getWatchClient().watch(key, options, response -> queued.add(response))) {
+        var waiting = locks.lock(key, lease());
+        var second = queued.take().getEvents().get(0).getKeyValue().getKey();
+        equal(false, waiting.isDone());
+        locks.unlock(held.getKey()).get();
+        equal(second, waiting.get().getKey());
+      }
+      equal(true, locks.lock(key, 404).handle((got, error) -> String.valueOf(error)).get().contains("requested lease not found"));
+    });
+    check("election", key -> {
+      var elections = client.getElectionClient();
+      equal(true, elections.leader(key).handle((got, error) -> causedBy(error, NoLeaderException.class)).get());
+      var first = elections.campaign(key, lease(), A).get().getLeader();
+      var observed = new LinkedBlockingQueue<Object>();
+      elections.observe(key, new Election.Listener() {
+        public void onNext(LeaderResponse response) { observed.add(response.getKv().getValue()); }
+        public void onError(Throwable error) { observed.add(error); }
+        public void onCompleted() { observed.add("the end of the stream"); }
+      });
+      equal(A, observed.take());
+      var second = elections.campaign(key, lease(), key);
+      elections.proclaim(first, B).get();
+      equal(List.of(B, B), List.of(observed.take(), elections.leader(key).get().getKv().getValue()));
+      elections.resign(first).get();
+      equal(key, observed.take());
+      equal(second.get().getLeader().getKey(), elections.leader(key).get().getKv().getKey());
+      equal(true, elections.proclaim(first, A).handle((got, error) -> causedBy(error, NotLeaderException.class)).get());
+    });
     check("members", key -> {
       var members = client.getClusterClient().listMember().get().getMembers();
       equal(List.of(URLS), members.stream().map(member -> member.getClientURIs().get(0).toString()).sorted().toList());
@@ -108,6 +145,14 @@ public class Calls {
 
   static long put(ByteSequence key, ByteSequence value) throws Exception {
     return kv.put(key, value).get().getHeader().getRevision();
+  }
+
+  static long lease() throws Exception {
+    return client.getLeaseClient().grant(60).get().getID();
+  }
+
+  static boolean causedBy(Throwable error, Class<?> type) {
+    return error != null && (type.isInstance(error) || causedBy(error.getCause(), type));
   }
 
   static void equal(Object expected, Object got) {

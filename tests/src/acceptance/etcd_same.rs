@@ -5,6 +5,8 @@
 //! put a key and later delete it. Balsa always rejects those, whereas etcd misses the overlap if the delete is in a
 //! later branch or has an open-ended range.
 
+mod concurrency;
+
 use super::etcd::{self, Etcd};
 use super::verdict::thousands;
 use crate::cluster::Cluster;
@@ -19,6 +21,8 @@ use std::time::Duration;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of calls between two comparisons of the watch events.
 const CALLS_WATCHED: u64 = 200;
+/// The number of other calls for each step of the Lock and Election services.
+const CALLS_PER_QUEUE_STEP: u64 = 10;
 /// The keys that the random etcd API calls use. There are so few that etcd's unstable sort behaves like a stable sort.
 const KEYS: [&[u8]; 8] = [b"a", b"a\0", b"ab", b"b", b"b/", b"b/c", b"c", b"\xff\xfe"];
 /// The key that nested transactions delete, and no transaction sets.
@@ -63,10 +67,13 @@ pub async fn run(options: &Options) -> Outcome<String> {
             watched = pair.compare_watches(watched).await.context(format!("the watch after call {nth}"))?;
         }
     }
+    let steps = options.calls.div_ceil(CALLS_PER_QUEUE_STEP);
+    concurrency::compare(&mut pair, steps).await?;
     Ok(format!(
-        "{} calls, {} of them refused by both, and {} revisions as watchers see them: 0 differences",
+        "{} calls, {} of them refused by both, {} steps of locks and elections, and {} revisions as watchers see them: 0 differences",
         thousands(options.calls),
         thousands(refused),
+        thousands(steps),
         thousands(pair.revision)
     ))
 }

@@ -46,8 +46,10 @@ where
     sender
 }
 
+/// Builds a request for a gRPC method. A `name` without a package is in `etcdserverpb`.
 pub(super) fn call<B>(name: &str, body: B) -> Request<B> {
-    let request = Request::post(format!("http://etcd/etcdserverpb.{name}"));
+    let package = if name.contains('.') { "" } else { "etcdserverpb." };
+    let request = Request::post(format!("http://etcd/{package}{name}"));
     request.header("content-type", "application/grpc").body(body).unwrap()
 }
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,6 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	etcd "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 )
 
 var urls = strings.Split(os.Getenv("ETCD_URLS"), ",")
@@ -118,6 +121,54 @@ func TestElection(t *testing.T) {
 	require.NoError(t, first.Resign(ctx))
 	require.NoError(t, <-elected)
 	require.Equal(t, "b", string((<-leaders).Kvs[0].Value))
+}
+
+func TestLockServiceAndMutexExcludeEachOther(t *testing.T) {
+	ctx, client, key := connect(t)
+	locks := v3lockpb.NewLockClient(client.ActiveConnection())
+	var holders atomic.Int32
+	increment := func() {
+		assert.EqualValues(t, 1, holders.Add(1))
+		must(client.Put(ctx, key, values(must(client.Get(ctx, key)))+"x"))
+		holders.Add(-1)
+	}
+	var contenders sync.WaitGroup
+	for range 2 {
+		mutex, lease := concurrency.NewMutex(session(t, client), key), int64(session(t, client).Lease())
+		contenders.Go(func() {
+			for range 5 {
+				assert.NoError(t, mutex.Lock(ctx))
+				increment()
+				assert.NoError(t, mutex.Unlock(ctx))
+			}
+		})
+		contenders.Go(func() {
+			for range 5 {
+				held := must(locks.Lock(ctx, &v3lockpb.LockRequest{Name: []byte(key), Lease: lease}))
+				increment()
+				must(locks.Unlock(ctx, &v3lockpb.UnlockRequest{Key: held.Key}))
+			}
+		})
+	}
+	contenders.Wait()
+	require.Equal(t, strings.Repeat("x", 20), values(must(client.Get(ctx, key))))
+}
+
+func TestElectionServiceSharesItsLeaderWithThePackage(t *testing.T) {
+	ctx, client, key := connect(t)
+	service, election := v3electionpb.NewElectionClient(client.ActiveConnection()), concurrency.NewElection(session(t, client), key)
+	first := must(service.Campaign(ctx, &v3electionpb.CampaignRequest{Name: []byte(key), Value: []byte("a")}))
+	require.Equal(t, "a", values(must(election.Leader(ctx))))
+	leaders := must(service.Observe(ctx, &v3electionpb.LeaderRequest{Name: []byte(key)}))
+	require.Equal(t, "a", string(must(leaders.Recv()).Kv.Value))
+	queue := client.Watch(ctx, key, etcd.WithPrefix(), etcd.WithRev(first.Leader.Rev+1))
+	elected := make(chan error, 1)
+	go func() { elected <- election.Campaign(ctx, "b") }()
+	require.True(t, (<-queue).Events[0].IsCreate())
+	require.Empty(t, elected)
+	must(service.Resign(ctx, &v3electionpb.ResignRequest{Leader: first.Leader}))
+	require.NoError(t, <-elected)
+	require.Equal(t, election.Key(), string(must(leaders.Recv()).Kv.Key))
 }
 
 func TestSTMLosesNoUpdate(t *testing.T) {
