@@ -131,11 +131,11 @@ fn write_tree(file: &mut Vec<u8>, records: &Records, flags: u32) -> u64 {
         level.push(write_page(file, LEAF, leaf.len(), &[elements, data].concat()));
     }
     while level.len() > 1 {
-        let mut write_branch = |children: &[u64]| {
+        let write_branch = |children: &[u64]| {
             let elements: Vec<_> = children.iter().flat_map(|child| [[0; 8], child.to_le_bytes()]).collect();
             write_page(file, BRANCH, children.len(), elements.as_flattened())
         };
-        level = level.chunks(FANOUT).map(&mut write_branch).collect();
+        level = level.chunks(FANOUT).map(write_branch).collect();
     }
     level.pop().unwrap_or_else(|| write_page(file, LEAF, 0, &[]))
 }
