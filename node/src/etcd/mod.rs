@@ -5,7 +5,7 @@
 //! - `connection`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
-//! - `kv`, `range`, `txn_size`, `leases`, `members`, `health`, `watch`: the handlers.
+//! - `kv`, `range`, `txn_size`, `leases`, `members`, `maintenance`, `auth`, `health`, `watch`: the handlers.
 //! - `concurrency`, `queue`, `key_watch`: the Lock and Election services, composed of transactions and watches.
 //! - `metrics`: the `/metrics` endpoint, and the counting of calls.
 //! - `messages`, `json`: the message types, defined once for both encodings.
@@ -13,6 +13,7 @@
 //! Invariant: the revision in a response is that of its data, and a watch reports progress only for events that it has sent.
 //! A revision that is too high would make clients' caches stale without any error.
 
+mod auth;
 mod call;
 mod concurrency;
 mod connection;
@@ -23,6 +24,7 @@ mod json;
 mod key_watch;
 mod kv;
 mod leases;
+mod maintenance;
 mod members;
 mod messages;
 mod metrics;

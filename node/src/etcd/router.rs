@@ -6,7 +6,7 @@ use super::error::EtcdError;
 use super::metrics::{self, CountedCall};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::txn_size::body_bytes_max;
-use super::{concurrency, health, kv, leases, members, range, watch};
+use super::{auth, concurrency, health, kv, leases, maintenance, members, range, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::metrics::{EtcdMethodSeries, GrpcType};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
@@ -100,7 +100,7 @@ impl Router {
 /// Builds the etcd API's router. Some methods have a second JSON gateway path, which older clients use.
 #[rustfmt::skip]
 pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
-    let version = Version { etcdcluster: "3.6.0", etcdserver: members::VERSION, storage: "3.6.0" };
+    let version = Version { etcdcluster: "3.6.0", etcdserver: maintenance::VERSION, storage: "3.6.0" };
     let calls = RouterBuilder { service: Arc::clone(&service), port_offset, routes: HashMap::new(), needs_permission: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", range::serve)
         .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
@@ -114,12 +114,12 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .unary(Lease, "/etcdserverpb.Lease/LeaseTimeToLive /v3/lease/timetolive /v3/kv/lease/timetolive", leases::time_to_live)
         .unary(Lease, "/etcdserverpb.Lease/LeaseLeases /v3/lease/leases /v3/kv/lease/leases", leases::list)
         .unary(Other, "/etcdserverpb.Cluster/MemberList /v3/cluster/member/list", members::list)
-        .unary(Other, "/etcdserverpb.Maintenance/Status /v3/maintenance/status", members::status)
-        .unary(Other, "/etcdserverpb.Maintenance/Alarm /v3/maintenance/alarm", members::alarm)
-        .unary(Other, "/etcdserverpb.Maintenance/Defragment /v3/maintenance/defragment", members::defragment)
-        .unary(Other, "/etcdserverpb.Maintenance/Hash /v3/maintenance/hash", members::hash)
-        .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", members::hash)
-        .unary(Other, "/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership", members::move_leader)
+        .unary(Other, "/etcdserverpb.Maintenance/Status /v3/maintenance/status", maintenance::status)
+        .unary(Other, "/etcdserverpb.Maintenance/Alarm /v3/maintenance/alarm", maintenance::alarm)
+        .unary(Other, "/etcdserverpb.Maintenance/Defragment /v3/maintenance/defragment", maintenance::defragment)
+        .unary(Other, "/etcdserverpb.Maintenance/Hash /v3/maintenance/hash", maintenance::hash)
+        .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", maintenance::hash)
+        .unary(Other, "/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership", maintenance::move_leader)
         .unary(Other, "/v3lockpb.Lock/Lock /v3/lock/lock", concurrency::lock)
         .unary(Other, "/v3lockpb.Lock/Unlock /v3/lock/unlock", concurrency::unlock)
         .unary(Other, "/v3electionpb.Election/Campaign /v3/election/campaign", concurrency::campaign)
@@ -128,8 +128,8 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .stream(Other, "/v3electionpb.Election/Observe /v3/election/observe", concurrency::observe)
         .unary(Other, "/v3electionpb.Election/Resign /v3/election/resign", concurrency::resign)
         .public()
-        .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", members::authenticate)
-        .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", members::auth_status)
+        .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", auth::authenticate)
+        .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", auth::auth_status)
         .unary(Other, "/grpc.health.v1.Health/Check /v3/health", health::check)
         .routes;
     let others = axum::Router::new()
