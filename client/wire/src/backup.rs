@@ -11,8 +11,12 @@
 //! previous frame's checksum. The first frame's seed is the hash of the magic and the format. This detects frames that
 //! are damaged, missing, out of order or from another backup. A backup without an end frame is incomplete.
 //!
+//! A backup that is sent through etcd's `Snapshot` call has a [`Trailer`] after its end frame. Its header frame announces
+//! the trailer, so that a backup which has lost its trailer is incomplete, and a reader of a pipe knows where to stop.
+//!
 //! This module does no I/O: the caller reads and writes the bytes.
 
+use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -26,6 +30,8 @@ const MAGIC: [u8; 8] = *b"balsa-bk";
 const START_BYTES: usize = 12;
 const HEAD_BYTES: usize = 13;
 const END_BYTES: usize = 16;
+/// A trailer pads the backup to a multiple of this many bytes.
+const PADDED_TO_BYTES: u64 = 512;
 
 const KIND_HEADER: u8 = 1;
 const KIND_CHUNK: u8 = 2;
@@ -60,6 +66,16 @@ pub struct Header {
     pub keys: u64,
 }
 
+/// The payload of the header frame.
+#[derive(Serialize, Deserialize)]
+struct HeaderFrame {
+    #[serde(flatten)]
+    header: Header,
+    /// Whether a [`Trailer`] follows the end frame.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    sha256_trailer: bool,
+}
+
 /// The JSON output of `balsa backup` for a complete backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BackupAnswer {
@@ -89,6 +105,15 @@ pub struct Writer {
 impl Writer {
     /// Starts a backup. Returns the writer and the first bytes to write: the magic, the format and the header frame.
     pub fn begin(header: &Header) -> (Writer, Vec<u8>) {
+        Writer::begin_frame(&HeaderFrame { header: header.clone(), sha256_trailer: false })
+    }
+
+    /// Starts a backup that announces a [`Trailer`], which the caller must write after the end frame.
+    pub fn begin_with_trailer(header: &Header) -> (Writer, Vec<u8>) {
+        Writer::begin_frame(&HeaderFrame { header: header.clone(), sha256_trailer: true })
+    }
+
+    fn begin_frame(header: &HeaderFrame) -> (Writer, Vec<u8>) {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         let mut writer = Writer { checksum: xxh3_64(&bytes), totals: Totals::default() };
@@ -131,6 +156,49 @@ impl Writer {
     }
 }
 
+/// Computes the ending that `etcdctl snapshot save` requires: zeros up to a multiple of 512 bytes, and then the SHA-256
+/// of everything before the digest.
+#[derive(Clone)]
+pub struct Trailer {
+    sha256: digest::Context,
+    bytes: u64,
+}
+
+impl Default for Trailer {
+    fn default() -> Trailer {
+        Trailer { sha256: digest::Context::new(&SHA256), bytes: 0 }
+    }
+}
+
+impl fmt::Debug for Trailer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trailer").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
+impl Trailer {
+    /// The length of a trailer without padding, in bytes.
+    pub const BYTES_MIN: usize = SHA256_OUTPUT_LEN;
+
+    /// Adds the next bytes of the backup.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.sha256.update(bytes);
+        self.bytes += bytes.len() as u64;
+    }
+
+    /// Returns the bytes that follow the backup's end frame.
+    pub fn finish(mut self) -> Vec<u8> {
+        let mut trailer = vec![0; self.padding_bytes()];
+        self.sha256.update(&trailer);
+        trailer.extend_from_slice(self.sha256.finish().as_ref());
+        trailer
+    }
+
+    fn padding_bytes(&self) -> usize {
+        (self.bytes.next_multiple_of(PADDED_TO_BYTES) - self.bytes) as usize
+    }
+}
+
 fn checksum(seed: u64, head: &[u8], payload: &[u8]) -> u64 {
     let mut hash = Xxh3::with_seed(seed);
     hash.update(&head[8..]);
@@ -145,7 +213,7 @@ pub enum Piece {
     Header(Header),
     /// A chunk of the store's state.
     Chunk(Vec<u8>),
-    /// The end frame, which shows that the backup is complete.
+    /// The end frame and any trailer, which show that the backup is complete.
     End(Totals),
 }
 
@@ -244,6 +312,8 @@ pub struct Reader {
     taken: u64,
     totals: Totals,
     has_header: bool,
+    /// The trailer of the bytes parsed so far. `None` once the header has shown that the backup has no trailer.
+    trailer: Option<Trailer>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -251,6 +321,7 @@ enum Stage {
     Start,
     Head,
     Payload { head: [u8; HEAD_BYTES] },
+    Trailer,
     Ended,
 }
 
@@ -265,6 +336,7 @@ impl Default for Reader {
             taken: 0,
             totals: Totals::default(),
             has_header: false,
+            trailer: Some(Trailer::default()),
         }
     }
 }
@@ -326,6 +398,9 @@ impl Reader {
     /// Parses the part of the backup that has just been fully received, and advances the parser to the next part.
     fn complete(&mut self) -> Result<Option<Piece>, BackupError> {
         let part = std::mem::take(&mut self.part);
+        if let Some(trailer) = self.trailer.as_mut().filter(|_| self.stage != Stage::Trailer) {
+            trailer.update(&part);
+        }
         match self.stage {
             Stage::Start => {
                 let (magic, format) = part.split_at(MAGIC.len());
@@ -360,10 +435,24 @@ impl Reader {
                 }
                 self.checksum = expected;
                 let piece = self.read(head[8], part)?;
-                if !matches!(piece, Piece::End(_)) {
-                    self.expect_head();
+                match (&piece, &self.trailer) {
+                    (Piece::End(_), Some(trailer)) => {
+                        self.stage = Stage::Trailer;
+                        self.wanted = trailer.padding_bytes() + Trailer::BYTES_MIN;
+                        self.frame_at = self.taken;
+                        return Ok(None);
+                    }
+                    (Piece::End(_), None) => self.stage = Stage::Ended,
+                    _ => self.expect_head(),
                 }
                 Ok(Some(piece))
+            }
+            Stage::Trailer => {
+                if self.trailer.take().map(Trailer::finish) != Some(part) {
+                    return Err(self.damaged("its padding or SHA-256 does not match"));
+                }
+                self.stage = Stage::Ended;
+                Ok(Some(Piece::End(self.totals)))
             }
             Stage::Ended => Ok(None),
         }
@@ -379,8 +468,12 @@ impl Reader {
         match kind {
             KIND_HEADER if !self.has_header => {
                 self.has_header = true;
-                let header = serde_json::from_slice(&payload);
-                Ok(Piece::Header(header.map_err(|_| self.damaged("cannot parse its header"))?))
+                let frame: HeaderFrame =
+                    serde_json::from_slice(&payload).map_err(|_| self.damaged("cannot parse its header"))?;
+                if !frame.sha256_trailer {
+                    self.trailer = None;
+                }
+                Ok(Piece::Header(frame.header))
             }
             KIND_CHUNK if self.has_header => {
                 self.totals.chunks += 1;
@@ -397,7 +490,6 @@ impl Reader {
                         self.damaged("the number or length of its chunks does not match the end frame")
                     );
                 }
-                self.stage = Stage::Ended;
                 Ok(Piece::End(sent))
             }
             _ => Err(self.damaged("unexpected kind of part")),
@@ -435,7 +527,17 @@ mod tests {
     }
 
     fn backup(chunks: &[&[u8]]) -> Vec<u8> {
-        let (mut writer, mut bytes) = Writer::begin(&header());
+        write(Writer::begin(&header()), chunks)
+    }
+
+    fn backup_with_trailer(chunks: &[&[u8]]) -> Vec<u8> {
+        let bytes = write(Writer::begin_with_trailer(&header()), chunks);
+        let mut trailer = Trailer::default();
+        trailer.update(&bytes);
+        [bytes, trailer.finish()].concat()
+    }
+
+    fn write((mut writer, mut bytes): (Writer, Vec<u8>), chunks: &[&[u8]]) -> Vec<u8> {
         for chunk in chunks {
             bytes.extend_from_slice(&writer.chunk(chunk));
             bytes.extend_from_slice(chunk);
@@ -471,26 +573,46 @@ mod tests {
     }
 
     #[test]
+    fn a_trailer_pads_any_length_and_ends_with_the_sha256() {
+        for length in 0..=512 {
+            let chunk = vec![7; length];
+            let bytes = backup_with_trailer(&[&chunk]);
+            let (padded, sha256) = bytes.split_at(bytes.len() - 32);
+            assert_eq!(padded.len() % 512, 0, "{length}");
+            assert_eq!(sha256, digest::digest(&SHA256, padded).as_ref(), "{length}");
+            assert_eq!(read(&bytes, length), Ok(read(&backup(&[&chunk]), 64).unwrap()), "{length}");
+        }
+    }
+
+    #[test]
+    fn a_plain_backup_does_not_mention_the_trailer() {
+        let json = serde_json::to_vec(&header()).unwrap();
+        assert!(Writer::begin(&header()).1.ends_with(&json));
+    }
+
+    #[test]
     fn every_bit_flip_is_detected() {
-        let good = backup(&[b"one", b"two"]);
-        for at in 0..good.len() {
-            for bit in 0..8 {
-                let mut bytes = good.clone();
-                bytes[at] ^= 1 << bit;
-                assert!(read(&bytes, 64).is_err(), "bit {bit} of byte {at}");
+        for good in [backup(&[b"one", b"two"]), backup_with_trailer(&[b"one", b"two"])] {
+            for at in 0..good.len() {
+                for bit in 0..8 {
+                    let mut bytes = good.clone();
+                    bytes[at] ^= 1 << bit;
+                    assert!(read(&bytes, 64).is_err(), "bit {bit} of byte {at}");
+                }
             }
         }
     }
 
     #[test]
     fn every_truncation_is_detected() {
-        let good = backup(&[b"one", b"two"]);
-        for end in 0..good.len() {
-            let error = read(&good[..end], 64).unwrap_err();
-            assert_eq!(error, BackupError::Cut { at: end as u64 }, "{end} bytes");
+        for good in [backup(&[b"one", b"two"]), backup_with_trailer(&[b"one", b"two"])] {
+            for end in 0..good.len() {
+                let error = read(&good[..end], 64).unwrap_err();
+                assert_eq!(error, BackupError::Cut { at: end as u64 }, "{end} bytes");
+            }
+            let longer = [&good[..], b"x"].concat();
+            assert_eq!(read(&longer, 64), Err(BackupError::TooLong { at: good.len() as u64 }));
         }
-        let longer = [&good[..], b"x"].concat();
-        assert_eq!(read(&longer, 64), Err(BackupError::TooLong { at: good.len() as u64 }));
     }
 
     #[test]
