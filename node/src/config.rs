@@ -21,12 +21,14 @@ use std::str::FromStr;
 use std::time::Duration;
 
 mod complete;
+mod etcd_address;
 mod file;
 #[cfg(test)]
 mod tests;
 mod validate;
 mod value;
 
+pub(crate) use etcd_address::with_port_offset;
 pub use value::{parser, without_empty_variables};
 
 /// The arguments of `serve`.
@@ -183,9 +185,11 @@ settings! {
         cluster_key: PathBuf, "BALSA_CLUSTER_KEY", "FILE";
         /// Display name of the cluster, such as production, shown by `balsa status` and the console
         cluster_name: String, "BALSA_CLUSTER_NAME", "NAME";
-        /// Address to serve the etcd API on, such as 127.0.0.1:2379. The offset between the client port and the etcd
-        /// port must be the same on every member. Default: the etcd API is disabled
+        /// Address to serve the etcd API on, such as 127.0.0.1:2379. Default: the etcd API is disabled
         etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";
+        /// Address that etcd clients use to reach this node, which they get from the member list. Default: the etcd
+        /// listen address, or the host of --advertise if both APIs listen on the same network
+        etcd_advertise: String, "BALSA_ETCD_ADVERTISE", "HOST:PORT";
     }
 
     "Security options" {

@@ -101,6 +101,7 @@ impl Config {
             slot: member.slot,
             incarnation,
             peer_address: self.peer_address(),
+            etcd_address: self.etcd_address(),
             fixed_addresses,
             feature_level: self.feature_level,
             max_writes: IN_FLIGHT_MAX,

@@ -244,6 +244,7 @@ mod tests {
             slot: id as u32,
             peer_address: String::new(),
             client_address: String::new(),
+            etcd_address: Default::default(),
             voter: true,
             promote: true,
             match_index: Some(Index(matched)),

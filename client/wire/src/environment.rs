@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 63] = [
+const KNOWN: [&str; 64] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "CLIENT_THREADS",
@@ -25,6 +25,7 @@ const KNOWN: [&str; 63] = [
     "DRAIN_TIMEOUT_MS",
     "ELECTION_STRETCH_MAX",
     "ELECTION_TIMEOUT_MS",
+    "ETCD_ADVERTISE",
     "ETCD_CLIENT_CA",
     "ETCD_LISTEN",
     "FEATURE_LEVEL",

@@ -86,6 +86,8 @@ pub struct EngineConfig {
     pub incarnation: u64,
     /// This node's configured peer address. The membership may still record an older address.
     pub peer_address: String,
+    /// The address of this node's etcd API, which it reports to its peers.
+    pub etcd_address: status::EtcdAddress,
     /// Configured peer addresses by member slot, tried before the addresses in the membership. Host names are resolved
     /// on every connection attempt.
     pub fixed_addresses: BTreeMap<u32, String>,
@@ -343,7 +345,15 @@ impl<T: Tickets> Engine<T> {
                     self.heard_from_leader(told);
                 }
             }
-            PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report } => {
+            PeerMessage::Introduce {
+                peer_address,
+                etcd_address,
+                build,
+                is_low_on_disk,
+                free_bytes,
+                report,
+            } => {
+                self.note_etcd_address(from, etcd_address);
                 self.handle_introduction(from, peer_address, build);
                 self.note_disk(from, is_low_on_disk, free_bytes);
                 self.note_report(from, report);

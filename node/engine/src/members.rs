@@ -13,7 +13,7 @@ use super::directory::{self, Directory};
 use super::event::{Effect, Tickets};
 use super::health::Impairment;
 use super::message::{BUILD, Build, MemberProgress, PeerMessage};
-use super::status::MemberStatus;
+use super::status::{EtcdAddress, MemberStatus};
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,8 @@ const MAX_INTRODUCED: usize = 16;
 /// How long to stay connected to an election candidate that is not in this node's membership, in ms. This is long
 /// enough to connect and receive the candidate's next vote request.
 const CANDIDATE_TTL_MS: u64 = 10_000;
-/// The limit on remembered software versions of other nodes. Beyond the limit, only the versions of members are added.
+/// The limit on remembered software versions and etcd addresses of other nodes. Beyond the limit, only those of members
+/// are added.
 const BUILDS_MAX: usize = 64;
 /// How long the leader and a removed node stay connected after the removal commits, in ms. In that time the node learns
 /// of the commit, and gets responses to the requests that it forwarded.
@@ -42,6 +43,8 @@ pub(super) struct Members {
     known_since_ms: BTreeMap<NodeId, u64>,
     /// The software build that each node reported. The map's size is bounded by the membership and [`BUILDS_MAX`].
     builds: BTreeMap<NodeId, Build>,
+    /// The etcd address that each node reported. Bounded by the membership and [`BUILDS_MAX`].
+    etcd_addresses: BTreeMap<NodeId, EtcdAddress>,
     /// Nodes whose self-reported address is not in this node's membership. Bounded by [`MAX_INTRODUCED`].
     introduced: BTreeMap<NodeId, Introduced>,
     /// Former members to which this node is still connected.
@@ -142,6 +145,7 @@ impl<T: Tickets> Engine<T> {
         // software build only once, and may be about to join.
         let known: BTreeSet<NodeId> = ids.union(&self.connected).copied().collect();
         members.builds.retain(|id, _| known.contains(id));
+        members.etcd_addresses.retain(|id, _| known.contains(id));
         self.storage.keep(&known);
         self.health.keep(&known);
         members.introduced.retain(|id, introduced| {
@@ -297,13 +301,24 @@ impl<T: Tickets> Engine<T> {
         // free space for a full disk.
         let free_bytes = self.free_bytes(self.config.id).map_or(0, |free_bytes| free_bytes.max(1));
         let report = self.health.own_report().clone();
-        let message = PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report };
+        let etcd_address = self.config.etcd_address.clone();
+        let message =
+            PeerMessage::Introduce { peer_address, etcd_address, build, is_low_on_disk, free_bytes, report };
         self.effects.push(Effect::Send { to: peer, message });
     }
 
     pub(super) fn introduce_to_all(&mut self) {
         for peer in self.connected.clone() {
             self.introduce_to(peer);
+        }
+    }
+
+    /// Records the etcd address that another node reported.
+    pub(super) fn note_etcd_address(&mut self, of: NodeId, address: EtcdAddress) {
+        let addresses = &mut self.members.etcd_addresses;
+        if self.directory.get(of).is_some() || addresses.len() < BUILDS_MAX {
+            let before = addresses.insert(of, address.clone()).unwrap_or_default();
+            self.status_changed |= before != address;
         }
     }
 
@@ -464,11 +479,14 @@ impl<T: Tickets> Engine<T> {
         let impairment = standing.and_then(|it| it.impairment).or_else(reported);
         let is_disabled = impairment.is_some_and(Impairment::is_disabling);
         let build = if own { Some(&*BUILD) } else { self.members.builds.get(&id) };
+        let etcd_address =
+            if own { Some(&self.config.etcd_address) } else { self.members.etcd_addresses.get(&id) };
         MemberStatus {
             id,
             slot: member.slot,
             peer_address: member.peer_address.clone(),
             client_address: member.client_address.clone(),
+            etcd_address: etcd_address.cloned().unwrap_or_default(),
             voter: self.raft.membership().voters.contains(&id),
             promote: member.promote,
             match_index: standing.map(|it| it.matched),

@@ -8,7 +8,7 @@
 mod wire;
 
 use super::request::{AdminReply, AdminRequest, MemberSummary};
-use super::status::{ClusterId, Impairment, SelfReport};
+use super::status::{ClusterId, EtcdAddress, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
 use balsa_store::FEATURE_LEVEL;
@@ -63,6 +63,8 @@ pub enum PeerMessage {
     Introduce {
         /// The sender's peer address, `host:port`, or empty if the sender does not know it yet.
         peer_address: String,
+        /// The address of the sender's etcd API. Older builds neither send nor read this field.
+        etcd_address: EtcdAddress,
         /// The sender's version and feature level.
         build: Build,
         /// Whether the sender's disk is nearly full. The sender resends its introduction message to its peers when this
@@ -194,9 +196,14 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
                 ForwardResult::Unknown => wire::ForwardOutcome::Unknown(true),
             }),
         }),
-        PeerMessage::Introduce { peer_address, build, is_low_on_disk, free_bytes, report } => {
+        PeerMessage::Introduce { peer_address, etcd_address, build, is_low_on_disk, free_bytes, report } => {
             wire::Kind::Introduce(wire::Introduce {
                 peer_address: peer_address.clone(),
+                etcd_address: match etcd_address {
+                    EtcdAddress::Unknown => None,
+                    EtcdAddress::Disabled => Some(String::new()),
+                    EtcdAddress::At(address) => Some(address.clone()),
+                },
                 version: build.version.clone(),
                 feature_level: build.feature_level,
                 is_low_on_disk: *is_low_on_disk,
@@ -268,6 +275,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
         },
         wire::Kind::IntroduceByAddress(peer_address) => PeerMessage::Introduce {
             peer_address,
+            etcd_address: EtcdAddress::Unknown,
             build: Build::default(),
             is_low_on_disk: false,
             free_bytes: 0,
@@ -275,6 +283,11 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
         },
         wire::Kind::Introduce(m) => PeerMessage::Introduce {
             peer_address: m.peer_address,
+            etcd_address: match m.etcd_address {
+                None => EtcdAddress::Unknown,
+                Some(address) if address.is_empty() => EtcdAddress::Disabled,
+                Some(address) => EtcdAddress::At(address),
+            },
             build: Build { version: m.version, feature_level: m.feature_level },
             is_low_on_disk: m.is_low_on_disk,
             free_bytes: m.free_bytes,

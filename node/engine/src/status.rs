@@ -49,6 +49,18 @@ pub enum Role {
     Learner,
 }
 
+/// The address of a node's etcd API. Each node reports its own to its peers; it is not replicated.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum EtcdAddress {
+    /// The node has not reported an address. Older builds never do.
+    #[default]
+    Unknown,
+    /// The node does not serve the etcd API.
+    Disabled,
+    /// Clients reach the node's etcd API at this `host:port`.
+    At(String),
+}
+
 /// A cluster member's replicated record (ID, addresses and role), combined with this node's observations of that
 /// member.
 #[derive(Clone, PartialEq, Debug)]
@@ -62,6 +74,8 @@ pub struct MemberStatus {
     /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a different
     /// network.
     pub client_address: String,
+    /// The address of the etcd API that the member last reported.
+    pub etcd_address: EtcdAddress,
     /// Whether the member is a voter rather than a learner.
     pub voter: bool,
     /// Whether the leader will promote this learner once it has caught up.

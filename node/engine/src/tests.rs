@@ -47,6 +47,7 @@ fn config() -> EngineConfig {
         slot: 0,
         incarnation: 1,
         peer_address: "node-0:3300".to_string(),
+        etcd_address: Default::default(),
         fixed_addresses: BTreeMap::new(),
         feature_level: FEATURE_LEVEL,
         max_writes: 10,
@@ -252,6 +253,7 @@ fn follower_connects_to_a_leader_missing_from_its_membership() {
         1,
         message(PeerMessage::Introduce {
             peer_address: "new:3300".into(),
+            etcd_address: Default::default(),
             build,
             is_low_on_disk: false,
             free_bytes: 0,
@@ -287,6 +289,7 @@ fn member_is_dialled_at_its_self_reported_address() {
         let (peer_address, build) = (peer_address.to_string(), BUILD.clone());
         let message = PeerMessage::Introduce {
             peer_address,
+            etcd_address: Default::default(),
             build,
             is_low_on_disk: false,
             free_bytes: 0,
@@ -324,6 +327,7 @@ fn voter_connects_to_a_candidate_missing_from_its_membership() {
     let message = |message| Event::Message { from: stranger, message };
     let introduction = PeerMessage::Introduce {
         peer_address: "new:3300".into(),
+        etcd_address: Default::default(),
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,
@@ -360,6 +364,7 @@ fn a_node_introduces_itself_first_on_each_connection() {
     let effects = engine.finish();
     let expected = PeerMessage::Introduce {
         peer_address: "node-0:3300".into(),
+        etcd_address: Default::default(),
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,

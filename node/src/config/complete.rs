@@ -24,6 +24,12 @@ impl Config {
                 *address = with_port(address, port).map_err(|right| wrong(setting, address, right))?;
             }
         }
+        if let (Some(address), Some(listen)) = (&mut self.etcd_advertise, self.etcd_listen) {
+            // etcd's own setting is a URL. The scheme is dropped, because the etcd port serves both.
+            let plain = without_tls(address).unwrap_or_else(|| address.clone());
+            *address =
+                with_port(&plain, listen.port()).map_err(|right| wrong("etcd_advertise", address, right))?;
+        }
         if let Some(initial) = &self.initial_peers {
             let completed = initial.with_port(peers);
             self.initial_peers =

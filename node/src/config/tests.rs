@@ -144,6 +144,7 @@ fn errors_give_the_setting_its_value_and_the_allowed_values() {
             "advertise is not set: others cannot connect to listen (0.0.0.0:3000); set advertise",
         ),
         (said(|c| c.advertise = Some("h".into())), "advertise is h: it must be HOST:PORT"),
+        (said(|c| c.etcd_advertise = Some("h:1".into())), "etcd_advertise is h:1: the etcd API is disabled"),
         (said(|c| c.peer_advertise = Some("h:0".into())), "peer_advertise is h:0: it must be HOST:PORT"),
         (said(|c| c.peer_listen = c.listen), "peer_listen is 127.0.0.1:3000: listen uses this port too"),
         (said(|c| c.join = Some("http://h:3000".into())), "join is http://h:3000: initial_peers is set too"),

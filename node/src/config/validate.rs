@@ -83,6 +83,16 @@ impl Config {
                 "another listener uses this port, too; choose another".into()
             })?;
         }
+        if let Some(address) = &self.etcd_advertise {
+            require(self.etcd_listen.is_some(), "etcd_advertise", address, || {
+                "the etcd API is disabled; set etcd_listen, too".into()
+            })?;
+            let is_wildcard =
+                address.parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+            require(host_and_port(address).is_some() && !is_wildcard, "etcd_advertise", address, || {
+                "it must be HOST:PORT, an address at which clients reach this node".into()
+            })?;
+        }
         match (&self.initial_peers, &self.join) {
             (Some(peers), None) => {
                 let count = peers.0.len();

@@ -39,7 +39,7 @@ pub(super) fn summary<'a>(path: &'static str, error: Option<&'a EtcdError>) -> R
 /// An etcd API call: a unary call, a stream, or one request on a stream.
 pub(super) struct Call {
     pub(super) context: RequestContext,
-    /// The offset between the client port and the etcd port, which must be the same on every member.
+    /// This node's etcd port minus its client port, from which the addresses that members have not reported are inferred.
     pub(super) port_offset: i32,
     /// Whether the client wants its streams to end when there is no leader.
     pub(super) needs_leader: bool,

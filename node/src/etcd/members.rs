@@ -1,9 +1,12 @@
 //! etcd's Cluster service.
+//!
+//! Clients replace their endpoints with the URLs in the member list, so a member gets no URL rather than a wrong one.
 
 use super::call::Call;
 use super::error::EtcdError;
 use super::messages::{Member, MemberListRequest, MemberListResponse};
-use balsa_wire::address::host_and_port;
+use crate::config::with_port_offset;
+use balsa_engine::status::{EtcdAddress, MemberStatus};
 use std::sync::Arc;
 
 /// Handles etcd's `MemberList`, which lists the cluster's members.
@@ -16,21 +19,36 @@ pub(super) async fn list(
         call.context.confirm_read().await?;
     }
     let status = call.context.status();
-    let scheme = if call.context.trace.connection.is_encrypted { "https" } else { "http" };
-    let members = status.members.iter().map(|member| Member {
-        ID: member.id.0,
-        name: format!("balsa-{}", member.slot),
-        peerURLs: vec![format!("{scheme}://{}", member.peer_address)],
-        clientURLs: vec![format!("{scheme}://{}", etcd_address(&member.client_address, call.port_offset))],
-        isLearner: !member.voter,
+    let scheme = |is_encrypted| if is_encrypted { "https" } else { "http" };
+    // The etcd port serves both schemes, so the client can keep the one that it uses.
+    let client_scheme = scheme(call.context.trace.connection.is_encrypted);
+    let peer_scheme = scheme(call.context.service.require_cluster_key().is_ok());
+    let members = status.members.iter().map(|member| {
+        let address = etcd_address(member, &status.members, call.port_offset);
+        Member {
+            ID: member.id.0,
+            name: format!("balsa-{}", member.slot),
+            peerURLs: vec![format!("{peer_scheme}://{}", member.peer_address)],
+            clientURLs: address.iter().map(|address| format!("{client_scheme}://{address}")).collect(),
+            isLearner: !member.voter,
+        }
     });
     Ok(MemberListResponse { members: members.collect(), header: call.header(call.context.view().revision()) })
 }
 
-/// Returns a member's etcd address, assuming that its etcd port has the same offset from its client port as on this
-/// node.
-fn etcd_address(client_address: &str, port_offset: i32) -> String {
-    let Some((host, port)) = host_and_port(client_address) else { return client_address.to_owned() };
-    let port = i32::from(port).saturating_add(port_offset).clamp(1, i32::from(u16::MAX));
-    format!("{host}:{port}")
+/// Returns the address of a member's etcd API.
+///
+/// A member has not reported its address if it runs an older build, or has been unreachable since this node started. The
+/// address is then inferred from its client address, provided that this gives the right result for all reported addresses.
+fn etcd_address(member: &MemberStatus, members: &[MemberStatus], port_offset: i32) -> Option<String> {
+    let inferred = |member: &MemberStatus| with_port_offset(&member.client_address, port_offset);
+    let is_inferable = |member: &MemberStatus| match &member.etcd_address {
+        EtcdAddress::At(address) => inferred(member).as_ref() == Some(address),
+        EtcdAddress::Disabled | EtcdAddress::Unknown => true,
+    };
+    match &member.etcd_address {
+        EtcdAddress::At(address) => Some(address.clone()),
+        EtcdAddress::Disabled => None,
+        EtcdAddress::Unknown => inferred(member).filter(|_| members.iter().all(is_inferable)),
+    }
 }

@@ -7,6 +7,7 @@ use crate::data_dir::identity;
 use crate::kubernetes::{Api, KeyBootstrap};
 use crate::metrics::Metrics;
 use crate::shell::Handle;
+use balsa_engine::status::EtcdAddress;
 use balsa_log::DiskDir;
 use balsa_peer::PeerHub;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls};
@@ -165,17 +166,24 @@ impl ClusterKey {
     }
 }
 
-/// Returns the hosts that clients may connect to without sending a TLS server name (SNI): the advertised IP address or
-/// dotless name, and the short names of the Helm chart's Services.
+/// Returns the hosts that clients may connect to without sending a TLS server name (SNI): the advertised IP addresses or
+/// dotless names of both APIs, and the short names of the Helm chart's Services.
 fn hosts_without_sni(config: &Config) -> Vec<String> {
-    let advertised = config.client_address();
-    let ip = advertised.parse().ok().map(|address: SocketAddr| address.ip());
-    let ip = ip.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
-    let host = advertised.rsplit_once(':').map(|(host, _)| host.to_owned());
+    let mut advertised = vec![config.client_address()];
+    if let EtcdAddress::At(address) = config.etcd_address() {
+        advertised.push(address);
+    }
+    let ips =
+        advertised.iter().filter_map(|address| address.parse().ok()).map(|address: SocketAddr| address.ip());
+    let ips = ips.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+    let names =
+        advertised.iter().filter_map(|address| address.rsplit_once(':')).map(|(host, _)| host.to_owned());
     let services =
         config.kubernetes_stateful_set.iter().flat_map(|set| [set.clone(), format!("{set}-headless")]);
     let is_dotless = |name: &String| name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
-    host.into_iter().chain(services).filter(is_dotless).chain(ip).collect()
+    let mut hosts: Vec<String> = names.chain(services).filter(is_dotless).chain(ips).collect();
+    hosts.dedup();
+    hosts
 }
 
 /// Reads the cluster key from a Kubernetes Secret.
@@ -261,5 +269,8 @@ mod tests {
             });
             assert_eq!(hosts_without_sni(&config), expected, "{advertise}");
         }
+        let etcd_listen = "192.0.2.2:2379".parse().ok();
+        let config = Config::from_settings(Settings { etcd_listen, ..Settings::default() });
+        assert_eq!(hosts_without_sni(&config), ["127.0.0.1", "192.0.2.2"]);
     }
 }

@@ -86,6 +86,7 @@ mod tests {
             slot: 0,
             peer_address: String::new(),
             client_address: format!("host-{id}:3000"),
+            etcd_address: Default::default(),
             voter: true,
             promote: false,
             match_index: None,

@@ -111,6 +111,7 @@ pub(crate) fn status() -> Status {
         slot,
         peer_address: format!("peer-{slot}:3300"),
         client_address: format!("client-{slot}:3000"),
+        etcd_address: Default::default(),
         voter: true,
         promote: true,
         match_index: Some(Index(90 + id)),

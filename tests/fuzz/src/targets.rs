@@ -147,6 +147,7 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
         PeerMessage::ReadIndexReply { id: 4, index: Some(Index(12)) },
         PeerMessage::Introduce {
             peer_address: "node-1:3300".into(),
+            etcd_address: Default::default(),
             build: BUILD.clone(),
             is_low_on_disk: false,
             free_bytes: 0,

@@ -242,6 +242,7 @@ impl SimNode {
                 // Scale the restart count to resemble production's incarnation, a microsecond timestamp.
                 incarnation: self.incarnation * 1_000_000,
                 peer_address: addresses(slot).0,
+                etcd_address: Default::default(),
                 fixed_addresses: BTreeMap::new(),
                 feature_level: self.feature_level,
                 max_writes: 256,

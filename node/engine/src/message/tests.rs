@@ -81,6 +81,7 @@ fn others() -> Vec<PeerMessage> {
         PeerMessage::ReadIndex { id: 0, term: Term(3) },
         PeerMessage::Introduce {
             peer_address: "node-1:3300".to_string(),
+            etcd_address: EtcdAddress::At("node-1:2379".to_string()),
             build: BUILD.clone(),
             is_low_on_disk: true,
             free_bytes: 0,

@@ -48,6 +48,9 @@ pub(crate) struct Introduce {
     pub disk: u32,
     #[prost(fixed64, repeated, tag = "7")]
     pub disconnected: Vec<u64>,
+    /// Empty if the etcd API is disabled, and absent if its address is unknown.
+    #[prost(string, optional, tag = "8")]
+    pub etcd_address: Option<String>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Standing {

@@ -10,6 +10,7 @@ pub(super) fn introduces(node: &mut Node, id: u64, feature_level: u32) {
         id,
         PeerMessage::Introduce {
             peer_address: format!("node-{}:3300", id - 1),
+            etcd_address: Default::default(),
             build,
             is_low_on_disk: false,
             free_bytes: 0,

@@ -555,6 +555,7 @@ fn followers_report_member_progress_and_builds() {
         3,
         PeerMessage::Introduce {
             peer_address: "node-2:3300".into(),
+            etcd_address: Default::default(),
             build,
             is_low_on_disk: false,
             free_bytes: 0,
@@ -590,6 +591,7 @@ fn build_reported_before_joining_is_kept() {
         9,
         PeerMessage::Introduce {
             peer_address: "new-9:3300".into(),
+            etcd_address: Default::default(),
             build,
             is_low_on_disk: false,
             free_bytes: 0,

@@ -38,6 +38,7 @@ fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
         id,
         PeerMessage::Introduce {
             peer_address,
+            etcd_address: Default::default(),
             build: BUILD.clone(),
             is_low_on_disk,
             free_bytes: 0,

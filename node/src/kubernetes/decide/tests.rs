@@ -19,6 +19,7 @@ fn member(text: &str) -> MemberStatus {
         slot,
         peer_address: String::new(),
         client_address: String::new(),
+        etcd_address: Default::default(),
         voter: !text.contains('l'),
         promote: true,
         match_index: Some(Index(matched)),
