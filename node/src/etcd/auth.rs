@@ -11,7 +11,13 @@ use tonic::Code;
 /// Handles etcd's `AuthStatus`, which reports whether authentication is enabled.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
     let enabled = call.context.service.is_authentication_enabled();
-    Ok(AuthStatusResponse { header: call.header(call.context.view().revision()), enabled, authRevision: 1 })
+    let view = call.context.view();
+    // As in etcd, the auth revision starts at 1 and rises with every change of roles or tokens.
+    Ok(AuthStatusResponse {
+        header: call.header(view.revision()),
+        enabled,
+        authRevision: view.position().access + 1,
+    })
 }
 
 /// Handles etcd's `Authenticate`. The password is a Balsa token, and is returned as the etcd token. A valid token is

@@ -156,7 +156,9 @@ impl From<Error> for EtcdError {
             Error::Access(AccessError::Forbidden { .. } | AccessError::Revoked { .. }) => {
                 (Code::PermissionDenied, "permission denied")
             }
+            Error::TooManyBackups => (Code::ResourceExhausted, ""),
             Error::TooManyConnections
+            | Error::BackupTimeout
             | Error::NotAlive
             | Error::NotReady(_)
             | Error::Admin(AdminError::Busy)

@@ -1,13 +1,13 @@
-//! etcd's Maintenance service.
+//! etcd's Maintenance service, except for [`Snapshot`](super::snapshot).
 
 use super::call::Call;
 use super::error::EtcdError;
 use super::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, Done, Empty, HashKVRequest, HashKVResponse, MoveLeaderRequest,
-    StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, Done, DowngradeInfo, Empty, HashKVRequest, HashKVResponse,
+    HashResponse, MoveLeaderRequest, StatusResponse,
 };
 use balsa_engine::request::AdminRequest;
-use balsa_engine::status::Role;
+use balsa_engine::status::{Role, Status};
 use balsa_raft::NodeId;
 use balsa_store::access::ALL;
 use balsa_store::command::Permission;
@@ -16,8 +16,16 @@ use tonic::Code;
 
 /// The etcd version that this API reports. Clients use it to choose features.
 pub(super) const VERSION: &str = "3.6.14";
+/// The version of etcd's storage schema that this API reports.
+pub(super) const STORAGE_VERSION: &str = "3.6.0";
 
+// The actions of an alarm request.
+const GET: i32 = 0;
 const ACTIVATE: i32 = 1;
+const DEACTIVATE: i32 = 2;
+
+// The types of alarms.
+const NONE: i32 = 0;
 const NO_SPACE: i32 = 1;
 
 /// Handles etcd's `Status`, which reports this node's Raft state and store size.
@@ -26,7 +34,7 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
     let status = call.context.status();
     let size = call.context.service.store_size();
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
-    let full = status.storage_full.as_ref().map(|_| "NOSPACE".to_owned());
+    let full = no_space_alarm(&status).map(|alarm| format!("memberID:{} alarm:NOSPACE ", alarm.memberID));
     Ok(StatusResponse {
         header: call.header(call.context.view().revision()),
         version: VERSION.to_owned(),
@@ -38,29 +46,38 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
         errors: no_leader.into_iter().chain(full).collect(),
         dbSizeInUse: size.in_use_bytes.cast_signed(),
         isLearner: status.role == Role::Learner,
-        storageVersion: "3.6.0".to_owned(),
+        storageVersion: STORAGE_VERSION.to_owned(),
         dbSizeQuota: i64::try_from(size.quota_bytes).unwrap_or(i64::MAX),
+        downgradeInfo: Some(DowngradeInfo::default()),
     })
 }
 
 /// Handles etcd's `Alarm`. Balsa raises and clears alarms automatically.
 pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
-    if request.action == ACTIVATE {
-        return Err(EtcdError::plain(
-            Code::Unimplemented,
-            "alarms cannot be raised manually: they are set and cleared according to the free space",
-        ));
-    }
     call.ensure_revision().await?;
     let status = call.context.status();
-    let full = status
-        .storage_full
-        .as_ref()
-        .map(|_| AlarmMember { memberID: status.leader.map_or(0, |leader| leader.0), alarm: NO_SPACE });
-    Ok(AlarmResponse {
-        header: call.header(call.context.view().revision()),
-        alarms: full.into_iter().collect(),
-    })
+    let alarms = match (request.action, request.alarm, &status.storage_full) {
+        (GET, NONE | NO_SPACE, _) => no_space_alarm(&status).into_iter().collect(),
+        (DEACTIVATE, NO_SPACE, Some(why)) => {
+            let message = format!("the NOSPACE alarm clears automatically once there is space: {why}");
+            return Err(EtcdError::plain(Code::FailedPrecondition, message));
+        }
+        (GET | DEACTIVATE, _, _) | (ACTIVATE, NONE, _) => Vec::new(),
+        (ACTIVATE, _, _) => {
+            return Err(EtcdError::plain(
+                Code::Unimplemented,
+                "alarms cannot be raised manually: they are set and cleared according to the free space",
+            ));
+        }
+        _ => return Err(EtcdError::invalid("invalid alarm action")),
+    };
+    Ok(AlarmResponse { header: call.header(call.context.view().revision()), alarms })
+}
+
+/// Returns the alarm for full storage, if it is active. It is attributed to the leader, which rejects the writes.
+fn no_space_alarm(status: &Status) -> Option<AlarmMember> {
+    let member = status.leader.or(status.node).filter(|_| status.storage_full.is_some())?;
+    Some(AlarmMember { memberID: member.0, alarm: NO_SPACE })
 }
 
 /// Handles etcd's `Defragment` by doing nothing, because disk space is reclaimed automatically.
@@ -68,21 +85,24 @@ pub(super) async fn defragment(_: Arc<Call>, _: Empty) -> Result<Empty, EtcdErro
     Ok(Empty {})
 }
 
-/// Handles etcd's `Hash` and `HashKV` by returning the digest of the store's current state. Members that have applied
-/// the same entries have the same digest.
-pub(super) async fn hash(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, EtcdError> {
+/// Handles etcd's `Hash`, which returns the hash of the current keys.
+pub(super) async fn hash(call: Arc<Call>, _: Empty) -> Result<HashResponse, EtcdError> {
+    let HashKVResponse { header, hash, .. } = hash_kv(call, HashKVRequest::default()).await?;
+    Ok(HashResponse { header, hash })
+}
+
+/// Handles etcd's `HashKV`, which returns the hash of the keys at a revision. All members have the same hash for it.
+pub(super) async fn hash_kv(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, EtcdError> {
     let view = call.linearizable_view(|caller| caller.check(Permission::Read, ALL)).await?;
     let newest = view.revision();
-    view.check_revision(u64::try_from(request.revision).unwrap_or_default())?;
+    let revision = if request.revision > 0 { request.revision.unsigned_abs() } else { newest };
+    view.check_revision(revision)?;
+    let oldest = view.first_revision().min(newest);
     Ok(HashKVResponse {
         header: call.header(newest),
-        hash: (view.digest() >> 96) as u32,
-        compact_revision: if view.compacted_revision() == 0 {
-            -1
-        } else {
-            view.first_revision().cast_signed()
-        },
-        hash_revision: newest.cast_signed(),
+        hash: call.context.hash_keys(view.clone(), revision).await?,
+        compact_revision: if view.compacted_revision() == 0 { -1 } else { oldest.cast_signed() },
+        hash_revision: revision.cast_signed(),
     })
 }
 

@@ -277,11 +277,17 @@ messages! {
     StatusResponse {
         1 header ResponseHeader, 2 version string, 3 dbSize int64, 4 leader uint64, 5 raftIndex uint64, 6 raftTerm uint64,
         7 raftAppliedIndex uint64, 8 errors many string, 9 dbSizeInUse int64, 10 isLearner bool, 11 storageVersion string,
-        12 dbSizeQuota int64,
+        12 dbSizeQuota int64, 13 downgradeInfo DowngradeInfo,
     }
-    /// A request for the digest of the store up to a revision.
+    /// The state of a downgrade of etcd's version, which is never in progress.
+    DowngradeInfo { 1 enabled bool, 2 targetVersion string, }
+    /// One part of a snapshot.
+    SnapshotResponse { 1 header ResponseHeader, 2 remaining_bytes uint64, 3 blob bytes, 4 version string, }
+    /// The response that contains the hash of the current keys.
+    HashResponse { 1 header ResponseHeader, 2 hash uint32, }
+    /// A request for the hash of the keys at a revision.
     HashKVRequest { 1 revision int64, }
-    /// The response that contains the store's digest.
+    /// The response that contains the hash of the keys at a revision.
     HashKVResponse { 1 header ResponseHeader, 2 hash uint32, 3 compact_revision int64, 4 hash_revision int64, }
     /// A request to transfer leadership to a member.
     MoveLeaderRequest { 1 targetID uint64, }

@@ -5,7 +5,7 @@
 //! - `connection`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
-//! - `kv`, `range`, `txn_size`, `leases`, `members`, `maintenance`, `auth`, `health`, `watch`: the handlers.
+//! - `kv`, `range`, `txn_size`, `leases`, `members`, `maintenance`, `auth`, `snapshot`, `health`, `watch`: the handlers.
 //! - `concurrency`, `queue`, `key_watch`: the Lock and Election services, composed of transactions and watches.
 //! - `metrics`: the `/metrics` endpoint, and the counting of calls.
 //! - `messages`, `json`: the message types, defined once for both encodings.
@@ -32,6 +32,7 @@ mod protocol;
 mod queue;
 mod range;
 mod router;
+mod snapshot;
 mod txn_size;
 mod watch;
 

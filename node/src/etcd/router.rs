@@ -6,7 +6,7 @@ use super::error::EtcdError;
 use super::metrics::{self, CountedCall};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::txn_size::body_bytes_max;
-use super::{auth, concurrency, health, kv, leases, maintenance, members, range, watch};
+use super::{auth, concurrency, health, kv, leases, maintenance, members, range, snapshot, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::metrics::{EtcdMethodSeries, GrpcType};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
@@ -31,7 +31,7 @@ use tracing::Instrument;
 /// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
 #[rustfmt::skip]
 const UNIMPLEMENTED: [([&str; 2], &str, &str); 6] = [
-    (["/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot"], "snapshots", "balsa backup"),
+    (["/etcdserverpb.Maintenance/Downgrade", "/v3/maintenance/downgrade"], "downgrades", "balsa-node serve --feature-level"),
     (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "membership changes", "balsa-node serve --join"),
     (["/etcdserverpb.Cluster/", "/v3/cluster/"], "membership changes", "balsa members"),
     (["/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable"], "enabling authentication", "balsa-node serve --cluster-key"),
@@ -100,7 +100,7 @@ impl Router {
 /// Builds the etcd API's router. Some methods have a second JSON gateway path, which older clients use.
 #[rustfmt::skip]
 pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
-    let version = Version { etcdcluster: "3.6.0", etcdserver: maintenance::VERSION, storage: "3.6.0" };
+    let version = Version { etcdcluster: "3.6.0", etcdserver: maintenance::VERSION, storage: maintenance::STORAGE_VERSION };
     let calls = RouterBuilder { service: Arc::clone(&service), port_offset, routes: HashMap::new(), needs_permission: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", range::serve)
         .unary(Put, "/etcdserverpb.KV/Put /v3/kv/put", kv::put)
@@ -118,7 +118,8 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .unary(Other, "/etcdserverpb.Maintenance/Alarm /v3/maintenance/alarm", maintenance::alarm)
         .unary(Other, "/etcdserverpb.Maintenance/Defragment /v3/maintenance/defragment", maintenance::defragment)
         .unary(Other, "/etcdserverpb.Maintenance/Hash /v3/maintenance/hash", maintenance::hash)
-        .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", maintenance::hash)
+        .unary(Other, "/etcdserverpb.Maintenance/HashKV /v3/maintenance/hashkv", maintenance::hash_kv)
+        .server_stream(Other, "/etcdserverpb.Maintenance/Snapshot /v3/maintenance/snapshot", snapshot::save)
         .unary(Other, "/etcdserverpb.Maintenance/MoveLeader /v3/maintenance/transfer-leadership", maintenance::move_leader)
         .unary(Other, "/v3lockpb.Lock/Lock /v3/lock/lock", concurrency::lock)
         .unary(Other, "/v3lockpb.Lock/Unlock /v3/lock/unlock", concurrency::unlock)
@@ -195,6 +196,30 @@ impl RouterBuilder {
                 Box::pin(async move {
                     let request = protocol.read(&call, body, bytes_max).await?;
                     handler(Arc::clone(&call), request).await?.respond(protocol, &call)
+                })
+            }),
+        )
+    }
+
+    /// Adds the routes of a gRPC method that has one request and a stream of responses.
+    fn server_stream<Q: Message, A: Message, F>(
+        self,
+        kind: EtcdCall,
+        paths: &'static str,
+        handler: fn(Arc<Call>, Q) -> F,
+    ) -> RouterBuilder
+    where
+        F: Future<Output = Result<Messages<A>, EtcdError>> + Send + 'static,
+    {
+        self.route(
+            kind,
+            GrpcType::ServerStream,
+            paths,
+            Arc::new(move |protocol, call, body| {
+                Box::pin(async move {
+                    let request = protocol.read(&call, body, SMALL_BYTES_MAX).await?;
+                    let responses = handler(Arc::clone(&call), request).await?;
+                    Ok(protocol.stream_response(&call, responses).await)
                 })
             }),
         )

@@ -6,7 +6,7 @@ use super::error::HttpError;
 use super::extract::RequestHead;
 use super::headers::Revision;
 use super::request_id;
-use crate::service::RequestContext;
+use crate::service::{BackupEnding, RequestContext};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_wire::{backup, header};
@@ -19,7 +19,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     head.query(&[])?;
     conditions::check_without_etag(&head.headers)?;
     request_id::reject(&head.headers)?;
-    let (backup::Header { cluster, revision, .. }, stream) = context.start_backup().await?;
+    let (backup::Header { cluster, revision, .. }, stream) =
+        context.start_backup(BackupEnding::EndFrame).await?;
     let headers = [
         (CONTENT_TYPE, backup::CONTENT_TYPE.to_owned()),
         (BACKUP_REVISION, revision.to_string()),

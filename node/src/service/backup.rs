@@ -13,7 +13,7 @@ use crate::pace::Pace;
 use balsa_store::SnapshotSource;
 use balsa_store::access::ALL;
 use balsa_store::command::Permission;
-use balsa_wire::backup::{Header, Writer};
+use balsa_wire::backup::{Header, Trailer, Writer};
 use bytes::Bytes;
 use futures_util::Stream;
 use std::pin::Pin;
@@ -30,9 +30,18 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// full.
 const QUEUE_PARTS: usize = 8;
 
+/// How a backup ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BackupEnding {
+    /// The end frame is the last part of the backup.
+    EndFrame,
+    /// A [`Trailer`] follows the end frame.
+    Trailer,
+}
+
 impl RequestContext {
     /// Starts a backup that contains every write acknowledged so far. Returns its header and its bytes.
-    pub(crate) async fn start_backup(&self) -> Result<(Header, BackupStream), Error> {
+    pub(crate) async fn start_backup(&self, ending: BackupEnding) -> Result<(Header, BackupStream), Error> {
         let service = &self.service;
         self.authorize(Permission::Read, ALL).await?;
         let permit =
@@ -44,6 +53,7 @@ impl RequestContext {
         let header = describe(self, &source);
         let reader = BackupReader {
             source,
+            ending,
             pace: Arc::clone(&service.backups.pace),
             metrics: Arc::clone(&service.metrics),
             _permit: permit,
@@ -110,6 +120,7 @@ impl ReadRate {
 /// The thread that reads the store's snapshot for a backup and passes it to the client's connection.
 struct BackupReader {
     source: SnapshotSource,
+    ending: BackupEnding,
     pace: Arc<Pace>,
     metrics: Arc<Metrics>,
     _permit: OwnedSemaphorePermit,
@@ -119,7 +130,10 @@ impl BackupReader {
     /// Starts the backup thread, and returns a stream of the data that it reads.
     fn start(self, header: &Header) -> Result<BackupStream, Error> {
         let (parts, received) = mpsc::channel(QUEUE_PARTS);
-        let (writer, first) = Writer::begin(header);
+        let (writer, first) = match self.ending {
+            BackupEnding::EndFrame => Writer::begin(header),
+            BackupEnding::Trailer => Writer::begin_with_trailer(header),
+        };
         let (revision, keys) = (header.revision, header.keys);
         self.metrics.backups_in_progress.inc();
         let metrics = Arc::clone(&self.metrics);
@@ -151,21 +165,33 @@ impl BackupReader {
     fn run(mut self, mut writer: Writer, first: Bytes, parts: &mpsc::Sender<Part>) -> Result<(), String> {
         balsa_background::lower_thread_priority();
         let send = |part| parts.blocking_send(part).map_err(|_| "the client disconnected".to_owned());
-        send(Part::More(first))?;
+        let mut trailer = (self.ending == BackupEnding::Trailer).then(Trailer::default);
+        let mut send_more = |bytes: Bytes| {
+            if let Some(trailer) = &mut trailer {
+                trailer.update(&bytes);
+            }
+            send(Part::More(bytes))
+        };
+        send_more(first)?;
         let mut rate = ReadRate::begin(Instant::now());
         while let Some(chunk) = self.source.next_chunk(CHUNK_BYTES).map_err(|error| error.to_string())? {
             std::thread::sleep(self.pace.reserve(chunk.len()).saturating_duration_since(Instant::now()));
             let head = Bytes::copy_from_slice(&writer.chunk(&chunk));
             self.metrics.backup_sent_bytes.inc_by((head.len() + chunk.len()) as u64);
             let (bytes, ready) = (chunk.len(), Instant::now());
-            send(Part::More(head))?;
-            send(Part::More(chunk))?;
+            send_more(head)?;
+            send_more(chunk)?;
             let sent = Instant::now();
             if rate.is_too_slow(sent, bytes, sent - ready) {
                 return Err(format!("the client read less than {SLOWEST_BYTES_PER_SECOND} bytes per second"));
             }
         }
-        send(Part::Last(writer.end().into()))
+        let mut last = writer.end();
+        if let Some(mut trailer) = trailer {
+            trailer.update(&last);
+            last.extend(trailer.finish());
+        }
+        send(Part::Last(last.into()))
     }
 }
 
@@ -179,6 +205,21 @@ pub(crate) struct IncompleteBackup;
 pub(crate) struct BackupStream {
     received: mpsc::Receiver<Part>,
     is_complete: bool,
+}
+
+impl BackupStream {
+    /// Returns whether the stream has yielded the last part of the backup.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns a stream whose backup thread failed after it had sent `bytes`.
+    #[cfg(test)]
+    pub(crate) fn interrupted_after(bytes: Bytes) -> BackupStream {
+        let (parts, received) = mpsc::channel(1);
+        assert!(parts.try_send(Part::More(bytes)).is_ok());
+        BackupStream { received, is_complete: false }
+    }
 }
 
 impl Stream for BackupStream {

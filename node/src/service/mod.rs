@@ -5,7 +5,7 @@
 //! 1. `listener` accepts the connection, enforces the connection limit, detects TLS (`connection`) and drains on shutdown.
 //! 2. `trace` starts the request's span and its clock.
 //! 3. `caller` authenticates the `credentials`, with `local_access` and `service_accounts`. `origin` rejects foreign web pages.
-//! 4. `context` authorizes and performs reads and writes. `locks` and `backup` build on it.
+//! 4. `context` authorizes and performs reads and writes. `locks`, `backup` and `key_hash` build on it.
 //! 5. `admission`, `reads`, `long_reads`, `response_budget`, `limits` and `value_size` bound the resources that requests
 //!    use.
 //! 6. `state` holds the shared state, and records each finished request in the metrics, the `audit` log and the
@@ -23,6 +23,7 @@ mod context;
 mod credentials;
 mod error;
 mod health;
+mod key_hash;
 mod limits;
 mod listener;
 mod local_access;
@@ -47,6 +48,7 @@ pub use state::{AppliedAge, Console, Probe, Service, ServiceParts};
 
 pub(crate) use access_error::{AccessError, required_permission};
 pub(crate) use admission::WritePermit;
+pub(crate) use backup::{BackupEnding, BackupStream};
 pub(crate) use caller::{Caller, FIRST_ENTRIES};
 pub(crate) use connection::{ClientStream, ConnectionInfo, may_warn};
 pub use context::Consistency;

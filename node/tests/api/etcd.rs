@@ -4,6 +4,7 @@ mod concurrency;
 mod grpc;
 mod large_ranges;
 mod leases;
+mod maintenance;
 mod metrics;
 mod watches;
 
@@ -174,6 +175,8 @@ async fn unauthenticated_clients_cannot_access_data() {
         ("maintenance/status", json!({})),
         ("maintenance/alarm", json!({})),
         ("maintenance/hash", json!({})),
+        ("maintenance/hashkv", json!({})),
+        ("maintenance/snapshot", json!({})),
         ("maintenance/defragment", json!({})),
         ("maintenance/transfer-leadership", json!({"targetID": 2})),
     ] {

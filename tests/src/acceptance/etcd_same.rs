@@ -96,6 +96,14 @@ fn normal(path: &str, mut response: Value) -> Value {
             items.sort_by_key(ToString::to_string); // etcd lists leases and their keys in arbitrary order.
         }
     }
+    if let Some(hash) = response.get_mut("hash") {
+        // Each system hashes its own data format.
+        *hash = Value::Null;
+    }
+    if response["compact_revision"] == "1" {
+        // A compaction at the first revision discards nothing, so Balsa does not record it.
+        response["compact_revision"] = "-1".into();
+    }
     if path == "lease/timetolive" && response["TTL"] != "-1" {
         // The remaining TTL may differ, because a second may pass between the calls to etcd and to Balsa.
         response["TTL"] = Value::Null;
@@ -167,6 +175,19 @@ impl Pair {
     fn near(&mut self) -> String {
         let first = self.revision.saturating_sub(40).max(self.compacted.saturating_sub(1));
         self.random.between(first, self.revision + 2).to_string()
+    }
+
+    /// Returns 0 or a random revision above the last compaction. For the revision of a compaction, etcd returns the hash
+    /// that it cached at that time.
+    fn uncompacted(&mut self) -> String {
+        let revision = self.random.between(self.compacted + 1, self.revision + 2);
+        if self.random.chance(200) { 0 } else { revision }.to_string()
+    }
+
+    /// Returns a random alarm request that raises no alarm.
+    fn alarm(&mut self) -> Value {
+        let action = *self.random.pick(&["GET", "DEACTIVATE"]);
+        json!({"action": action, "alarm": *self.random.pick(&["NONE", "NOSPACE", "CORRUPT"])})
     }
 
     fn lease(&mut self) -> String {
@@ -277,7 +298,10 @@ impl Pair {
             250..270 => ("kv/put", json!({"key": base64::encode(NESTED_KEY), "value": self.value()})),
             270..500 => ("kv/put", self.put()),
             500..580 => ("kv/deleterange", self.delete()),
-            580..900 => ("kv/txn", self.txn(0)),
+            580..880 => ("kv/txn", self.txn(0)),
+            880..895 => ("maintenance/hashkv", json!({"revision": self.uncompacted()})),
+            895..897 => ("maintenance/hash", json!({})),
+            897..900 => ("maintenance/alarm", self.alarm()),
             900..910 => ("kv/compaction", json!({"revision": self.near()})),
             910..940 => {
                 let id = *random.pick(&[1, 2, 3, 1_i64 << 55, 1 << 60]);

@@ -5,7 +5,7 @@ use balsa_tests::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use balsa_tests::http::{Request, Response, send};
 use balsa_tests::keys::KeyFiles;
-use balsa_wire::base64::encode;
+use balsa_wire::base64::{decode, encode};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -112,4 +112,83 @@ async fn etcd_metrics_follow_writes_and_the_loss_of_the_leader() -> Outcome<()> 
         Ok((etcd_metric(&cluster, survivor, "etcd_server_has_leader").await? == 0.0).then_some(()))
     })
     .await
+}
+
+#[tokio::test]
+async fn every_member_lists_all_etcd_addresses_and_has_the_same_hash_also_after_a_restart() -> Outcome<()> {
+    // The ports are unrelated to each other, so no member can infer the address of another.
+    let mut cluster = Cluster::start(3, &["--etcd-listen", OWN_ADDRESS]).await?;
+    let url =
+        |node| cluster.argument(node, "--etcd-listen").map(|address| json!([format!("http://{address}")]));
+    let urls = (0..3).map(url).collect::<Outcome<Value>>()?;
+    let put = json!({"key": encode(b"a"), "value": encode(b"1")});
+    let written: Value = call(&cluster, 0, "/v3/kv/put", &put).await?.json()?;
+    let at_revision = json!({"revision": written["header"]["revision"]});
+    let first: Value = call(&cluster, 0, "/v3/maintenance/hashkv", &at_revision).await?.json()?;
+    assert!(first["hash"].is_u64(), "{first}");
+
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    cluster.restart_gracefully(leader).await?;
+    cluster.wait_until_all_are_ready().await?;
+    for node in 0..3 {
+        eventually("all etcd addresses", WAIT_TIMEOUT, async || {
+            let list: Value = call(&cluster, node, "/v3/cluster/member/list", &json!({})).await?.json()?;
+            let members = list["members"].as_array().into_iter().flatten();
+            Ok((members.map(|member| member["clientURLs"].clone()).collect::<Value>() == urls).then_some(()))
+        })
+        .await?;
+        call(&cluster, node, "/v3/kv/put", &put).await?.ensure_success("a later put")?;
+        let found: Value = call(&cluster, node, "/v3/maintenance/hashkv", &at_revision).await?.json()?;
+        assert_eq!((&found["hash"], &found["hash_revision"]), (&first["hash"], &at_revision["revision"]));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_snapshot_is_audited_and_restores_from_a_file_or_a_pipe_unless_it_is_damaged() -> Outcome<()> {
+    let files = KeyFiles::new()?;
+    let key = files.key();
+    let mut cluster =
+        Cluster::start(1, &["--etcd-listen", OWN_ADDRESS, "--cluster-key", key.to_str().unwrap()]).await?;
+    let role = r#"{"allow":[{"prefix":"","can":["read"]}]}"#;
+    cluster.request_ok(0, Request::put("/v1/roles/anonymous", role)).await?;
+    cluster.request_ok(0, Request::put("/a", "1")).await?;
+    let lines = call(&cluster, 0, "/v3/maintenance/snapshot", &json!({})).await?.text();
+    let blob = |line| {
+        let message: Value = serde_json::from_str(line).unwrap();
+        decode(message["result"]["blob"].as_str().unwrap()).unwrap()
+    };
+    let good: Vec<u8> = lines.lines().flat_map(blob).collect();
+    let is_audit = |line: &str| line.contains("audit") && line.contains("/v3/maintenance/snapshot");
+    eventually("the audit record", WAIT_TIMEOUT, async || {
+        Ok(cluster.process(0).log().lines().any(is_audit).then_some(()))
+    })
+    .await?;
+
+    let mut flipped = good.clone();
+    flipped[good.len() - 1] ^= 1;
+    for (bytes, error) in [
+        (good[..good.len() - 32].to_vec(), Some("incomplete")),
+        (flipped, Some("SHA-256")),
+        ([&good[..], b"x"].concat(), Some("more data follows")),
+        (good, None),
+    ] {
+        let home = tempfile::tempdir().context("a directory")?;
+        let file = home.path().join("etcd.db");
+        std::fs::write(&file, bytes).context("the snapshot")?;
+        for arguments in [
+            &["backup", "--verify", "etcd.db"][..],
+            &["restore", "etcd.db", "--data", "from-file", "--yes"],
+            &["restore", "-", "--data", "from-pipe", "--yes"],
+        ] {
+            let input = std::fs::File::open(&file).context("the snapshot")?;
+            let mut command = Command::new(binary::cli()?);
+            command.args(arguments).current_dir(home.path()).stdin(input);
+            let output = command.output().await.context("balsa")?;
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(output.status.success(), error.is_none(), "{arguments:?}: {stderr}");
+            assert!(stderr.contains(error.unwrap_or_default()), "{arguments:?}: {stderr}");
+        }
+    }
+    Ok(())
 }

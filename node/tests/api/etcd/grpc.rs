@@ -69,7 +69,7 @@ pub(super) async fn open(
     }
     let response = connect(server).await.send_request(request).await.unwrap();
     assert_eq!(response.headers()["content-type"], "application/grpc");
-    (requests, ResponseStream { body: response.into_body(), read: BytesMut::new() })
+    (requests, ResponseStream::new(response.into_body()))
 }
 
 pub(super) struct ResponseStream {
@@ -78,6 +78,10 @@ pub(super) struct ResponseStream {
 }
 
 impl ResponseStream {
+    pub(super) fn new(body: Incoming) -> ResponseStream {
+        ResponseStream { body, read: BytesMut::new() }
+    }
+
     /// Expects the stream to end without a further message, and returns its gRPC status.
     pub(super) async fn end(&mut self) -> String {
         let frame = tokio::time::timeout(Duration::from_secs(20), self.body.frame()).await;
