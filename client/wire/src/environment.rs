@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 64] = [
+const KNOWN: [&str; 67] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "CLIENT_THREADS",
@@ -27,7 +27,10 @@ const KNOWN: [&str; 64] = [
     "ELECTION_TIMEOUT_MS",
     "ETCD_ADVERTISE",
     "ETCD_CLIENT_CA",
+    "ETCD_CLIENT_PRINCIPAL",
     "ETCD_LISTEN",
+    "ETCD_REQUEST_BYTES_MAX",
+    "ETCD_TXN_OPS_MAX",
     "FEATURE_LEVEL",
     "FOUNDING_WAIT_MS",
     "HANDOVER_TIMEOUT_MS",
