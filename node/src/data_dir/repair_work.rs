@@ -25,6 +25,11 @@ pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static
     Ok(None)
 }
 
+/// Returns whether a restore has left temporary files. It creates them before it records its progress in [`RESTORE`].
+pub(crate) fn has_temporary_files(folder: &DiskDir) -> io::Result<bool> {
+    Ok(folder.disk.exists(&folder.path.join(INCOMING))? || !ScratchDir::list(&folder.path)?.is_empty())
+}
+
 /// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's lock.
 pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
     ScratchDir::sweep(&folder.path)?;
@@ -54,16 +59,21 @@ impl ScratchDir {
 
     /// Deletes the scratch directories of killed restores. The caller must hold the data directory's lock.
     pub(crate) fn sweep(data: &Path) -> io::Result<()> {
+        ScratchDir::list(data)?.iter().try_for_each(fs::remove_dir_all)
+    }
+
+    fn list(data: &Path) -> io::Result<Vec<PathBuf>> {
         let is_scratch = |name: &str| {
             name.strip_prefix(SCRATCH).is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
         };
+        let mut found = Vec::new();
         for entry in fs::read_dir(data)? {
             let entry = entry?;
             if entry.file_name().to_str().is_some_and(is_scratch) {
-                fs::remove_dir_all(entry.path())?;
+                found.push(entry.path());
             }
         }
-        Ok(())
+        Ok(found)
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -26,15 +26,22 @@ pub async fn become_member(
     callers: &Callers,
     waiting: &WaitReason,
 ) -> Result<Member, MemberError> {
+    let under_repair = |command| match settings.kubernetes {
+        None => MemberError::UnderRepair(command),
+        Some(_) => MemberError::UnderRepairOnKubernetes(command),
+    };
     if let Some(command) = repair_work::unfinished_command(folder)? {
-        return Err(match settings.kubernetes {
-            None => MemberError::UnderRepair(command),
-            Some(_) => MemberError::UnderRepairOnKubernetes(command),
-        });
+        return Err(under_repair(command));
+    }
+    let has_log = Log::exists(&boot::log_folder(folder)).map_err(BootError::from)?;
+    let identity = identity::load(folder)?;
+    if identity.is_none() && !has_log && repair_work::has_temporary_files(folder)? {
+        // A restore is still reading its input, or was killed while it did. Bootstrapping would serve an empty cluster
+        // in place of the restored data.
+        return Err(under_repair("restore"));
     }
     repair_work::sweep(folder)?;
-    let has_log = Log::exists(&boot::log_folder(folder)).map_err(BootError::from)?;
-    let identity = match identity::load(folder)? {
+    let identity = match identity {
         Some(known) if known.removed => Some(set_aside(folder, &known, random_id())?),
         None if has_log => return Err(MemberError::IdentityMissing),
         Some(known) if has_log => {
