@@ -152,7 +152,7 @@ async fn a_snapshot_is_audited_and_restores_from_a_file_or_a_pipe_unless_it_is_d
         Cluster::start(1, &["--etcd-listen", OWN_ADDRESS, "--cluster-key", key.to_str().unwrap()]).await?;
     let role = r#"{"allow":[{"prefix":"","can":["read"]}]}"#;
     cluster.request_ok(0, Request::put("/v1/roles/anonymous", role)).await?;
-    cluster.request_ok(0, Request::put("/a", "1")).await?;
+    cluster.request_ok(0, Request::put("/a", r#"{"value":1}"#)).await?;
     let lines = call(&cluster, 0, "/v3/maintenance/snapshot", &json!({})).await?.text();
     let blob = |line| {
         let message: Value = serde_json::from_str(line).unwrap();
