@@ -175,6 +175,7 @@ impl Config {
             writes_in_flight: self.writes_in_flight_max,
             write_bytes_in_flight: self.write_bytes_in_flight_max,
             request_timeout: Duration::from_millis(self.request_timeout_ms),
+            election_timeout: Duration::from_millis(self.election_timeout_ms),
             backup_bytes_per_second: self.backup_bytes_per_second,
             history_revisions: self.history_revisions,
             history_age: (self.history_age_ms > 0).then(|| Duration::from_millis(self.history_age_ms)),

@@ -12,8 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The gRPC metadata key in which etcd's clients send their authentication token.
 const TOKEN: HeaderName = HeaderName::from_static("token");
-/// The gRPC metadata key that the etcd client's `WithRequireLeader` option sets.
-const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// Reads a request's credentials. etcd's clients send the token without a scheme, in `token` or in `Authorization`.
 pub(super) fn credentials<'a>(headers: &'a HeaderMap, certificate_name: Option<&'a str>) -> Credentials<'a> {
@@ -23,11 +21,6 @@ pub(super) fn credentials<'a>(headers: &'a HeaderMap, certificate_name: Option<&
         credentials.authorization = Some(Authorization::Secret(token.into()));
     }
     credentials
-}
-
-/// Returns whether the client wants its streams to end when there is no leader.
-pub(super) fn needs_leader(headers: &HeaderMap) -> bool {
-    headers.get(HAS_LEADER).is_some_and(|value| value == "true")
 }
 
 /// Summarizes a finished call for the metrics and logs. `path` is the gRPC method's name or its JSON gateway path.
@@ -41,7 +34,7 @@ pub(super) struct Call {
     pub(super) context: RequestContext,
     /// This node's etcd port minus its client port, from which the addresses that members have not reported are inferred.
     pub(super) port_offset: i32,
-    /// Whether the client wants its streams to end when there is no leader.
+    /// Whether the client wants the call to fail when this node has no leader.
     pub(super) needs_leader: bool,
     has_written: AtomicBool,
 }

@@ -72,7 +72,10 @@ pub async fn serve(
         router: Arc::new(router(Arc::clone(&service), port_offset)),
         builder,
     };
-    service::listen(listener, service, api, spawn, shutdown).await;
+    tokio::select! {
+        () = service::listen(listener, Arc::clone(&service), api, spawn, shutdown) => {}
+        () = service.monitor_leader() => {}
+    }
 }
 
 /// An executor that runs the tasks of HTTP/2 streams on the threads that serve client connections.

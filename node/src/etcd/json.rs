@@ -10,6 +10,10 @@ use std::str::FromStr;
 /// The fields whose names contain capital letters in etcd's protocol.
 const CAPITALISED: [&str; 7] = ["ID", "TTL", "memberID", "targetID", "peerURLs", "clientURLs", "isLearner"];
 
+/// The exclusive limit on an integer that is written with a fraction or an exponent. Such a number is parsed as a
+/// float, which could round a larger one to a different integer.
+const FLOAT_MAX: f64 = 1e15;
+
 /// Returns whether a field has its default value, and is therefore omitted from the JSON.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
@@ -36,8 +40,15 @@ fn in_snake_case(value: Value) -> Value {
             Value::Object(renamed.map(|(name, value)| (snake(&name), in_snake_case(value))).collect())
         }
         Value::Array(items) => Value::Array(items.into_iter().map(in_snake_case).collect()),
+        // All numbers in etcd's messages are integers, which may be written as `30.0` or `3e1`.
+        Value::Number(number) => number.as_f64().and_then(integer).map_or(Value::Number(number), Value::from),
         value => value,
     }
+}
+
+/// Converts a float to an integer, if that is exact.
+fn integer(float: f64) -> Option<i64> {
+    (float.fract() == 0.0 && float.abs() < FLOAT_MAX).then_some(float as i64)
 }
 
 fn snake(name: &str) -> String {
@@ -60,6 +71,8 @@ fn snake(name: &str) -> String {
 enum Digits<T> {
     Number(T),
     Text(String),
+    /// A number with a fraction, or one that is out of range.
+    Invalid(serde_json::Number),
 }
 
 impl<T: FromStr> Digits<T> {
@@ -67,8 +80,13 @@ impl<T: FromStr> Digits<T> {
         match self {
             Digits::Number(number) => Ok(number),
             Digits::Text(text) => {
-                text.parse().map_err(|_| E::custom(format!("{text:?} is not a 64-bit integer")))
+                let from_float = || integer(text.parse().ok()?)?.to_string().parse().ok();
+                let number = text.parse().ok().or_else(from_float);
+                number.ok_or_else(|| E::custom(format!("{text:?} is not a 64-bit integer")))
             }
+            Digits::Invalid(number) => Err(E::custom(format!(
+                "{number} is not a valid integer for this field; write large integers without a fraction or exponent"
+            ))),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - `connection`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
+//! - `require_leader`: calls that fail fast on a member without a leader.
 //! - `kv`, `range`, `txn_size`, `leases`, `members`, `maintenance`, `auth`, `snapshot`, `health`, `watch`: the handlers.
 //! - `concurrency`, `queue`, `key_watch`: the Lock and Election services, composed of transactions and watches.
 //! - `metrics`: the `/metrics` endpoint, and the counting of calls.
@@ -31,6 +32,7 @@ mod metrics;
 mod protocol;
 mod queue;
 mod range;
+mod require_leader;
 mod router;
 mod snapshot;
 mod txn_size;

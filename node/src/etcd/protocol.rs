@@ -8,12 +8,13 @@ use super::error::{ErrorBody, EtcdError};
 use super::json;
 use super::messages::TxnRequest;
 use super::metrics::StreamEnd;
-use super::txn_size;
-use crate::service::{Error, IncompleteResponse, LARGE_MULTIPLEXED_BYTES};
+use super::{require_leader, txn_size};
+use crate::service::{Error, IncompleteResponse, LARGE_MULTIPLEXED_BYTES, WritePermit};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
+use flate2::bufread::MultiGzDecoder;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -22,10 +23,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
 use std::convert::Infallible;
+use std::io::Read;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::codec::{BufferSettings, EncodeBody};
+use tonic::codec::{BufferSettings, CompressionEncoding, EncodeBody};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -33,6 +35,8 @@ use tonic_prost::ProstCodec;
 const UNCOUNTED_BYTES: usize = 4 << 10;
 /// The largest request on a stream or from an unauthenticated client: enough for two keys, or a token.
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
+/// The number of bytes of a compressed request that are decompressed before other tasks get to run.
+const DECOMPRESS_STEP_BYTES: usize = 32 << 10;
 /// The length of gRPC's message prefix: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
 /// How long the HTTP headers of a streaming response wait for the first message, so that headers and message travel in
@@ -81,6 +85,17 @@ impl Protocol {
         if is_service { Protocol::Grpc } else { Protocol::Gateway }
     }
 
+    /// Rejects a gRPC call that uses a compression algorithm other than gzip.
+    pub(super) fn check_compression(self, headers: &HeaderMap) -> Result<(), EtcdError> {
+        match headers.get("grpc-encoding") {
+            Some(name) if self == Protocol::Grpc && name != "gzip" && name != "identity" => {
+                let message = format!("the compression {name:?} is not supported; use gzip or none");
+                Err(EtcdError::plain(Code::Unimplemented, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Reads and decodes the request of a unary call.
     pub(super) async fn read<Q: Message>(
         self,
@@ -93,16 +108,19 @@ impl Protocol {
             txn_size::check_json(&bytes, call.context.limits())?;
             return json::read(&bytes).map_err(unreadable);
         }
-        match bytes.split_first_chunk::<PREFIX_BYTES>() {
+        let message = match bytes.split_first_chunk::<PREFIX_BYTES>() {
             Some(([0, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
-                if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() {
-                    txn_size::check_encoded(rest, call.context.limits())?;
-                }
-                Q::decode(bytes.slice(PREFIX_BYTES..)).map_err(unreadable)
+                bytes.slice(PREFIX_BYTES..)
             }
-            Some(([1, ..], _)) => Err(EtcdError::plain(Code::Unimplemented, "requests cannot be compressed")),
-            _ => Err(unreadable("the request is not a single gRPC message")),
+            Some(([1, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
+                Box::pin(decompress(call, rest, bytes_max)).await?
+            }
+            _ => return Err(unreadable("the request is not a single gRPC message")),
+        };
+        if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() {
+            txn_size::check_encoded(&message, call.context.limits())?;
         }
+        Q::decode(message).map_err(unreadable)
     }
 
     /// Reads the requests of a streaming call. With the JSON gateway, all requests arrive at once.
@@ -121,7 +139,7 @@ impl Protocol {
                 let requests = Streaming::new_request(
                     ProstCodec::<Q, Q>::raw_decoder(buffer()),
                     body,
-                    None,
+                    Some(CompressionEncoding::Gzip),
                     Some(SMALL_BYTES_MAX),
                 );
                 requests.map_err(|status| stream_error(&status)).boxed()
@@ -170,7 +188,7 @@ impl Protocol {
     /// memory budget for responses is exhausted, and the client reconnects.
     pub(super) async fn stream_response<A: Message>(self, call: &Call, responses: Messages<A>) -> Response {
         let end = StreamEnd::default();
-        let mut responses = end.observe(call, responses).peekable();
+        let mut responses = end.observe(call, require_leader::end_when_lost(call, responses)).peekable();
         // If no message is ready within `HEAD_WAIT`, the response headers are sent without one.
         let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await;
         end.attach(self.response(match self {
@@ -251,22 +269,63 @@ fn unreadable(why: impl ToString) -> EtcdError {
     EtcdError::plain(Code::InvalidArgument, why)
 }
 
+/// The bytes of a request that is being received or decompressed. They count against the limit on writes in flight.
+struct RequestBuffer<'a> {
+    call: &'a Call,
+    bytes: BytesMut,
+    bytes_max: usize,
+    permit: Option<WritePermit<'a>>,
+}
+
+impl<'a> RequestBuffer<'a> {
+    fn new(call: &'a Call, bytes_max: usize) -> RequestBuffer<'a> {
+        RequestBuffer { call, bytes: BytesMut::new(), bytes_max, permit: None }
+    }
+
+    /// Appends `more`, or fails if the request becomes too large or the node is overloaded.
+    fn append(&mut self, more: &[u8]) -> Result<(), EtcdError> {
+        match (self.bytes.len() + more.len(), &mut self.permit) {
+            (size, _) if size > self.bytes_max => return Err(EtcdError::too_large()),
+            (..=UNCOUNTED_BYTES, _) => {}
+            (size, None) => self.permit = Some(self.call.context.admit(size)?),
+            (size, Some(permit)) => permit.grow(size).map_err(Error::WritesOverloaded)?,
+        }
+        self.bytes.extend_from_slice(more);
+        Ok(())
+    }
+}
+
+/// Decompresses a gzip message, and stops as soon as the result exceeds `bytes_max`.
+async fn decompress(call: &Call, compressed: &[u8], bytes_max: usize) -> Result<Bytes, EtcdError> {
+    // The compressed bytes stay in memory until the message is decompressed.
+    let _permit =
+        (compressed.len() > UNCOUNTED_BYTES).then(|| call.context.admit(compressed.len())).transpose()?;
+    let mut decoder = MultiGzDecoder::new(compressed);
+    let mut buffer = RequestBuffer::new(call, bytes_max);
+    let mut step = vec![0; DECOMPRESS_STEP_BYTES];
+    loop {
+        let read = decoder.read(&mut step);
+        match read.map_err(|error| unreadable(format!("cannot decompress the request as gzip: {error}")))? {
+            0 => return Ok(buffer.bytes.freeze()),
+            length => buffer.append(&step[..length])?,
+        }
+        if buffer.bytes.len() >= DECOMPRESS_STEP_BYTES {
+            // This thread may also run the engine, which must not wait for a large request.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
 /// Reads a request's body, which must arrive by its deadline.
 async fn read_body(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<Bytes, EtcdError> {
     let reading = async {
-        let (mut bytes, mut permit) = (BytesMut::new(), None);
+        let mut buffer = RequestBuffer::new(call, bytes_max);
         while let Some(frame) = body.frame().await {
             let Ok(more) = frame.map_err(unreadable)?.into_data() else { continue };
             call.context.service.metrics.etcd_received_bytes.inc_by(more.len() as u64);
-            match (bytes.len() + more.len(), &mut permit) {
-                (size, _) if size > bytes_max => return Err(EtcdError::too_large()),
-                (..=UNCOUNTED_BYTES, _) => {}
-                (size, None) => permit = Some(call.context.admit(size)?),
-                (size, Some(permit)) => permit.grow(size).map_err(Error::WritesOverloaded)?,
-            }
-            bytes.extend_from_slice(&more);
+            buffer.append(&more)?;
         }
-        Ok(bytes.freeze())
+        Ok(buffer.bytes.freeze())
     };
     let read = tokio::time::timeout_at(call.context.deadline().into(), reading).await;
     read.unwrap_or_else(|_| Err(EtcdError::new(Code::Unavailable, "request timed out")))

@@ -1,10 +1,11 @@
 //! The routing table of etcd's methods, with their gRPC and JSON gateway paths, and the processing that all calls
 //! share.
 
-use super::call::{self, Call, needs_leader};
+use super::call::{self, Call};
 use super::error::EtcdError;
 use super::metrics::{self, CountedCall};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
+use super::require_leader::{self, needs_leader};
 use super::txn_size::body_bytes_max;
 use super::{auth, concurrency, health, kv, leases, maintenance, members, range, snapshot, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
@@ -327,6 +328,12 @@ impl Route {
         client: &Client,
     ) -> Result<Response, EtcdError> {
         self.service.check_origin(headers)?;
+        self.protocol.check_compression(headers)?;
+        let needs_leader = needs_leader(headers);
+        if needs_leader {
+            // Boxed so that the flag does not enlarge the future of every call.
+            Box::pin(require_leader::check(&self.service, self.path)).await?;
+        }
         let mut credentials = call::credentials(headers, client.certificate_name.as_deref());
         if !self.needs_permission {
             // A client still sends its expired token when it requests a new one. Rejecting that request would make the
@@ -338,7 +345,12 @@ impl Route {
             context.count_if_anonymous();
             context.authorize(Permission::Anything, Scope::Any).await?;
         }
-        let call = Arc::new(Call::new(context, self.port_offset, needs_leader(headers)));
-        (self.handler)(self.protocol, call, body).await
+        let call = Arc::new(Call::new(context, self.port_offset, needs_leader));
+        let response = (self.handler)(self.protocol, Arc::clone(&call), body);
+        // Other calls can have effects that `Call::has_written` does not report, such as a leadership transfer.
+        if needs_leader && matches!(self.kind, Range | Put | Delete | Txn | Lease) {
+            return Box::pin(require_leader::cancel_unless_written(&call, response)).await;
+        }
+        response.await
     }
 }

@@ -8,22 +8,27 @@
 //! watch could not be resumed after many unrelated writes. Such a watch is therefore sent unrequested progress
 //! notifications, but only when automatic compaction is about to pass its revision, and before this node ends the
 //! stream.
+//!
+//! A stream that does not require a leader stays open without a quorum. Periodic progress notifications pause, because
+//! each needs a quorum's confirmation.
 
 use super::call::Call;
 use super::error::EtcdError;
 use super::kv::{key_and_value, span};
 use super::messages::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::protocol::Messages;
-use crate::service::Error;
+use super::require_leader;
+use crate::service::{Caller, Error};
 use crate::watch::hub::STOPPING;
 use crate::watch::{
     self, ChangedWatches, Cursor, EventKind, Filter, Head, Keys, Multiplex, RegisterError, Step,
 };
+use balsa_engine::status::Phase;
 use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::{Permission, RejectReason, Span};
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Fuse, FutureExt};
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -42,6 +47,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
     let mut head = call.context.service.hub.subscribe();
     let seen = *head.borrow_and_update();
     let session = Box::new(Session {
+        leader_lost: require_leader::lost(&call).fuse(),
         call,
         requests: requests.fuse(),
         responses: VecDeque::new(),
@@ -74,6 +80,7 @@ struct Session {
     seen: Head,
     /// When all watches were last sent a progress notification to stay ahead of age-based history compaction.
     refreshed: Instant,
+    leader_lost: Fuse<BoxFuture<'static, ()>>,
     ending: Option<Ending>,
 }
 
@@ -129,6 +136,9 @@ impl Session {
         tokio::select! {
             biased;
             _ = self.head.changed() => self.follow_hub(),
+            () = &mut self.leader_lost => {
+                self.ending = Some(Ending { error: EtcdError::no_leader(), has_last_round_begun: false });
+            }
             request = self.requests.next(), if !self.requests.is_done() => {
                 if let Some(request) = request {
                     Box::pin(self.handle(request?)).await?;
@@ -145,7 +155,7 @@ impl Session {
     fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
-        if head.endings > before.endings {
+        if head.failures > before.failures || (self.call.needs_leader && head.endings > before.endings) {
             let why = if head.why == STOPPING { EtcdError::stopped() } else { EtcdError::no_leader() };
             let error = why.for_watches(self.call.needs_leader);
             self.ending = Some(Ending { error, has_last_round_begun: false });
@@ -215,13 +225,11 @@ impl Session {
                 return Ok(self.canceled(NO_WATCH, &full.to_string()));
             }
         };
-        // Read the revision linearizably: a client that has just written a key and then watches from the current
-        // revision must not receive that write.
         let call = self.call.next_request();
-        let view = call.linearizable_view(|caller| caller.check(Permission::Read, (&span).into())).await;
-        call.finish("/etcdserverpb.Watch/Watch", view.as_ref().err());
-        let newest = match view {
-            Ok(view) => view.revision(),
+        let newest = current_revision(&call, &span).await;
+        call.finish("/etcdserverpb.Watch/Watch", newest.as_ref().err());
+        let newest = match newest {
+            Ok(newest) => newest,
             Err(error) if error.is_transient() => return Err(error.for_watches(call.needs_leader)),
             Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
@@ -328,6 +336,26 @@ impl Session {
             ..self.response(id, self.call.context.view().revision())
         }
     }
+}
+
+/// Authorizes a new watch, and returns the revision after which it starts by default.
+///
+/// The read is linearizable, so that a client that has just written a key does not receive that write. Without a
+/// quorum, a stream that does not require a leader uses this node's revision, because an error would end all its
+/// watches.
+async fn current_revision(call: &Call, span: &Span) -> Result<u64, EtcdError> {
+    let context = &call.context;
+    let may_read = |caller: &Caller| caller.check(Permission::Read, span.into());
+    // A client cannot resume a watch from revision 0, which means "now".
+    let may_be_stale =
+        || !call.needs_leader && context.status().phase == Phase::Running && context.view().revision() > 0;
+    if !(context.service.is_leader_lost() && may_be_stale()) {
+        match call.linearizable_view(may_read).await {
+            Err(error) if error.code == Code::Unavailable && may_be_stale() => {}
+            view => return Ok(view?.revision()),
+        }
+    }
+    Ok(context.view_if(may_read)?.revision())
 }
 
 /// Returns the key range and the event types that a watch request selects.

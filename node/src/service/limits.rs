@@ -22,6 +22,8 @@ pub struct Limits {
     pub write_bytes_in_flight: usize,
     /// The time limit from the end of a request's headers to its response.
     pub request_timeout: Duration,
+    /// The configured election timeout, which bounds how long a request that requires a leader waits for one.
+    pub election_timeout: Duration,
     /// A request that takes at least this long is logged, and its response has a `Server-Timing` header.
     pub slow_request: Duration,
     /// The rate limit for all backups together, in bytes per second.
@@ -48,6 +50,7 @@ impl Default for Limits {
             writes_in_flight: 16_384,
             write_bytes_in_flight: 64 << 20,
             request_timeout: Duration::from_secs(5),
+            election_timeout: Duration::from_millis(500),
             slow_request: Duration::from_millis(500),
             backup_bytes_per_second: 80 << 20,
             response_bytes: 256 << 20,

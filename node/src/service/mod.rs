@@ -10,6 +10,7 @@
 //!    use.
 //! 6. `state` holds the shared state, and records each finished request in the metrics, the `audit` log and the
 //!    slow-request log. `health` has the liveness and readiness checks, and `store_size` reports the use of storage.
+//!    `leader` detects a lasting loss of the leader.
 //!
 //! Every failure is an `Error`. Limits reject requests instead of queueing them without bound.
 
@@ -24,6 +25,7 @@ mod credentials;
 mod error;
 mod health;
 mod key_hash;
+mod leader;
 mod limits;
 mod listener;
 mod local_access;

@@ -5,6 +5,7 @@
 use super::admission::WriteAdmission;
 use super::audit::{AuditLog, Entry};
 use super::error::{Error, ErrorReport};
+use super::leader::LeaderMonitor;
 use super::limits::{ConnectionLimits, Limits};
 use super::local_access::LocalAccess;
 use super::origin;
@@ -143,6 +144,7 @@ pub struct Service {
     /// A semaphore with one permit for each long read.
     pub(super) long_reads: Arc<Semaphore>,
     pub(super) backups: Backups,
+    pub(super) leader: LeaderMonitor,
     responses: ResponseBudget,
     audit: AuditLog,
     slow_log: SlowLog,
@@ -170,6 +172,7 @@ impl Service {
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             backups: Backups::new(limits.backup_bytes_per_second),
             responses: ResponseBudget::new(limits.response_bytes),
+            leader: LeaderMonitor::default(),
             audit: AuditLog::new(),
             slow_log: SlowLog::default(),
             is_stopping: AtomicBool::new(false),

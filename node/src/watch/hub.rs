@@ -3,7 +3,8 @@
 //! The thread sleeps while there are no watchers. To send progress events, it periodically runs one ReadIndex for all
 //! watchers. Once a quorum confirms it, the store has everything that was committed before, which proves that the
 //! watchers have missed nothing. If the confirmation fails, this node has lost contact with the cluster. The hub then
-//! cancels all watches, so that their clients resume on other nodes.
+//! cancels all watches, so that their clients resume on other nodes. It keeps following the store, so a watcher may
+//! ignore that cancellation (see [`Head::failures`]) and continue without a gap when the quorum returns.
 
 use crate::metrics::Metrics;
 use crate::shell::Handle;
@@ -59,6 +60,8 @@ pub struct Head {
     pub proven: u64,
     /// Number of times that the watch hub has cancelled all watches.
     pub endings: u64,
+    /// Number of those cancellations that no watch can outlast, because their cause is not a missing quorum.
+    pub failures: u64,
     /// The reason for the most recent cancellation of all watches.
     pub why: &'static str,
 }
@@ -363,8 +366,8 @@ impl Shared {
         }
     }
 
-    /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if all watches must
-    /// be cancelled.
+    /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if no watch can
+    /// continue.
     fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), &'static str> {
         match proven {
             Ok(()) => {
@@ -379,8 +382,14 @@ impl Shared {
             // An overloaded node may still be in contact with the leader, so keep the watches and retry at the next
             // interval.
             Err(ReadError::Unavailable(Unavailable::Overloaded { .. })) => Ok(()),
-            Err(ReadError::Unavailable(Unavailable::NoLeader)) => Err("this node has no leader"),
-            Err(ReadError::NotConfirmed) => Err("this node has lost contact with the cluster"),
+            Err(ReadError::Unavailable(Unavailable::NoLeader)) => {
+                self.report_no_quorum("this node has no leader");
+                Ok(())
+            }
+            Err(ReadError::NotConfirmed) => {
+                self.report_no_quorum("this node has lost contact with the cluster");
+                Ok(())
+            }
             Err(ReadError::Unavailable(Unavailable::Stopping)) => Err(STOPPING),
             Err(ReadError::Unavailable(Unavailable::Removed { .. })) => {
                 Err("this node was removed from the cluster")
@@ -388,8 +397,17 @@ impl Shared {
         }
     }
 
+    /// Cancels the watches, except those that wait for the quorum to return.
+    fn report_no_quorum(&self, why: &'static str) {
+        self.head.send_modify(|head| {
+            head.endings += 1;
+            head.why = why;
+        });
+    }
+
     fn end_all(&self, why: &'static str) {
         self.head.send_modify(|head| {
+            head.failures += 1;
             head.endings += 1;
             head.why = why;
         });

@@ -18,12 +18,12 @@ pub(crate) struct SecureServer {
 
 /// Starts a server that has a cluster key and has already applied its first log entries.
 pub(crate) async fn with_key(keys: &ClusterKeys) -> Server {
-    with_key_and_store(keys, StoreConfig::default()).await
+    with_key_and_setup(keys, Setup::default()).await
 }
 
-async fn with_key_and_store(keys: &ClusterKeys, store: StoreConfig) -> Server {
+async fn with_key_and_setup(keys: &ClusterKeys, setup: Setup) -> Server {
     let tls = ClientTls::new(keys, PeerTls::new(keys, true).unwrap()).unwrap();
-    let server = start_with(Setup { tls: Some(tls), store, ..Setup::default() }).await;
+    let server = start_with(Setup { tls: Some(tls), ..setup }).await;
     for _ in 0..3 {
         server.apply(Operation::SetFeatureLevel(SetFeatureLevel { level: 3 })).await;
     }
@@ -33,13 +33,13 @@ async fn with_key_and_store(keys: &ClusterKeys, store: StoreConfig) -> Server {
 impl SecureServer {
     /// Starts a server on which unauthenticated callers have no permissions.
     pub(crate) async fn start() -> SecureServer {
-        SecureServer::with_store(StoreConfig::default()).await
+        SecureServer::start_with(Setup::default()).await
     }
 
-    async fn with_store(store: StoreConfig) -> SecureServer {
+    pub(crate) async fn start_with(setup: Setup) -> SecureServer {
         let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
         let admin = format!("authorization: Bearer {}", jwt::admin_token(&keys, "alice").unwrap());
-        let closed = SecureServer { server: with_key_and_store(&keys, store).await, admin };
+        let closed = SecureServer { server: with_key_and_setup(&keys, setup).await, admin };
         assert_eq!(closed.as_admin("DELETE", "/v1/roles/anonymous", "").await.status, 200);
         closed
     }
@@ -388,7 +388,8 @@ async fn a_node_that_lags_catches_up_before_it_denies_a_permission() {
 
 #[tokio::test]
 async fn a_caller_gets_half_of_the_free_sessions_and_loses_them_with_its_last_token() {
-    let closed = SecureServer::with_store(StoreConfig { session_limit: 16, ..StoreConfig::default() }).await;
+    let store = StoreConfig { session_limit: 16, ..StoreConfig::default() };
+    let closed = SecureServer::start_with(Setup { store, ..Setup::default() }).await;
     let open_all = async |caller: &str| {
         let mut opened = 0;
         while closed.ask(caller, "POST", "/v1/sessions", "").await.0 == 200 {

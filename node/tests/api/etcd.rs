@@ -1,11 +1,13 @@
 //! Tests of the etcd API over gRPC and its JSON gateway. It shares keys and roles with the HTTP API.
 
 mod concurrency;
+mod encoding;
 mod grpc;
 mod large_ranges;
 mod leases;
 mod maintenance;
 mod metrics;
+mod require_leader;
 mod watches;
 
 use crate::access::SecureServer;

@@ -36,6 +36,7 @@ pub mod disk;
 pub mod disk_growth;
 pub mod etcd;
 pub mod etcd_bench;
+pub mod etcd_partition;
 pub mod etcd_same;
 pub mod fdatasync;
 pub mod leases;

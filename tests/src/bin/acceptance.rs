@@ -4,10 +4,10 @@
 use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
     backup, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs, etcd_bench,
-    etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy, k8s_failover, k8s_heal, k8s_install,
-    k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, locks, many_keys, membership,
-    nemesis, openapi, overload, released, security, seed_curl, slow_follower, soak, ttl_churn, user_input,
-    watch,
+    etcd_partition, etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy, k8s_failover,
+    k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, locks,
+    many_keys, membership, nemesis, openapi, overload, released, security, seed_curl, slow_follower, soak,
+    ttl_churn, user_input, watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
 use balsa_tests::leader_stop::StopMethod;
@@ -72,6 +72,8 @@ enum Test {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
+    /// Checks that etcd's Go client keeps its leases and gets no timeouts while a follower is partitioned. Needs root and Go.
+    EtcdPartition,
     /// Runs etcd's load generator against three Balsa nodes and three etcd nodes. Quick: shorter loads.
     EtcdBench {
         /// The number of paired runs [default: 7, quick: 1]
@@ -288,6 +290,7 @@ fn main() -> ExitCode {
             let calls = calls.unwrap_or(if quick { 10_000 } else { 100_000 });
             conclude("etcd-same", run(etcd_same::run(&etcd_same::Options { calls, seed })))
         }
+        Test::EtcdPartition => conclude("etcd-partition", run(etcd_partition::run())),
         Test::EtcdBench { rounds } => {
             let (rounds, scale) = (rounds.unwrap_or(if quick { 1 } else { 7 }), if quick { 50 } else { 100 });
             conclude("etcd-bench", run(etcd_bench::run(rounds, scale)))

@@ -2,7 +2,7 @@
 
 use crate::server::Server;
 use bytes::{BufMut, Bytes, BytesMut};
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::Request;
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{SendRequest, handshake};
@@ -53,20 +53,47 @@ pub(super) fn call<B>(name: &str, body: B) -> Request<B> {
     request.header("content-type", "application/grpc").body(body).unwrap()
 }
 
+/// Makes a unary call with the given metadata, and returns its gRPC status.
+pub(super) async fn unary(
+    server: &Server,
+    name: &str,
+    metadata: &[(&'static str, &str)],
+    body: Bytes,
+) -> String {
+    let request = with_metadata(call(name, Full::new(body)), metadata);
+    let (head, body) = connect(server).await.send_request(request).await.unwrap().into_parts();
+    let trailers = body.collect().await.unwrap().trailers().cloned();
+    trailers.unwrap_or(head.headers)["grpc-status"].to_str().unwrap().to_owned()
+}
+
+fn with_metadata<B>(mut request: Request<B>, metadata: &[(&'static str, &str)]) -> Request<B> {
+    for (name, value) in metadata {
+        request.headers_mut().insert(*name, value.parse().unwrap());
+    }
+    request
+}
+
 /// Opens a bidirectional gRPC stream. An empty `token` sends no credentials.
 pub(super) async fn open(
     server: &Server,
     name: &str,
     token: &str,
 ) -> (mpsc::UnboundedSender<Bytes>, ResponseStream) {
+    let metadata = (!token.is_empty()).then_some(("token", token));
+    open_with(server, name, metadata.as_slice()).await
+}
+
+/// Opens a bidirectional gRPC stream with the given metadata.
+pub(super) async fn open_with(
+    server: &Server,
+    name: &str,
+    metadata: &[(&'static str, &str)],
+) -> (mpsc::UnboundedSender<Bytes>, ResponseStream) {
     let (requests, mut asked) = mpsc::unbounded_channel();
     let body = StreamBody::new(futures_util::stream::poll_fn(move |context| {
         asked.poll_recv(context).map(|frame| frame.map(|frame| Ok::<_, Infallible>(Frame::data(frame))))
     }));
-    let mut request = call(name, body);
-    if !token.is_empty() {
-        request.headers_mut().insert("token", token.parse().unwrap());
-    }
+    let request = with_metadata(call(name, body), metadata);
     let response = connect(server).await.send_request(request).await.unwrap();
     assert_eq!(response.headers()["content-type"], "application/grpc");
     (requests, ResponseStream::new(response.into_body()))

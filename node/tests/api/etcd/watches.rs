@@ -4,7 +4,7 @@ use super::grpc::{Id, KeyValue, ResponseStream, framed, open};
 use super::{ask, text};
 use crate::access::SecureServer;
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
-use balsa_engine::request::Unavailable;
+use balsa_engine::request::{ReadError, Unavailable};
 use balsa_node::service::Limits;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, new_key};
 use bytes::Bytes;
@@ -239,7 +239,6 @@ async fn an_unavailable_node_fails_watches_with_a_retryable_error() {
     };
     server.set_mode(EngineMode::FailsReads(Unavailable::NoLeader.into()));
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: no leader");
-    assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
     server.set_mode(EngineMode::FailsReads(Unavailable::Overloaded { what: "queue" }.into()));
     assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
     server.set_mode(EngineMode::Works);
@@ -314,4 +313,70 @@ async fn a_stopping_node_sends_progress_only_to_watches_that_are_behind() {
     let said = watches.next().await;
     assert_eq!((said.watch_id, said.revision(), said.events.len()), (1, 4, 0));
     assert_eq!(watches.answers.end().await, "14");
+}
+
+#[tokio::test]
+async fn a_watch_outlasts_a_missing_quorum_but_not_the_removal_of_its_node() {
+    for outage in [Unavailable::NoLeader.into(), ReadError::NotConfirmed] {
+        let mut setup = Setup::default();
+        setup.watches.progress_interval = Duration::from_millis(10);
+        let server = start_with(setup).await;
+        let mut watches = Watches::open(&server).await;
+        watches.create("a", "", 0);
+        assert!(watches.next().await.created);
+        server.set_mode(EngineMode::FailsReads(outage));
+        let taken = server.taken();
+        eventually("several confirmations have failed", || server.taken() >= taken + 5).await;
+        // A watch that is created during the outage must not end the stream either.
+        watches.create("b", "", 0);
+        assert!(watches.next().await.created);
+        server.set_mode(EngineMode::Works);
+        for (id, key, revision) in [(0, "/a", 2), (1, "/b", 3)] {
+            server.put(key, "1").await;
+            let response = watches.next().await;
+            assert_eq!((response.watch_id, response.revision(), response.events.len()), (id, revision, 1));
+        }
+        server.set_mode(EngineMode::FailsReads(Unavailable::Removed { ask: String::new() }.into()));
+        assert_eq!(watches.next().await.revision(), 3, "the last progress notification");
+        assert_eq!(watches.answers.end().await, "14");
+    }
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_watch_gets_no_periodic_progress() {
+    let mut setup = Setup::default();
+    setup.watches.progress_interval = Duration::from_millis(10);
+    let server = start_with(setup).await;
+    server.put("/a", "1").await;
+    server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
+    let create = json!({"create_request": {"key": text("a"), "progress_notify": true}});
+    let removing = async {
+        let taken = server.taken();
+        eventually("several confirmations have failed", || server.taken() >= taken + 10).await;
+        server.set_mode(EngineMode::FailsReads(Unavailable::Removed { ask: String::new() }.into()));
+    };
+    let response = tokio::join!(server.in_time(ask(&server, &[], "watch", create)), removing).0;
+    let lines: Vec<&str> = response.text().lines().collect();
+    assert!(lines.len() == 2 && lines[1].contains("server stopped"), "{lines:?}");
+}
+
+#[tokio::test]
+async fn a_watch_that_outlasted_a_missing_quorum_is_canceled_when_its_permission_is_revoked() {
+    let mut setup = Setup::default();
+    setup.watches.progress_interval = Duration::from_millis(10);
+    let closed = SecureServer::start_with(setup).await;
+    let caller = closed.caller("web", json!([{"prefix": "a", "can": ["read"]}])).await;
+    closed.as_admin("PUT", "/a", r#"{"value":1}"#).await;
+    let (server, headers) = (&closed.server, [&caller[..]]);
+    server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
+    let create = json!({"create_request": {"key": text("a")}});
+    let revoking = async {
+        let taken = server.taken();
+        eventually("several confirmations have failed", || server.taken() >= taken + 10).await;
+        server.set_mode(EngineMode::Works);
+        assert_eq!(closed.as_admin("DELETE", "/v1/roles/of-web", "").await.status, 200);
+    };
+    let response = tokio::join!(server.in_time(ask(server, &headers, "watch", create)), revoking).0;
+    let lines: Vec<&str> = response.text().lines().collect();
+    assert!(lines.len() == 2 && lines[1].contains("permission denied"), "{lines:?}");
 }

@@ -1,0 +1,63 @@
+//! Detection of a lasting loss of the leader, as opposed to an ordinary election.
+
+use super::state::Service;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+
+/// Interval at which the monitor reads the engine's status.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// The number of election timeouts without a leader after which the leader counts as lost.
+const ELECTION_TIMEOUTS_MAX: u32 = 3;
+
+/// The state that [`Service::monitor_leader`] publishes.
+#[derive(Default)]
+pub(super) struct LeaderMonitor {
+    is_lost: watch::Sender<bool>,
+    /// Notified after each check.
+    checked: Notify,
+}
+
+impl Service {
+    /// Tracks how long this node has had no leader. Never returns, and must run for the leader to count as lost.
+    pub(crate) async fn monitor_leader(&self) {
+        let limit = ELECTION_TIMEOUTS_MAX * self.limits.election_timeout;
+        let (mut leaderless_since, mut leader_changes) = (None, 0);
+        loop {
+            let status = self.handle.status();
+            if status.leader.is_some() || status.leader_changes != leader_changes {
+                (leaderless_since, leader_changes) = (None, status.leader_changes);
+            }
+            // Receivers are woken only while the leader is lost, so open streams cost nothing in a healthy cluster.
+            self.leader.is_lost.send_if_modified(|is_lost| {
+                *is_lost = status.leader.is_none()
+                    && leaderless_since.get_or_insert_with(Instant::now).elapsed() >= limit;
+                *is_lost
+            });
+            self.leader.checked.notify_waiters();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether this node knows a leader.
+    pub(crate) fn has_leader(&self) -> bool {
+        self.handle.status().leader.is_some()
+    }
+
+    /// Returns whether this node has had no leader for three election timeouts.
+    pub(crate) fn is_leader_lost(&self) -> bool {
+        *self.leader.is_lost.borrow() && !self.has_leader()
+    }
+
+    /// Waits until this node has had no leader for three election timeouts.
+    pub(crate) async fn leader_lost(&self) {
+        // The sender lives as long as `self`, so waiting cannot fail.
+        let _ = self.leader.is_lost.subscribe().wait_for(|is_lost| *is_lost && !self.has_leader()).await;
+    }
+
+    /// Waits until this node knows a leader, or has had none for three election timeouts.
+    pub(crate) async fn wait_for_election(&self) {
+        while !self.has_leader() && !self.is_leader_lost() && !self.is_stopping() {
+            self.leader.checked.notified().await;
+        }
+    }
+}
