@@ -3,20 +3,18 @@
 
 use super::error::CliError;
 use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Runs `balsa-node restore` with these arguments, and returns its exit code.
+/// Replaces this process with `balsa-node restore`, so that signals reach the restore. Returns only if that fails.
 pub(super) fn run(arguments: &[OsString]) -> Result<u8, CliError> {
     let binary = node_binary();
-    let status = Command::new(&binary).arg("restore").args(arguments).status();
-    let status = status.map_err(|error| {
-        let binary = binary.display();
-        CliError::Usage(format!(
-            "cannot run {binary}, which must be in the same directory as `balsa` or on the PATH: {error}"
-        ))
-    })?;
-    Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(super::EXIT_NOT_APPLIED))
+    let error = Command::new(&binary).arg("restore").args(arguments).exec();
+    let binary = binary.display();
+    Err(CliError::Usage(format!(
+        "cannot run {binary}, which must be in the same directory as `balsa` or on the PATH: {error}"
+    )))
 }
 
 /// Locates the `balsa-node` binary: next to this executable, or else on the `PATH`.
