@@ -95,11 +95,14 @@ pub(super) async fn leader(call: Arc<Call>, request: LeaderRequest) -> Result<Le
 }
 
 /// Handles etcd's `Observe`, which streams the current leader, each value that it proclaims, and its successors.
-pub(super) fn observe(call: Arc<Call>, requests: Messages<LeaderRequest>) -> Messages<LeaderResponse> {
-    let responses = Observer::start(call, requests).map_ok(|observer| {
+pub(super) async fn observe(
+    call: Arc<Call>,
+    request: LeaderRequest,
+) -> Result<Messages<LeaderResponse>, EtcdError> {
+    let responses = Observer::start(call, request).map_ok(|observer| {
         stream::try_unfold(observer, |mut observer| async { Ok(Some((observer.next().await?, observer))) })
     });
-    responses.try_flatten_stream().map_err(service_error).boxed()
+    Ok(responses.try_flatten_stream().map_err(service_error).boxed())
 }
 
 /// The state of an `Observe` stream.
@@ -114,10 +117,8 @@ struct Observer {
 }
 
 impl Observer {
-    async fn start(call: Arc<Call>, mut requests: Messages<LeaderRequest>) -> Result<Observer, EtcdError> {
-        let request = tokio::time::timeout_at(call.context.deadline().into(), requests.try_next()).await;
-        let request = request.map_err(|_| EtcdError::new(Code::Unavailable, "request timed out"))??;
-        let queue = Queue::new(&request.unwrap_or_default().name);
+    async fn start(call: Arc<Call>, request: LeaderRequest) -> Result<Observer, EtcdError> {
+        let queue = Queue::new(&request.name);
         let revision = call.linearizable_view(|caller| queue.check_read(caller)).await?.revision();
         let keys = Keys::Prefix(queue.prefix().clone());
         let watch = KeyWatch::new(&call, Filter { keys, puts: true, deletes: true, prev: false }, revision)?;

@@ -127,7 +127,7 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .unary(Other, "/v3electionpb.Election/Campaign /v3/election/campaign", concurrency::campaign)
         .unary(Other, "/v3electionpb.Election/Proclaim /v3/election/proclaim", concurrency::proclaim)
         .unary(Other, "/v3electionpb.Election/Leader /v3/election/leader", concurrency::leader)
-        .stream(Other, "/v3electionpb.Election/Observe /v3/election/observe", concurrency::observe)
+        .server_stream(Other, "/v3electionpb.Election/Observe /v3/election/observe", concurrency::observe)
         .unary(Other, "/v3electionpb.Election/Resign /v3/election/resign", concurrency::resign)
         .public()
         .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", auth::authenticate)

@@ -245,6 +245,7 @@ async fn a_stopping_node_ends_waiters_and_observers() {
     let waiter = lock(&server, 2).await;
     let (requests, mut leaders) = open(&server, "v3electionpb.Election/Observe", "").await;
     requests.send(framed(&Named { name: "job".to_owned(), lease: 0 })).unwrap();
+    drop(requests);
     assert_eq!(leaders.next::<LeaderResponse>().await.kv.key, key(1));
     server.stop();
     expect_error(&waiter.await.unwrap(), 14, "etcdserver: server stopped");
