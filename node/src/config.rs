@@ -172,7 +172,7 @@ settings! {
         /// Address that other nodes use to reach this node. Default: the peer listen address
         peer_advertise: String, "BALSA_PEER_ADVERTISE", "HOST:PORT";
         /// Initial members of a new cluster, as comma-separated SLOT=HOST:PORT pairs with their peer addresses. Pass
-        /// the same list to every initial member
+        /// the same list to every initial member. Optional if the data directory already belongs to a cluster
         initial_peers: InitialPeers, "BALSA_INITIAL_PEERS", "SLOT=HOST:PORT,...";
         /// Client URL of any member of an existing cluster to join. Use instead of --initial-peers
         join: String, "BALSA_JOIN", "URL";

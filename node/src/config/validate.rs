@@ -4,6 +4,7 @@
 //! allowed values.
 
 use super::{Config, ConfigError};
+use crate::data_dir::identity;
 use crate::roles;
 use crate::service::{Limits, TXN_BYTES_MAX};
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
@@ -125,6 +126,8 @@ impl Config {
             (Some(_), Some(url)) => {
                 require(false, "join", url, || "initial_peers is set too; use only one of them".into())
             }
+            // A data directory that has an identity, such as a restored one, needs no instructions for bootstrap.
+            (None, None) if self.data.join(identity::FILE).exists() => Ok(()),
             (None, None) => require(false, "initial_peers", "not set", || {
                 format!(
                     "name the nodes that form the new cluster ({}={} for a single node), or set join",
