@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::thread::UnshareFlags;
 use std::ffi::CString;
-use std::fs::{File, remove_file};
+use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -55,8 +55,9 @@ impl SmallDisk {
         ballast.set_len((written - pages_left * PAGE_BYTES) as u64).unwrap();
     }
 
+    /// Frees the ballast's space by truncating it. Deleting frees it only once the file's last reference is gone.
     fn empty(&self) {
-        remove_file(self.ballast()).unwrap();
+        File::create(self.ballast()).unwrap();
     }
 
     fn open(&self, name: &str) -> DiskRows {
