@@ -1,6 +1,6 @@
 //! Tests of etcd's Lock and Election services.
 
-use super::grpc::{KeyValue, call, connect, framed, open};
+use super::grpc::{KeyValue, call, connect, framed, server_stream};
 use super::{ask, text};
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
@@ -243,9 +243,8 @@ async fn waiters_count_against_the_limit_on_watchers() {
 async fn a_stopping_node_ends_waiters_and_observers() {
     let mut server = locked(Setup::default()).await;
     let waiter = lock(&server, 2).await;
-    let (requests, mut leaders) = open(&server, "v3electionpb.Election/Observe", "").await;
-    requests.send(framed(&Named { name: "job".to_owned(), lease: 0 })).unwrap();
-    drop(requests);
+    let election = Named { name: "job".to_owned(), lease: 0 };
+    let mut leaders = server_stream(&server, "v3electionpb.Election/Observe", &election).await;
     assert_eq!(leaders.next::<LeaderResponse>().await.kv.key, key(1));
     server.stop();
     expect_error(&waiter.await.unwrap(), 14, "etcdserver: server stopped");
@@ -303,9 +302,8 @@ async fn each_call_needs_the_permissions_of_its_reads_and_writes() {
 async fn observe_streams_every_value_of_each_leader() {
     let server = start().await;
     grant(&server, &[], 1..=2).await;
-    let (requests, mut leaders) = open(&server, "v3electionpb.Election/Observe", "").await;
-    requests.send(framed(&Named { name: "job".to_owned(), lease: 0 })).unwrap();
-    drop(requests);
+    let election = Named { name: "job".to_owned(), lease: 0 };
+    let mut leaders = server_stream(&server, "v3electionpb.Election/Observe", &election).await;
     expect_watchers(&server, 1).await;
     let won: Value = ask(&server, &[], "election/campaign", request(1)).await.json();
     assert_eq!(leaders.next::<LeaderResponse>().await.kv, KeyValue { key: key(1), revision: 2 });

@@ -73,6 +73,12 @@ fn with_metadata<B>(mut request: Request<B>, metadata: &[(&'static str, &str)]) 
     request
 }
 
+/// Calls a method that has one request and a stream of responses.
+pub(super) async fn server_stream(server: &Server, name: &str, request: &impl Message) -> ResponseStream {
+    let request = call(name, Full::new(framed(request)));
+    ResponseStream::new(connect(server).await.send_request(request).await.unwrap().into_body())
+}
+
 /// Opens a bidirectional gRPC stream. An empty `token` sends no credentials.
 pub(super) async fn open(
     server: &Server,

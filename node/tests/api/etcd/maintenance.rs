@@ -1,13 +1,12 @@
 //! Tests of etcd's Maintenance and Cluster services.
 
-use super::grpc::{ResponseStream, call, connect, framed};
+use super::grpc::{ResponseStream, server_stream};
 use super::{ask, text};
 use crate::access::SecureServer;
 use crate::server::{Server, Setup, start, start_with};
 use balsa_engine::status::EtcdAddress;
 use balsa_node::service::Limits;
 use balsa_wire::backup::Reader;
-use http_body_util::Full;
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -26,8 +25,7 @@ async fn succeed(server: &Server, path: &str, body: Value) -> Value {
 }
 
 async fn open_snapshot(server: &Server) -> ResponseStream {
-    let request = call("Maintenance/Snapshot", Full::new(framed(&())));
-    ResponseStream::new(connect(server).await.send_request(request).await.unwrap().into_body())
+    server_stream(server, "Maintenance/Snapshot", &()).await
 }
 
 fn large_value(letter: &str) -> String {
