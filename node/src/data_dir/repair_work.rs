@@ -67,6 +67,9 @@ impl ScratchDir {
             name.strip_prefix(SCRATCH).is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
         };
         let mut found = Vec::new();
+        if !data.exists() {
+            return Ok(found);
+        }
         for entry in fs::read_dir(data)? {
             let entry = entry?;
             if entry.file_name().to_str().is_some_and(is_scratch) {
