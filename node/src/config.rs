@@ -28,7 +28,6 @@ mod tests;
 mod validate;
 mod value;
 
-pub(crate) use etcd_address::with_port_offset;
 pub use value::{parser, without_empty_variables};
 
 /// The arguments of `serve`.

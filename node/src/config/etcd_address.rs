@@ -1,6 +1,7 @@
 //! The advertised address of the etcd API.
 
 use super::Config;
+use crate::etcd::with_port_offset;
 use balsa_engine::status::EtcdAddress;
 
 impl Config {
@@ -22,13 +23,6 @@ impl Config {
         };
         address.map_or(EtcdAddress::Unknown, EtcdAddress::At)
     }
-}
-
-/// Adds `offset` to the port of `HOST:PORT`. Returns `None` if the result is not a valid port.
-pub(crate) fn with_port_offset(address: &str, offset: i32) -> Option<String> {
-    let (host, port) = address.rsplit_once(':')?;
-    let port = u16::try_from(i32::from(port.parse::<u16>().ok()?) + offset).ok()?;
-    (port != 0).then(|| format!("{host}:{port}"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 use super::call::Call;
 use super::error::EtcdError;
 use super::messages::{Member, MemberListRequest, MemberListResponse};
-use crate::config::with_port_offset;
 use balsa_engine::status::{EtcdAddress, MemberStatus};
 use std::sync::Arc;
 
@@ -51,4 +50,11 @@ fn etcd_address(member: &MemberStatus, members: &[MemberStatus], port_offset: i3
         EtcdAddress::Disabled => None,
         EtcdAddress::Unknown => inferred(member).filter(|_| members.iter().all(is_inferable)),
     }
+}
+
+/// Adds `offset` to the port of `HOST:PORT`. Returns `None` if the result is not a valid port.
+pub(crate) fn with_port_offset(address: &str, offset: i32) -> Option<String> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port = u16::try_from(i32::from(port.parse::<u16>().ok()?) + offset).ok()?;
+    (port != 0).then(|| format!("{host}:{port}"))
 }

@@ -40,3 +40,4 @@ mod watch;
 
 pub use connection::serve;
 pub(crate) use leases::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
+pub(crate) use members::with_port_offset;

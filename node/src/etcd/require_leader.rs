@@ -7,10 +7,9 @@
 
 use super::call::Call;
 use super::error::EtcdError;
-use super::protocol::Messages;
 use crate::service::Service;
 use futures_util::future::{BoxFuture, FutureExt, pending};
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use hyper::header::HeaderMap;
 use std::sync::Arc;
 use std::task::Poll;
@@ -70,7 +69,10 @@ pub(super) fn lost(call: &Call) -> BoxFuture<'static, ()> {
 }
 
 /// Ends a stream that requires a leader when the leader is lost. Responses that are ready are sent first.
-pub(super) fn end_when_lost<M: 'static>(call: &Call, mut responses: Messages<M>) -> Messages<M> {
+pub(super) fn end_when_lost<M: 'static>(
+    call: &Call,
+    mut responses: BoxStream<'static, Result<M, EtcdError>>,
+) -> BoxStream<'static, Result<M, EtcdError>> {
     if !call.needs_leader {
         return responses;
     }
