@@ -6,7 +6,6 @@
 //! If standard error is a regular file, lines are written directly. Otherwise its reader may stall, so lines go through
 //! a bounded queue.
 
-mod authority;
 mod queue;
 
 use crate::config::{Config, LogFormat};
@@ -19,7 +18,6 @@ use std::sync::OnceLock;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::prelude::*;
 
 /// The queue for log lines, which is created only if writing to standard error may block.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
@@ -36,16 +34,15 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
         start_queue().map_err(|error| anyhow!("cannot start the thread that writes the log: {error}"))?;
     }
     let is_journal = matches!(config.log_format, LogFormat::Text) && goes_to_journal();
-    let lines = tracing_subscriber::fmt::layer().with_target(false);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
     // Disable the subscriber's internal errors, which it would print to standard error directly, where writing may
     // block or fail.
-    let lines = lines.log_internal_errors(false).with_writer(Lines { is_journal });
-    let lines = match config.log_format {
-        LogFormat::Text if is_journal => lines.with_ansi(false).without_time().with_level(false).boxed(),
-        LogFormat::Text => lines.with_ansi(false).boxed(),
-        LogFormat::Json => lines.json().boxed(),
-    };
-    tracing_subscriber::registry().with(lines.with_filter(filter)).with(authority::layer()).init();
+    let builder = builder.log_internal_errors(false).with_writer(Lines { is_journal });
+    match config.log_format {
+        LogFormat::Text if is_journal => builder.with_ansi(false).without_time().with_level(false).init(),
+        LogFormat::Text => builder.with_ansi(false).init(),
+        LogFormat::Json => builder.json().init(),
+    }
     Ok(())
 }
 

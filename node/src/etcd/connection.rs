@@ -1,6 +1,7 @@
 //! Client connections of the etcd API: HTTP/2 for gRPC and HTTP/1.1 for the JSON gateway, both with or without TLS on
 //! the same port.
 
+use super::authority::{AuthorityFilter, FRAME_BYTES_MAX};
 use super::delayed_acks::DelayedAcks;
 use super::router::{Client, Router, router};
 use crate::service::{
@@ -61,6 +62,8 @@ pub async fn serve(
         .http2()
         .timer(TokioTimer::new())
         .auto_date_header(false)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_header_list_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(RESETS_MAX)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -147,7 +150,8 @@ impl ConnectionHandler for EtcdApi {
             is_http2.notified().await;
             let _ = leaving.wait_for(|state| *state >= ListenerState::Leaving).await;
         };
-        let mut http = pin!(self.builder.serve_connection(TokioIo::new(DelayedAcks::new(stream)), service));
+        let stream = TokioIo::new(DelayedAcks::new(AuthorityFilter::new(stream)));
+        let mut http = pin!(self.builder.serve_connection(stream, service));
         tokio::select! {
             _ = http.as_mut() => return,
             () = certificate_expired, if is_certified => return,
@@ -166,7 +170,8 @@ impl ConnectionHandler for EtcdApi {
             let router = Arc::clone(&self.router);
             async move { router.reject(request).await }
         });
-        let mut http = pin!(self.builder.serve_connection(TokioIo::new(stream), service));
+        let mut http =
+            pin!(self.builder.serve_connection(TokioIo::new(AuthorityFilter::new(stream)), service));
         tokio::select! {
             _ = http.as_mut() => return,
             () = has_request.notified() => {}

@@ -2,7 +2,7 @@
 //! and roles as the HTTP API.
 //!
 //! In reading order:
-//! - `connection`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
+//! - `connection`, `authority`, `delayed_acks`: HTTP/2 and HTTP/1.1 connections.
 //! - `router`: the table of methods. `protocol`: the encoding for gRPC and for the JSON gateway.
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
 //! - `require_leader`: calls that fail fast on a member without a leader.
@@ -15,6 +15,7 @@
 //! A revision that is too high would make clients' caches stale without any error.
 
 mod auth;
+mod authority;
 mod call;
 mod concurrency;
 mod connection;

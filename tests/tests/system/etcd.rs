@@ -195,34 +195,19 @@ async fn a_snapshot_is_audited_and_restores_from_a_file_or_a_pipe_unless_it_is_d
     Ok(())
 }
 
-/// The warning depends on the text of a debug event in the h2 crate, so this test fails if h2 changes that event.
 #[tokio::test]
-async fn an_invalid_authority_is_logged_once() -> Outcome<()> {
-    const RST_STREAM: u8 = 3;
-    let mut cluster = Cluster::start(1, &["--etcd-listen", OWN_ADDRESS]).await?;
+async fn a_request_with_an_invalid_authority_is_served() -> Outcome<()> {
+    let cluster = Cluster::start(1, &["--etcd-listen", OWN_ADDRESS]).await?;
     let mut stream = TcpStream::connect(cluster.argument(0, "--etcd-listen")?).await.context("connect")?;
-    stream
-        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
-        .await
-        .context("send the preface")?;
-    // The HPACK encoding of `POST`, `http` and `/`, followed by the authority that etcd's Go client 3.5.0 sends.
-    let authority = b"#initially=[127.0.0.1:2379]";
-    let fields = [&[0x83, 0x86, 0x84, 0x01, authority.len() as u8][..], authority].concat();
-    for id in [1, 3, 5] {
-        let headers = [&[0, 0, fields.len() as u8, 1, 5, 0, 0, 0, id][..], &fields].concat();
-        stream.write_all(&headers).await.context("send a request")?;
-        let (mut received, reset) = (Vec::new(), [0, 0, 4, RST_STREAM, 0, 0, 0, 0, id]);
-        while !received.ends_with(&reset) {
-            let byte = tokio::time::timeout(WAIT_TIMEOUT, stream.read_u8()).await;
-            received.push(byte.context("wait for the reset")?.context("read the reset")?);
-        }
+    // The HPACK encoding of `GET`, `http` and `/version`, followed by the authority that etcd's Go client 3.5.0 sends.
+    let fields = b"\x82\x86\x04\x08/version\x01\x1b#initially=[127.0.0.1:2379]";
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let request = [&preface[..], &[0, 0, fields.len() as u8, 1, 5, 0, 0, 0, 1], fields].concat();
+    stream.write_all(&request).await.context("send a request")?;
+    let mut received = Vec::new();
+    while !received.ends_with(b"etcdserver") {
+        let byte = tokio::time::timeout(WAIT_TIMEOUT, stream.read_u8()).await;
+        received.push(byte.context("wait for the response")?.context("read the response")?);
     }
-    let is_warning =
-        |line: &&str| ["WARN", ":authority", "#initially"].iter().all(|part| line.contains(part));
-    let warnings = eventually("the warning", WAIT_TIMEOUT, async || {
-        let count = cluster.process(0).log().lines().filter(is_warning).count();
-        Ok((count > 0).then_some(count))
-    });
-    assert_eq!(warnings.await?, 1);
     Ok(())
 }
