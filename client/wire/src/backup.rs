@@ -16,8 +16,8 @@
 //!
 //! This module does no I/O: the caller reads and writes the bytes.
 
-use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::fmt;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -158,27 +158,15 @@ impl Writer {
 
 /// Computes the ending that `etcdctl snapshot save` requires: zeros up to a multiple of 512 bytes, and then the SHA-256
 /// of everything before the digest.
-#[derive(Clone)]
+#[derive(Clone, Default, Debug)]
 pub struct Trailer {
-    sha256: digest::Context,
+    sha256: Sha256,
     bytes: u64,
-}
-
-impl Default for Trailer {
-    fn default() -> Trailer {
-        Trailer { sha256: digest::Context::new(&SHA256), bytes: 0 }
-    }
-}
-
-impl fmt::Debug for Trailer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trailer").field("bytes", &self.bytes).finish_non_exhaustive()
-    }
 }
 
 impl Trailer {
     /// The length of a trailer without padding, in bytes.
-    pub const BYTES_MIN: usize = SHA256_OUTPUT_LEN;
+    pub const BYTES_MIN: usize = 32;
 
     /// Adds the next bytes of the backup.
     pub fn update(&mut self, bytes: &[u8]) {
@@ -190,7 +178,7 @@ impl Trailer {
     pub fn finish(mut self) -> Vec<u8> {
         let mut trailer = vec![0; self.padding_bytes()];
         self.sha256.update(&trailer);
-        trailer.extend_from_slice(self.sha256.finish().as_ref());
+        trailer.extend_from_slice(self.sha256.finalize().as_slice());
         trailer
     }
 
@@ -579,7 +567,7 @@ mod tests {
             let bytes = backup_with_trailer(&[&chunk]);
             let (padded, sha256) = bytes.split_at(bytes.len() - 32);
             assert_eq!(padded.len() % 512, 0, "{length}");
-            assert_eq!(sha256, digest::digest(&SHA256, padded).as_ref(), "{length}");
+            assert_eq!(sha256, Sha256::digest(padded).as_slice(), "{length}");
             assert_eq!(read(&bytes, length), Ok(read(&backup(&[&chunk]), 64).unwrap()), "{length}");
         }
     }
