@@ -46,14 +46,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
             let Some(rewriter) = &mut this.rewriter else {
                 return Pin::new(&mut this.stream).poll_read(cx, buffer);
             };
-            let mut bytes = [0; 4096];
-            let mut received = ReadBuf::new(&mut bytes);
-            ready!(Pin::new(&mut this.stream).poll_read(cx, &mut received))?;
-            if received.filled().is_empty() {
-                return Poll::Ready(Ok(()));
-            }
-            if rewriter.push(received.filled(), &mut this.output)? == Verdict::Unchanged {
+            if rewriter.advance(&mut this.output)? == Verdict::Unchanged {
                 this.rewriter = None;
+            } else if this.output.is_empty() {
+                let mut bytes = [0; 4096];
+                let mut received = ReadBuf::new(&mut bytes);
+                ready!(Pin::new(&mut this.stream).poll_read(cx, &mut received))?;
+                if received.filled().is_empty() {
+                    return Poll::Ready(Ok(()));
+                }
+                rewriter.input.extend_from_slice(received.filled());
             }
         }
         buffer.put_slice(&this.output.split_to(this.output.len().min(buffer.remaining())));
@@ -97,7 +99,7 @@ enum Verdict {
 /// The state of a connection whose header blocks are being inspected or rewritten.
 #[derive(Default)]
 struct Rewriter {
-    /// Received bytes that do not form a complete frame yet.
+    /// Received bytes that have not been processed yet.
     input: BytesMut,
     has_preface: bool,
     /// The frames of the first header block as they arrived, until that block is complete.
@@ -108,9 +110,9 @@ struct Rewriter {
 }
 
 impl Rewriter {
-    /// Processes received bytes, and appends those that the server can read to `output`.
-    fn push(&mut self, bytes: &[u8], output: &mut BytesMut) -> io::Result<Verdict> {
-        self.input.extend_from_slice(bytes);
+    /// Processes the input until `output` has bytes for the server. It stops there, because a few bytes of HPACK can
+    /// expand to a whole frame.
+    fn advance(&mut self, output: &mut BytesMut) -> io::Result<Verdict> {
         match self.process(output) {
             Err(error) if self.is_rewriting => Err(error),
             Ok(Verdict::Continue) => Ok(Verdict::Continue),
@@ -135,7 +137,9 @@ impl Rewriter {
             self.has_preface = true;
             output.extend_from_slice(&self.input.split_to(PREFACE.len()));
         }
-        while let Some(frame) = self.next_frame()? {
+        while output.is_empty()
+            && let Some(frame) = self.next_frame()?
+        {
             if !matches!(Head::parse(&frame).kind(), Kind::Headers | Kind::Continuation) {
                 output.extend_from_slice(&frame);
                 continue;

@@ -15,6 +15,8 @@ use tonic::Code;
 pub(super) struct KeyWatch {
     registration: Registration,
     cursor: Cursor,
+    /// The hub's count of failures when the watch started. A later failure, such as this node's removal, ends the watch.
+    failures: u64,
 }
 
 /// The reason why [`KeyWatch::next`] returned.
@@ -28,11 +30,15 @@ pub(super) enum Wakeup {
 impl KeyWatch {
     /// Starts to watch the changes after the revision `after`.
     pub(super) fn new(call: &Call, filter: Filter, after: u64) -> Result<KeyWatch, EtcdError> {
-        let registration = call.context.service.hub.register(filter).map_err(|error| match error {
+        let mut registration = call.context.service.hub.register(filter).map_err(|error| match error {
             RegisterError::Closed => EtcdError::stopped(),
             full => EtcdError { code: Code::ResourceExhausted, ..Error::from(full).into() },
         })?;
-        Ok(KeyWatch { cursor: registration.cursor(after), registration })
+        Ok(KeyWatch {
+            cursor: registration.cursor(after),
+            failures: registration.head().failures,
+            registration,
+        })
     }
 
     /// Skips the changes up to and including `revision`.
@@ -40,7 +46,7 @@ impl KeyWatch {
         self.cursor = self.registration.cursor(revision);
     }
 
-    /// Waits for the next change. Fails if the node stops, or the caller no longer passes the permission check `may`.
+    /// Waits for the next change. Fails if the node stops or is removed, or the caller no longer passes the permission check `may`.
     pub(super) async fn next(
         &mut self,
         call: &Call,
@@ -53,7 +59,7 @@ impl KeyWatch {
             let next = self.registration.next(&mut self.cursor, &head);
             // Authorize after taking the events, so that none is newer than the roles that allow it.
             let view = authorized_view(call, &may)?;
-            if service.is_stopping() {
+            if service.is_stopping() || head.failures > self.failures {
                 return Err(EtcdError::stopped());
             }
             match next {

@@ -14,7 +14,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
-use flate2::bufread::MultiGzDecoder;
+use flate2::write::MultiGzDecoder;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -23,7 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
 use std::convert::Infallible;
-use std::io::Read;
+use std::io::Write;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,8 @@ const UNCOUNTED_BYTES: usize = 4 << 10;
 /// The largest request on a stream or from an unauthenticated client: enough for two keys, or a token.
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// The number of bytes of a compressed request that are decompressed before other tasks get to run.
-const DECOMPRESS_STEP_BYTES: usize = 32 << 10;
+/// They expand to at most 1 MiB.
+const DECOMPRESS_STEP_BYTES: usize = 1 << 10;
 /// The length of gRPC's message prefix: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
 /// How long the HTTP headers of a streaming response wait for the first message, so that headers and message travel in
@@ -97,30 +98,34 @@ impl Protocol {
     }
 
     /// Reads and decodes the request of a unary call.
+    ///
+    /// A large decompressed request comes with a permit, which the caller must hold for as long as the request. Otherwise a
+    /// client could occupy a thousand times more memory than it sends.
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
         body: Incoming,
         bytes_max: usize,
-    ) -> Result<Q, EtcdError> {
+    ) -> Result<(Q, Option<WritePermit<'_>>), EtcdError> {
         let bytes = read_body(call, body, bytes_max).await?;
         if self == Protocol::Gateway {
             txn_size::check_json(&bytes, call.context.limits())?;
-            return json::read(&bytes).map_err(unreadable);
+            return Ok((json::read(&bytes).map_err(unreadable)?, None));
         }
-        let message = match bytes.split_first_chunk::<PREFIX_BYTES>() {
+        let (message, permit) = match bytes.split_first_chunk::<PREFIX_BYTES>() {
             Some(([0, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
-                bytes.slice(PREFIX_BYTES..)
+                (bytes.slice(PREFIX_BYTES..), None)
             }
             Some(([1, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
-                Box::pin(decompress(call, rest, bytes_max)).await?
+                let buffer = Box::pin(decompress(call, rest, bytes_max)).await?;
+                (buffer.bytes.freeze(), buffer.permit)
             }
             _ => return Err(unreadable("the request is not a single gRPC message")),
         };
         if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() {
             txn_size::check_encoded(&message, call.context.limits())?;
         }
-        Q::decode(message).map_err(unreadable)
+        Ok((Q::decode(message).map_err(unreadable)?, permit))
     }
 
     /// Reads the requests of a streaming call. With the JSON gateway, all requests arrive at once.
@@ -296,24 +301,27 @@ impl<'a> RequestBuffer<'a> {
 }
 
 /// Decompresses a gzip message, and stops as soon as the result exceeds `bytes_max`.
-async fn decompress(call: &Call, compressed: &[u8], bytes_max: usize) -> Result<Bytes, EtcdError> {
+async fn decompress<'a>(
+    call: &'a Call,
+    compressed: &[u8],
+    bytes_max: usize,
+) -> Result<RequestBuffer<'a>, EtcdError> {
     // The compressed bytes stay in memory until the message is decompressed.
     let _permit =
         (compressed.len() > UNCOUNTED_BYTES).then(|| call.context.admit(compressed.len())).transpose()?;
-    let mut decoder = MultiGzDecoder::new(compressed);
+    let invalid = |error| unreadable(format!("cannot decompress the request as gzip: {error}"));
+    let mut decoder = MultiGzDecoder::new(Vec::new());
     let mut buffer = RequestBuffer::new(call, bytes_max);
-    let mut step = vec![0; DECOMPRESS_STEP_BYTES];
-    loop {
-        let read = decoder.read(&mut step);
-        match read.map_err(|error| unreadable(format!("cannot decompress the request as gzip: {error}")))? {
-            0 => return Ok(buffer.bytes.freeze()),
-            length => buffer.append(&step[..length])?,
-        }
-        if buffer.bytes.len() >= DECOMPRESS_STEP_BYTES {
+    for step in compressed.chunks(DECOMPRESS_STEP_BYTES) {
+        decoder.write_all(step).map_err(invalid)?;
+        buffer.append(&std::mem::take(decoder.get_mut()))?;
+        if step.len() == DECOMPRESS_STEP_BYTES {
             // This thread may also run the engine, which must not wait for a large request.
             tokio::task::yield_now().await;
         }
     }
+    buffer.append(&decoder.finish().map_err(invalid)?)?;
+    Ok(buffer)
 }
 
 /// Reads a request's body, which must arrive by its deadline.

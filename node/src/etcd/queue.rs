@@ -209,7 +209,7 @@ impl Waiter {
             let (predecessor, revision) = match self.place().await {
                 Ok((Place::First, revision)) => return Ok(revision),
                 Ok((Place::Behind(predecessor), revision)) => (predecessor, revision),
-                Err(error) if error.is_transient() => {
+                Err(error) if error.is_transient() && error != EtcdError::stopped() => {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;
                 }

@@ -195,7 +195,7 @@ impl RouterBuilder {
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
-                    let request = protocol.read(&call, body, bytes_max).await?;
+                    let (request, _permit) = protocol.read(&call, body, bytes_max).await?;
                     handler(Arc::clone(&call), request).await?.respond(protocol, &call)
                 })
             }),
@@ -218,7 +218,7 @@ impl RouterBuilder {
             paths,
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
-                    let request = protocol.read(&call, body, SMALL_BYTES_MAX).await?;
+                    let (request, _permit) = protocol.read(&call, body, SMALL_BYTES_MAX).await?;
                     let responses = handler(Arc::clone(&call), request).await?;
                     Ok(protocol.stream_response(&call, responses).await)
                 })

@@ -20,6 +20,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 /// How long the store may take to flush its state before a backup.
@@ -29,6 +30,10 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The capacity of the queue between the backup thread and the client's connection. The thread waits while the queue is
 /// full.
 const QUEUE_PARTS: usize = 8;
+/// How often the backup thread retries while the queue is full.
+const QUEUE_POLL: Duration = Duration::from_millis(1);
+/// How long a client may read nothing before its backup is cancelled, which releases the store's snapshot.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How a backup ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -164,7 +169,7 @@ impl BackupReader {
 
     fn run(mut self, mut writer: Writer, first: Bytes, parts: &mpsc::Sender<Part>) -> Result<(), String> {
         balsa_background::lower_thread_priority();
-        let send = |part| parts.blocking_send(part).map_err(|_| "the client disconnected".to_owned());
+        let send = |part| send_within(parts, part, STALL_TIMEOUT);
         let mut trailer = (self.ending == BackupEnding::Trailer).then(Trailer::default);
         let mut send_more = |bytes: Bytes| {
             if let Some(trailer) = &mut trailer {
@@ -192,6 +197,20 @@ impl BackupReader {
             last.extend(trailer.finish());
         }
         send(Part::Last(last.into()))
+    }
+}
+
+/// Queues a part of a backup, and blocks while the queue is full. It polls, because tokio's blocking send has no timeout.
+fn send_within(parts: &mpsc::Sender<Part>, mut part: Part, timeout: Duration) -> Result<(), String> {
+    let started = Instant::now();
+    loop {
+        part = match parts.try_send(part) {
+            Ok(()) => return Ok(()),
+            Err(TrySendError::Closed(_)) => return Err("the client disconnected".to_owned()),
+            Err(TrySendError::Full(part)) if started.elapsed() < timeout => part,
+            Err(TrySendError::Full(_)) => return Err(format!("the client stopped reading for {timeout:?}")),
+        };
+        std::thread::sleep(QUEUE_POLL);
     }
 }
 
@@ -243,6 +262,14 @@ impl Stream for BackupStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_that_stops_reading_is_disconnected() {
+        let (parts, _unread) = mpsc::channel(1);
+        let send = || send_within(&parts, Part::More(Bytes::new()), Duration::from_millis(10));
+        assert_eq!(send(), Ok(()));
+        assert_eq!(send().unwrap_err(), "the client stopped reading for 10ms");
+    }
 
     #[test]
     fn slow_clients_are_disconnected_but_not_if_the_node_is_slow() {

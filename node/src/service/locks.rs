@@ -180,23 +180,24 @@ impl LockWaiter<'_> {
 }
 
 /// Runs an idempotent operation that removes what a failed request has left in a lock's queue. It runs with the node's
-/// own authority, because the caller may have lost its permissions.
+/// own authority, because the caller may have lost its permissions. It is retried until the node stops, because the
+/// request's key has no waiting time after which it would expire.
 pub(crate) async fn release_as_node(service: Arc<Service>, operation: Operation) {
     let has_roles = service.view().position().access != 0;
     let caller = has_roles.then(|| Caller { name: "root".to_owned(), ..Caller::default() });
-    release(service, Command { caller, ..Command::of(operation) }).await;
+    release(service, Command { caller, ..Command::of(operation) }, None).await;
 }
 
 /// Removes a lock queue entry, or releases the lock if the entry holds it by now. The command is idempotent, so it is
-/// retried on failure.
-async fn release(service: Arc<Service>, command: Command) {
-    let deadline = Instant::now() + RELEASE_TIMEOUT;
+/// retried on failure, for up to `timeout`.
+async fn release(service: Arc<Service>, command: Command, timeout: Option<Duration>) {
+    let started = Instant::now();
     loop {
         match service.handle.write(&command, Instant::now() + service.limits.request_timeout).await {
             Ok(_) | Err(WriteError::Unavailable(Unavailable::Stopping | Unavailable::Removed { .. })) => {
                 return;
             }
-            Err(_) if Instant::now() >= deadline => return,
+            Err(_) if timeout.is_some_and(|timeout| started.elapsed() >= timeout) => return,
             Err(_) => tokio::time::sleep(RELEASE_BACKOFF).await,
         }
     }
