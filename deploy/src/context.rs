@@ -392,6 +392,7 @@ fn read_set(set: &StatefulSet) -> Set {
     let rolling = spec.update_strategy.and_then(|strategy| strategy.rolling_update);
     let retention = spec.persistent_volume_claim_retention_policy.and_then(|policy| policy.when_scaled);
     let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
+    let restricts_anonymous = container.as_ref().is_some_and(declares_anonymous);
     Set {
         replicas: number(spec.replicas).unwrap_or(1),
         image: container.and_then(|container| container.image).unwrap_or_default(),
@@ -403,7 +404,15 @@ fn read_set(set: &StatefulSet) -> Set {
         available: number(status.available_replicas).unwrap_or(0),
         initial_size: number_in(set, INITIAL_SIZE),
         deletes_volumes: retention.as_deref() == Some("Delete"),
+        restricts_anonymous,
     }
+}
+
+/// Returns whether a container's `BALSA_ROLES` declares the role `anonymous`.
+fn declares_anonymous(container: &core::Container) -> bool {
+    let roles = container.env.iter().flatten().find(|variable| variable.name == "BALSA_ROLES");
+    let roles = roles.and_then(|roles| serde_json::from_str::<serde_json::Value>(roles.value.as_ref()?).ok());
+    roles.is_some_and(|roles| roles.get("anonymous").is_some())
 }
 
 fn number_in(set: &StatefulSet, annotation: &str) -> Option<u32> {

@@ -81,6 +81,8 @@ pub struct Set {
     pub initial_size: Option<u32>,
     /// Whether the retention policy deletes a Pod's volume when the StatefulSet is scaled down.
     pub deletes_volumes: bool,
+    /// Whether the Pod template declares the role `anonymous`, as the chart does to require authentication.
+    pub restricts_anonymous: bool,
 }
 
 /// The state of a Pod, and the status reported by the Balsa node inside it.

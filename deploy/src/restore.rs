@@ -21,7 +21,7 @@ use crate::{Failure, Outcome};
 use balsa_etcd_snapshot::{Authentication, Snapshot, Summary, is_snapshot};
 use balsa_wire::backup::BackupAnswer;
 use balsa_wire::cluster::ACCESS_LEVEL;
-use balsa_wire::repair::{RecoveryLook, RestorationAnswer};
+use balsa_wire::repair::{RecoveryLook, RestoreReport};
 use std::fmt;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -74,9 +74,7 @@ impl fmt::Display for Plan {
         writeln!(f, "1. check that all volumes are empty: {claims};")?;
         let access = match self.authentication {
             Some(Authentication::Required) => ". It rejects clients until they have roles",
-            Some(Authentication::Disabled) => {
-                ". Any client can read and write all keys, unless the chart sets security.closed"
-            }
+            Some(Authentication::Disabled) => ". Any client can read and write all keys",
             None if !self.may_have_roles => "",
             None if self.without_tokens => ", without its tokens",
             None => {
@@ -126,6 +124,8 @@ pub fn plan(
     let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
     let (may_have_roles, authentication) = match source {
         Source::Backup(found) => (found.backup.feature_level >= ACCESS_LEVEL, None),
+        // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until then.
+        Source::Etcd(..) if set.restricts_anonymous => (true, Some(Authentication::Required)),
         Source::Etcd(_, choice) => (true, Some(*choice)),
     };
     Ok(Plan { claims: observed.volumes(), replicas, may_have_roles, without_tokens, authentication })
@@ -190,11 +190,16 @@ pub async fn execute(
     progress.say(&format!("restoring into {claim}"));
     let output =
         MaintenancePod::new(context, SLOT, &claim).run_on(&plan.command(), file, timeout, progress).await?;
-    let done: RestorationAnswer = serde_json::from_str(&output)
+    let RestoreReport { answer: done, keys_with_missing_lease } = serde_json::from_str(&output)
         .map_err(|error| Failure(format!("cannot parse the restore report ({error}): {output}")))?;
     let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;
     progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", done.new_revision));
+    if keys_with_missing_lease > 0 {
+        progress.say(&format!(
+            "warning: keys whose lease is missing ({keys_with_missing_lease}) have no lease, and never expire"
+        ));
+    }
     if !done.token_owners.is_empty() {
         let owners = done.token_owners.join(", ");
         progress.say(&format!("the tokens of {owners} are valid again; `balsa token delete` revokes them"));
@@ -262,6 +267,18 @@ mod tests {
         assert!(plan.may_have_roles && plan.to_string().contains("rejects clients"), "{plan}");
         std::fs::write(&file, &etcd_3_6()[..5_000]).unwrap();
         assert!(check(&file, None).unwrap_err().to_string().contains("cut off at byte 5000"));
+    }
+
+    #[test]
+    fn an_installation_with_authentication_never_gets_an_open_cluster() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, etcd_3_6()).unwrap();
+        let source = check(file.path(), Some(Authentication::Disabled)).unwrap();
+        let mut observed = installation(0, "", None);
+        let chosen = |observed: &Observed| plan(observed, &source, None, false).unwrap().authentication;
+        assert_eq!(chosen(&observed), Some(Authentication::Disabled));
+        observed.set.as_mut().unwrap().restricts_anonymous = true;
+        assert_eq!(chosen(&observed), Some(Authentication::Required));
     }
 
     #[test]

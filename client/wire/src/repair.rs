@@ -71,3 +71,18 @@ pub struct RestorationAnswer {
     /// The ID of the restored cluster's only node.
     pub new_node: Option<String>,
 }
+
+/// The output of `balsa-node restore --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestoreReport {
+    /// The source of the restore, and the new cluster.
+    #[serde(flatten)]
+    pub answer: RestorationAnswer,
+    /// The number of keys that were imported without a lease, because the etcd snapshot lacks their lease.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub keys_with_missing_lease: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}

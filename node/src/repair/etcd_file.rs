@@ -80,7 +80,12 @@ impl EtcdFile {
 
         let totals = import.totals().clone();
         check_size("the key", &totals.longest_key, "key_bytes_max", config.key_bytes_max)?;
-        check_size("the value of", &totals.largest_value, "value_bytes_max", config.value_bytes_max)?;
+        check_size(
+            "the value of",
+            &totals.largest_value,
+            "value_bytes_max",
+            config.limits().untyped_value_bytes(),
+        )?;
         check_count("keys with a lease", totals.leased_keys, limits.leased_key_limit)?;
         Ok(EtcdFile {
             snapshot,
@@ -197,7 +202,7 @@ fn check_size(what: &str, largest: &LargestKey, setting: &str, limit: usize) -> 
     let cut = if key.len() > SHOWN_KEY_BYTES { "…" } else { "" };
     let flag = setting.replace('_', "-");
     Err(RepairError::Refused(format!(
-        "{what} `{shown}{cut}` has {bytes} bytes, the most in this snapshot, but {setting} is {limit}. Raise that setting \
+        "{what} `{shown}{cut}` has {bytes} bytes, the most in this snapshot, but the limit is {limit}. Raise {setting} \
          for the restore and for every node (--{flag}, or config.{setting} in the Helm chart), or delete the key in etcd \
          and save a new snapshot"
     )))

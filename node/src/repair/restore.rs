@@ -29,7 +29,7 @@ use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::{NodeId, Term};
 use balsa_store::{SnapshotSink, StagedSnapshot, Store, Succession};
 use balsa_wire::backup::Header;
-use balsa_wire::repair::RestorationAnswer;
+use balsa_wire::repair::{RestorationAnswer, RestoreReport};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
@@ -93,15 +93,18 @@ pub struct Restoration {
 
 impl Restoration {
     /// Converts the restore report to its JSON form, for `--json`.
-    pub fn to_answer(&self) -> RestorationAnswer {
-        RestorationAnswer {
+    pub fn to_answer(&self) -> RestoreReport {
+        let answer = RestorationAnswer {
             backup: self.backup.clone(),
             bytes: self.bytes,
             token_owners: self.token_owners.clone(),
             new_revision: self.new_revision,
             new_cluster: self.new.map(|(cluster, _)| cluster.to_string()),
             new_node: self.new.map(|(_, node)| node.to_string()),
-        }
+        };
+        let keys_with_missing_lease =
+            self.etcd.as_ref().map_or(0, |etcd| etcd.totals.keys_with_missing_lease);
+        RestoreReport { answer, keys_with_missing_lease }
     }
 }
 

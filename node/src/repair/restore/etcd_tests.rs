@@ -167,7 +167,7 @@ fn changes_in_different_sort_batches_are_merged() {
 
 #[test]
 fn only_existing_keys_are_checked_against_the_limits() {
-    let (long, large) = (vec![b'k'; 100_000], vec![0; (1 << 20) + 1]);
+    let (long, large) = (vec![b'k'; 100_000], vec![0; (1536 << 10) + 1]);
     let mut builder = Builder::default();
     builder.put(2, &long, b"", 0).put(3, b"big\xFF", &large, 0);
     let error = Setup::new(&builder.build()).rejection();
@@ -175,11 +175,13 @@ fn only_existing_keys_are_checked_against_the_limits() {
 
     let mut setup = Setup::new(&builder.delete(4, &long).build());
     let error = setup.rejection();
-    assert!(error.contains(r"`big\xff` has 1048577 bytes") && error.contains("--value-bytes-max"), "{error}");
+    assert!(error.contains(r"`big\xff` has 1572865 bytes") && error.contains("--value-bytes-max"), "{error}");
     setup.config.value_bytes_max = large.len();
     assert_eq!(setup.restore(RestoreOptions::default()).unwrap().backup.keys, 1);
 
-    Setup::new(&builder.put(5, b"big\xFF", b"small", 0).build()).restore(RestoreOptions::default()).unwrap();
+    Setup::new(&builder.put(5, b"big\xFF", &large[1..], 0).build())
+        .restore(RestoreOptions::default())
+        .unwrap();
 }
 
 #[test]
