@@ -175,7 +175,11 @@ impl LockWaiter<'_> {
     fn release_as(&self, caller: Option<Caller>) -> impl Future<Output = ()> + use<> {
         let operation =
             Operation::ReleaseLock(ReleaseLock { name: self.name.clone(), token: self.entry.token });
-        release(Arc::clone(&self.context.service), Command { caller, ..Command::of(operation) })
+        release(
+            Arc::clone(&self.context.service),
+            Command { caller, ..Command::of(operation) },
+            Some(RELEASE_TIMEOUT),
+        )
     }
 }
 

@@ -5,7 +5,7 @@ use super::{ask, text};
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
-use balsa_engine::request::ReadError;
+use balsa_engine::request::{ReadError, Unavailable};
 use balsa_node::service::Limits;
 use balsa_store::command::{Compact, Operation, RevokeLease, lease_of_id};
 use http_body_util::Full;
@@ -251,6 +251,20 @@ async fn a_stopping_node_ends_waiters_and_observers() {
     assert_eq!(leaders.end().await, "14");
     eventually("the waiter deletes its key", || version(&server, 2) == 0).await;
     assert_eq!(version(&server, 1), 1);
+}
+
+#[tokio::test]
+async fn a_removed_node_ends_waiters_and_observers() {
+    let mut setup = Setup::default();
+    setup.watches.progress_interval = Duration::from_millis(10);
+    let server = locked(setup).await;
+    let waiter = lock(&server, 2).await;
+    let election = Named { name: "job".to_owned(), lease: 0 };
+    let mut leaders = server_stream(&server, "v3electionpb.Election/Observe", &election).await;
+    assert_eq!(leaders.next::<LeaderResponse>().await.kv.key, key(1));
+    server.set_mode(EngineMode::FailsReads(Unavailable::Removed { ask: String::new() }.into()));
+    assert_eq!(leaders.end().await, "14");
+    expect_error(&waiter.await.unwrap(), 14, "etcdserver: server stopped");
 }
 
 #[tokio::test]
