@@ -267,7 +267,7 @@ struct RestoreArgs {
     /// For an etcd snapshot: the maximum key length that the nodes will be started with, in bytes [default: 4096]
     #[arg(long, env = "BALSA_KEY_BYTES_MAX", value_name = "BYTES", value_parser = config::parser::<usize>("key_bytes_max"))]
     key_bytes_max: Option<usize>,
-    /// For an etcd snapshot: the maximum value size that the nodes will be started with, in bytes [default: 1048576]
+    /// For an etcd snapshot: the maximum value size that the nodes will be started with, in bytes [default: 1572864]
     #[arg(
         long,
         env = "BALSA_VALUE_BYTES_MAX",

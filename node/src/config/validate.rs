@@ -4,7 +4,7 @@
 //! allowed values.
 
 use super::{Config, ConfigError};
-use crate::data_dir::identity;
+use crate::data_dir::{identity, repair_work};
 use crate::roles;
 use crate::service::{Limits, TXN_BYTES_MAX};
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
@@ -128,6 +128,8 @@ impl Config {
             }
             // A data directory that has an identity, such as a restored one, needs no instructions for bootstrap.
             (None, None) if self.data.join(identity::FILE).exists() => Ok(()),
+            // Startup rejects an unfinished restore, with an error that names it.
+            (None, None) if repair_work::is_under_repair(&self.data) => Ok(()),
             (None, None) => require(false, "initial_peers", "not set", || {
                 format!(
                     "name the nodes that form the new cluster ({}={} for a single node), or set join",

@@ -3,6 +3,7 @@
 use super::random_id;
 use balsa_log::{Disk, DiskDir, RealDisk};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 /// Name of the file that records the progress of `balsa-node recover`.
@@ -28,6 +29,12 @@ pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static
 /// Returns whether a restore has left temporary files. It creates them before it records its progress in [`RESTORE`].
 pub(crate) fn has_temporary_files(folder: &DiskDir) -> io::Result<bool> {
     Ok(folder.disk.exists(&folder.path.join(INCOMING))? || !ScratchDir::list(&folder.path)?.is_empty())
+}
+
+/// Returns whether the data directory at `path` is known to hold an unfinished repair.
+pub(crate) fn is_under_repair(path: &Path) -> bool {
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
+    matches!(unfinished_command(&folder), Ok(Some(_))) || has_temporary_files(&folder).unwrap_or(false)
 }
 
 /// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's lock.
@@ -95,7 +102,6 @@ impl Drop for ScratchDir {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
 
     #[test]
     fn sweep_deletes_the_temporary_files_of_a_killed_restore() {
