@@ -11,7 +11,7 @@ use super::progress::Progress;
 use crate::error::StoreError;
 use crate::format::rows::KeyRow;
 use crate::mvcc::layers;
-use crate::mvcc::overlay::{ClearChange, NewestIndex, Overlay};
+use crate::mvcc::overlay::{ClearChange, Overlay};
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
 use crate::tables::system_rows::SystemRows;
@@ -20,8 +20,6 @@ use crate::tables::system_rows::SystemRows;
 pub(crate) struct Frozen {
     pub(crate) overlay: Arc<Overlay>,
     pub(crate) system: SystemRows,
-    /// The newest change of each key in this memtable. Only the writer uses this index.
-    pub(crate) index: NewestIndex,
     /// Keys that a put counted as new without looking up whether they existed.
     pub(crate) guesses: Vec<Bytes>,
     pub(crate) clears: Vec<ClearChange>,

@@ -230,8 +230,7 @@ impl HistoryChange<'_> {
         };
         let key = match self {
             HistoryChange::Key { change, .. } => {
-                let at = ChangeAt { revision: change.revision, shared: change.row.shared };
-                rows::history_key(at, &change.key)
+                rows::history_key(change.row.at(change.revision), &change.key)
             }
             HistoryChange::Clear(clear) => rows::number_key(TABLE_HISTORY, clear.revision),
         };

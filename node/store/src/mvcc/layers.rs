@@ -55,9 +55,9 @@ impl Values {
         if wanted { Values::Wanted } else { Values::LeftOut }
     }
 
-    fn of(self, value: Bytes) -> Bytes {
+    fn of(self, value: &Bytes) -> Bytes {
         match self {
-            Values::Wanted => value,
+            Values::Wanted => value.clone(),
             Values::LeftOut => Bytes::new(),
         }
     }
@@ -102,12 +102,7 @@ impl Layers {
         if let Some((revision, row)) = self.frozen.as_ref().and_then(|frozen| frozen.newest(key, revision)) {
             return resolve(revision, row, values, flushed).map(Some);
         }
-        self.newest_flushed(key, values)
-    }
-
-    /// Returns the newest flushed change of `key`.
-    pub(crate) fn newest_flushed(&self, key: &[u8], values: Values) -> Result<Option<Resolved>, StoreError> {
-        let Some(row) = self.row_store.get_cached(key)? else { return Ok(None) };
+        let Some(row) = flushed()? else { return Ok(None) };
         resolve_key_row(&*self.row_store, key, row, values).map(Some)
     }
 
@@ -294,7 +289,7 @@ pub(crate) fn change_at(
         create_revision: row.create_revision,
         version: row.version,
         content_type: row.content_type,
-        value: values.of(row.value),
+        value: values.of(&row.value),
     }))
 }
 
@@ -302,7 +297,7 @@ pub(crate) fn change_at(
 /// put deferred these counters.
 pub(crate) fn resolve(
     revision: u64,
-    row: OverlayRow,
+    row: &OverlayRow,
     values: Values,
     beneath: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
 ) -> Result<Resolved, StoreError> {
@@ -317,8 +312,8 @@ pub(crate) fn resolve(
         revision,
         create_revision,
         version,
-        content_type: row.content_type,
-        value: values.of(row.value),
+        content_type: row.content_type.clone(),
+        value: values.of(&row.value),
     })
 }
 

@@ -1,25 +1,24 @@
 //! The overlay (memtable): a sorted, in-memory table of the changes that have been applied but not flushed.
 //!
-//! One writer inserts, and any number of readers scan it without locks. Rows are never changed or removed, so a reader
+//! One writer inserts, and any number of readers read it concurrently. Rows are never changed or removed, so a reader
 //! that ignores rows above its revision sees a constant state. The whole overlay is dropped after its flush.
 //!
 //! A blind put must not read the row store, so it may defer its counters ([`Counters::Deferred`]). Readers compute them
 //! on demand, and the flush stores them. A flush moves the rows beneath an overlay into the row store, but does not
 //! change their content, so the result is always the same.
 //!
-//! A skip list maps each key to a chain of its changes, newest first. Overwriting a key only extends the chain, and
-//! avoids a skip list search with its cache miss per level. A separate list keeps all changes in revision order for
-//! watches.
+//! Each key has a chain of its changes, newest first. A hash map finds the chain of one key, and a skip list orders the
+//! chains for range scans. Overwriting a key only extends its chain. A separate list keeps all changes in revision
+//! order for watches.
 //!
 //! Keys and values are copied into the overlay's own arena, so that a small value does not keep a large network buffer
 //! alive, and the overlay's size in bytes is accurate.
 
-use std::borrow::Borrow;
-use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
@@ -36,30 +35,13 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// A key or value of at least this size gets its own allocation.
 const LARGE_BYTES: usize = 8 << 10;
 
-/// The writer's index of the newest change of each key in an overlay (memtable). The index is never iterated.
-pub(crate) type NewestIndex = HashMap<Bytes, Newest>;
-
-/// The parts of a key's newest change that a blind put (one that does not read the previous value) needs.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Newest {
-    pub(crate) revision: u64,
-    pub(crate) deleted: bool,
-    pub(crate) shared: bool,
-    pub(crate) counters: Counters,
-    pub(crate) chain: Chain,
-}
-
-impl Newest {
-    /// Returns the reference that locates this change in the key's history.
-    pub(crate) fn at(&self) -> ChangeAt {
-        ChangeAt { revision: self.revision, shared: self.shared }
-    }
-}
-
 /// Unflushed changes, indexed by key and by revision.
 #[derive(Default)]
 pub(crate) struct Overlay {
-    keys: SkipMap<OverlayKey, Chain>,
+    /// The keys for point lookups. The map is never iterated, and locked for writing only to add a key.
+    index: RwLock<HashMap<Bytes, Chain>>,
+    /// The keys in order, for range scans.
+    keys: SkipMap<Bytes, Chain>,
     /// For each key, the position of the newest link in its version [`Chain`]. The position is updated after the link
     /// has been pushed.
     chains: boxcar::Vec<AtomicUsize>,
@@ -71,7 +53,7 @@ pub(crate) struct Overlay {
 
 /// A handle to the version chain of one key.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Chain(usize);
+struct Chain(usize);
 
 /// A change in its key's version chain. The oldest link points to itself.
 struct Link {
@@ -108,14 +90,6 @@ impl Ordered {
             Ordered::Clear(clear) => clear.revision,
         }
     }
-}
-
-/// A key in the memtable's skip list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct OverlayKey {
-    /// The first bytes of the key as a number, for fast comparisons (see [`prefix`]).
-    prefix: u128,
-    key: Bytes,
 }
 
 /// A *clear*: the deletion of all keys at one revision.
@@ -162,10 +136,23 @@ pub(crate) enum Counters {
     },
 }
 
+impl OverlayRow {
+    /// Returns the reference that locates this change, made at `revision`, in the key's history.
+    pub(crate) fn at(&self, revision: u64) -> ChangeAt {
+        ChangeAt { revision, shared: self.shared }
+    }
+}
+
 impl Overlay {
-    /// Adds a change. Revisions must not decrease. `chain` is the result of the previous call for the same key, if any.
-    pub(crate) fn insert(&self, key: Bytes, chain: Option<Chain>, revision: u64, row: OverlayRow) -> Chain {
-        let position = self.links.count();
+    /// Creates an empty overlay with space for as many keys as this one has, because growing a hash map moves every
+    /// entry.
+    pub(crate) fn successor(&self) -> Overlay {
+        Overlay { index: RwLock::new(HashMap::with_capacity(self.keys.len())), ..Overlay::default() }
+    }
+
+    /// Adds a change. Revisions must not decrease.
+    pub(crate) fn insert(&self, key: Bytes, revision: u64, row: OverlayRow) {
+        let (chain, position) = (self.chain(&key), self.links.count());
         let (depth, older, jump) = chain.map_or((0, position, position), |chain| {
             let older = self.chains[chain.0].load(Acquire);
             let first = &self.links[older];
@@ -176,12 +163,12 @@ impl Overlay {
         self.links.push(Box::new(Link { revision, depth, older, jump, row }));
         let chain = chain.unwrap_or_else(|| {
             let chain = Chain(self.chains.push(AtomicUsize::new(position)));
-            self.keys.insert(OverlayKey { prefix: prefix(&key), key: key.clone() }, chain);
+            self.index.write().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), chain);
+            self.keys.insert(key.clone(), chain);
             chain
         });
         self.chains[chain.0].store(position, Release);
         self.order.push(Ordered::Key { key, revision });
-        chain
     }
 
     /// Adds a clear (delete-all) to the memtable. Revisions must not decrease.
@@ -216,9 +203,9 @@ impl Overlay {
     }
 
     /// Returns the newest change of `key` at or below `revision`.
-    pub(crate) fn newest(&self, key: &[u8], revision: u64) -> Option<(u64, OverlayRow)> {
-        let link = self.link_at(*self.keys.get::<dyn AsKeyRef>(&KeyRef::new(key))?.value(), revision)?;
-        Some((link.revision, link.row.clone()))
+    pub(crate) fn newest(&self, key: &[u8], revision: u64) -> Option<(u64, &OverlayRow)> {
+        let link = self.link_at(self.chain(key)?, revision)?;
+        Some((link.revision, &link.row))
     }
 
     /// Returns the keys from `start` to `end` that have a change at or below `revision`, in order.
@@ -228,29 +215,32 @@ impl Overlay {
         end: Bound<Bytes>,
         revision: u64,
     ) -> impl Iterator<Item = Bytes> + use<'_> {
-        let first =
-            self.keys.lower_bound(start.map(KeyRef::new).as_ref().map(|position| position as &dyn AsKeyRef));
         let within = (Bound::Unbounded, end);
-        std::iter::successors(first, Entry::next)
-            .take_while(move |entry| within.contains(&entry.key().key))
+        std::iter::successors(self.keys.lower_bound(start), Entry::next)
+            .take_while(move |entry| within.contains(entry.key()))
             .filter(move |entry| self.link_at(*entry.value(), revision).is_some())
-            .map(|entry| entry.key().key.clone())
+            .map(|entry| entry.key().clone())
     }
 
     /// Returns the last key before `end` that has a change, at any revision.
     pub(crate) fn last_before(&self, end: Bound<&[u8]>) -> Option<Bytes> {
-        let last =
-            self.keys.upper_bound(end.map(KeyRef::new).as_ref().map(|position| position as &dyn AsKeyRef));
-        last.map(|entry| entry.key().key.clone())
+        self.keys.upper_bound(end).map(|entry| entry.key().clone())
     }
 
     /// Returns all keys in order, each with its changes, newest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Bytes, impl Iterator<Item = (u64, &OverlayRow)>)> {
         self.keys.iter().map(|entry| {
-            let links =
-                std::iter::successors(self.link_at(*entry.value(), u64::MAX), |link| self.older(link));
-            (entry.key().key.clone(), links.map(|link| (link.revision, &link.row)))
+            (entry.key().clone(), self.links_of(*entry.value()).map(|link| (link.revision, &link.row)))
         })
+    }
+
+    fn chain(&self, key: &[u8]) -> Option<Chain> {
+        self.index.read().unwrap_or_else(PoisonError::into_inner).get(key).copied()
+    }
+
+    /// Returns the links of a version chain, newest first.
+    fn links_of(&self, chain: Chain) -> impl Iterator<Item = &Link> {
+        std::iter::successors(self.link_at(chain, u64::MAX), |link| self.older(link))
     }
 
     /// Returns the newest link of a version chain at or below `revision`.
@@ -265,111 +255,6 @@ impl Overlay {
 
     fn older(&self, link: &Link) -> Option<&Link> {
         (link.depth > 0).then(|| &*self.links[link.older])
-    }
-}
-
-/// Returns the first bytes of a key as a number that sorts like those bytes. Comparing these numbers decides most
-/// comparisons in a skip list search without dereferencing the key.
-fn prefix(key: &[u8]) -> u128 {
-    let mut bytes = [0; PREFIX_BYTES];
-    let count = key.len().min(PREFIX_BYTES);
-    bytes[..count].copy_from_slice(&key[..count]);
-    u128::from_be_bytes(bytes)
-}
-
-const PREFIX_BYTES: usize = size_of::<u128>();
-
-/// A borrowed key, with the same order as [`OverlayKey`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct KeyRef<'a> {
-    prefix: u128,
-    key: &'a [u8],
-}
-
-impl<'a> KeyRef<'a> {
-    fn new(key: &'a [u8]) -> KeyRef<'a> {
-        KeyRef { prefix: prefix(key), key }
-    }
-}
-
-impl Ord for KeyRef<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let keys = || {
-            if self.key.len().max(other.key.len()) <= PREFIX_BYTES {
-                // These short keys have equal zero-padded prefixes, so they can differ only in trailing zeros.
-                self.key.len().cmp(&other.key.len())
-            } else {
-                self.key.cmp(other.key)
-            }
-        };
-        self.prefix.cmp(&other.prefix).then_with(keys)
-    }
-}
-
-impl PartialOrd for KeyRef<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl OverlayKey {
-    fn position(&self) -> KeyRef<'_> {
-        KeyRef { prefix: self.prefix, key: &self.key }
-    }
-}
-
-impl Ord for OverlayKey {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.position().cmp(&other.position())
-    }
-}
-
-impl PartialOrd for OverlayKey {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-/// An owned or borrowed key. This lets lookups search the skip list without allocating.
-trait AsKeyRef {
-    fn position(&self) -> KeyRef<'_>;
-}
-
-impl AsKeyRef for OverlayKey {
-    fn position(&self) -> KeyRef<'_> {
-        self.position()
-    }
-}
-
-impl AsKeyRef for KeyRef<'_> {
-    fn position(&self) -> KeyRef<'_> {
-        *self
-    }
-}
-
-impl Ord for dyn AsKeyRef + '_ {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.position().cmp(&other.position())
-    }
-}
-
-impl PartialOrd for dyn AsKeyRef + '_ {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for dyn AsKeyRef + '_ {
-    fn eq(&self, other: &Self) -> bool {
-        self.position() == other.position()
-    }
-}
-
-impl Eq for dyn AsKeyRef + '_ {}
-
-impl<'a> Borrow<dyn AsKeyRef + 'a> for OverlayKey {
-    fn borrow(&self) -> &(dyn AsKeyRef + 'a) {
-        self
     }
 }
 
@@ -413,9 +298,8 @@ mod tests {
     #[test]
     fn a_lookup_finds_the_newest_change_at_or_below_its_revision() {
         let overlay = Overlay::default();
-        let mut chains = HashMap::new();
         for (key, revision) in [("a", 1), ("b", 2), ("a", 3), ("ab", 4), ("a", 5)] {
-            chains.insert(key, overlay.insert(key.into(), chains.get(key).copied(), revision, put("v")));
+            overlay.insert(key.into(), revision, put("v"));
         }
         let newest = |key: &str, at| overlay.newest(key.as_bytes(), at).map(|(revision, _)| revision);
         assert_eq!(newest("a", 9), Some(5));
@@ -435,40 +319,15 @@ mod tests {
 
     #[test]
     fn jump_pointers_find_every_revision_in_logarithmic_time() {
-        let (overlay, mut chain) = (Overlay::default(), None);
+        let overlay = Overlay::default();
         for revision in (2..=2_000).step_by(2) {
-            chain = Some(overlay.insert("a".into(), chain, revision, put("v")));
+            overlay.insert("a".into(), revision, put("v"));
         }
         for at in 0..=2_001 {
             assert_eq!(overlay.newest(b"a", at).map(|(found, _)| found), (at >= 2).then_some(at & !1));
         }
         let jumps = |from| std::iter::successors(Some(from), |at| (*at > 0).then(|| overlay.links[*at].jump));
         assert!((0..1_000).all(|from| jumps(from).count() <= 11));
-    }
-
-    #[test]
-    fn key_refs_sort_like_their_keys() {
-        let keys: [&[u8]; 12] = [
-            b"",
-            b"\0",
-            b"a",
-            b"a\0",
-            b"a\0\0",
-            b"a123456789abcde",
-            b"a123456789abcde\0",
-            b"a123456789abcde\0\0",
-            b"a123456789abcdef",
-            b"a123456789abcdef\0",
-            b"a123456789abcdefg",
-            b"b",
-        ];
-        assert!(keys.is_sorted());
-        for (at, one) in keys.iter().enumerate() {
-            for (other_at, other) in keys.iter().enumerate() {
-                let (position, other_position) = (KeyRef::new(one), KeyRef::new(other));
-                assert_eq!(position.cmp(&other_position), at.cmp(&other_at), "{one:?} {other:?}");
-            }
-        }
     }
 
     #[test]

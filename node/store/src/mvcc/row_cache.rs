@@ -177,7 +177,7 @@ mod tests {
             let (deleted, previous, shared, lease, nth, content_type) = Default::default();
             let value = Bytes::from("value");
             let row = OverlayRow { deleted, counters, previous, shared, lease, nth, content_type, value };
-            overlay.insert(Bytes::from("x"), None, 5, row);
+            overlay.insert(Bytes::from("x"), 5, row);
             Arc::new(overlay)
         };
         for (active, frozen) in [(overlay(), None), (Arc::default(), Some(overlay()))] {

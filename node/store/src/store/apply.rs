@@ -2,7 +2,6 @@
 //!
 //! Every operation must be deterministic: it reads nothing but the applied state.
 
-use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use prost::Message;
@@ -19,7 +18,7 @@ use crate::flush::frozen::wrong_guesses;
 use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS};
 use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL};
 use crate::mvcc::layers::{Resolved, Values};
-use crate::mvcc::overlay::{ClearChange, Counters, Newest, OverlayRow, ROW_BYTES};
+use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow, ROW_BYTES};
 use crate::tables::lease_table::LeaseKind;
 use crate::tables::system_rows::SystemTables;
 
@@ -112,12 +111,7 @@ impl Store {
 
     /// Returns the newest change of a key, which may be a deletion.
     pub(crate) fn current(&self, key: &[u8], values: Values) -> Result<Option<Resolved>, StoreError> {
-        let frozen = self.frozen.as_ref().is_some_and(|frozen| frozen.index.contains_key(key));
-        if frozen || self.active.index.contains_key(key) {
-            self.layers.newest(key, u64::MAX, values)
-        } else {
-            self.layers.newest_flushed(key, values)
-        }
+        self.layers.newest(key, u64::MAX, values)
     }
 
     fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<CommandResult, StoreError> {
@@ -171,14 +165,14 @@ impl Store {
         Ok(index)
     }
 
-    /// Applies a put without reading the previous value, and returns its revision. Reads only the in-memory indexes of
-    /// the overlays (memtables).
+    /// Applies a put without reading the previous value, and returns its revision. Reads only the overlays
+    /// (memtables).
     fn put_blind(&mut self, put: &Put, lease: u64) -> u64 {
         let revision = self.position.revision + 1;
         let last_clear = self.position.last_clear;
         let created = Counters::Known { create_revision: revision, version: 1 };
-        let on_top = |newest: &Newest| match newest.counters {
-            _ if newest.deleted || newest.revision <= last_clear => (created, 1),
+        let on_top = |at: u64, newest: &OverlayRow| match newest.counters {
+            _ if newest.deleted || at <= last_clear => (created, 1),
             Counters::Known { create_revision, version } => {
                 (Counters::Known { create_revision, version: version + 1 }, 0)
             }
@@ -186,38 +180,39 @@ impl Store {
             // of this closure updates them.
             deferred @ Counters::Deferred { .. } => (deferred, 0),
         };
-        let (counters, previous, delta) = if let Some(newest) = self.active.index.get(&put.key) {
-            let (counters, delta) = on_top(newest);
-            let counters = match counters {
-                Counters::Deferred { first, delta, floor, .. } => {
-                    Counters::Deferred { first, delta: delta + 1, floor, guessed_new: false }
+        let (counters, previous, delta) =
+            if let Some((at, newest)) = self.layers.active.newest(&put.key, u64::MAX) {
+                let (counters, delta) = on_top(at, newest);
+                let counters = match counters {
+                    Counters::Deferred { first, delta, floor, .. } => {
+                        Counters::Deferred { first, delta: delta + 1, floor, guessed_new: false }
+                    }
+                    known => known,
+                };
+                (counters, Some(newest.at(at)), delta)
+            } else {
+                let deferred = |guessed_new| Counters::Deferred {
+                    first: revision,
+                    delta: 1,
+                    floor: last_clear,
+                    guessed_new,
+                };
+                match self.layers.frozen.as_ref().and_then(|frozen| frozen.newest(&put.key, u64::MAX)) {
+                    Some((at, newest)) => {
+                        let (counters, delta) = on_top(at, newest);
+                        let counters = match counters {
+                            Counters::Deferred { .. } => deferred(false),
+                            known => known,
+                        };
+                        (counters, Some(newest.at(at)), delta)
+                    }
+                    // The row store has no live keys, so the key is known to be new.
+                    None if self.durable.live_keys == 0 || self.durable.position.revision <= last_clear => {
+                        (created, None, 1)
+                    }
+                    None => (deferred(true), None, 1),
                 }
-                known => known,
             };
-            (counters, Some(newest.at()), delta)
-        } else {
-            let deferred = |guessed_new| Counters::Deferred {
-                first: revision,
-                delta: 1,
-                floor: last_clear,
-                guessed_new,
-            };
-            match self.frozen.as_ref().and_then(|frozen| frozen.index.get(&put.key)) {
-                Some(newest) => {
-                    let (counters, delta) = on_top(newest);
-                    let counters = match counters {
-                        Counters::Deferred { .. } => deferred(false),
-                        known => known,
-                    };
-                    (counters, Some(newest.at()), delta)
-                }
-                // The row store has no live keys, so the key is known to be new.
-                None if self.durable.live_keys == 0 || self.durable.position.revision <= last_clear => {
-                    (created, None, 1)
-                }
-                None => (deferred(true), None, 1),
-            }
-        };
         self.active.key_count.delta += delta;
         self.insert_put(put, lease, counters, previous);
         revision
@@ -263,11 +258,7 @@ impl Store {
         if matches!(row.counters, Counters::Deferred { guessed_new: true, .. }) {
             self.active.guesses.push(key.clone());
         }
-        let OverlayRow { deleted, shared, counters, .. } = row;
-        let entry = self.active.index.entry(key.clone());
-        let chain = if let Entry::Occupied(known) = &entry { Some(known.get().chain) } else { None };
-        let chain = self.layers.active.insert(key, chain, revision, row);
-        entry.insert_entry(Newest { revision, deleted, shared, counters, chain });
+        self.layers.active.insert(key, revision, row);
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<CommandResult, StoreError> {

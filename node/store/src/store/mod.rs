@@ -41,7 +41,7 @@ use crate::format::durable::Durable;
 use crate::format::rows::META_KEY;
 use crate::mvcc::count_cache::CountCache;
 use crate::mvcc::layers::Layers;
-use crate::mvcc::overlay::{Arena, ClearChange, NewestIndex};
+use crate::mvcc::overlay::{Arena, ClearChange};
 use crate::mvcc::row_cache::CachedRows;
 use crate::position::Position;
 use crate::read::view::{Published, Reader, Stats};
@@ -89,7 +89,6 @@ struct Active {
     clears: Vec<ClearChange>,
     key_count: KeyCountDelta,
     arena: Arena,
-    index: NewestIndex,
     /// Keys that a put counted as new without looking up whether they existed.
     guesses: Vec<Bytes>,
     /// The approximate memory usage of the memtable's rows, in bytes.
@@ -436,13 +435,11 @@ impl Store {
             return None;
         }
         let bytes = self.active_bytes();
-        // Give the new memtable's key index the size of the previous one, because growing a hash map moves every entry.
-        let index = NewestIndex::with_capacity(self.active.index.len());
-        let active = std::mem::replace(&mut self.active, Active { index, ..Active::default() });
+        let active = std::mem::take(&mut self.active);
+        let next = Arc::new(self.layers.active.successor());
         let frozen = Arc::new(Frozen {
-            overlay: std::mem::take(&mut self.layers.active),
+            overlay: std::mem::replace(&mut self.layers.active, next),
             system: active.system,
-            index: active.index,
             guesses: active.guesses,
             clears: active.clears,
             key_count: active.key_count,
