@@ -234,7 +234,9 @@ impl<'a> Executor<'a> {
                 PlannedStep::Read(select)
             }
             EtcdOpKind::Put(put) => {
-                if (put.keep_value || put.keep_lease) && self.before.get(&put.key)?.is_none() {
+                if (put.keep_value || put.keep_lease)
+                    && self.before.find(&put.key, Values::LeftOut)?.is_none()
+                {
                     return Err(EtcdTxnError::RejectReason(RejectReason::NoKey));
                 }
                 if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
@@ -258,10 +260,10 @@ impl<'a> Executor<'a> {
         let Comparison { span, given, .. } = comparison;
         let Some(given) = given else { return Ok(false) };
         let compare = |value: Option<&Value>| compare_key(comparison.relation(), given, value);
-        if span.end.is_none() {
-            return Ok(compare(self.before.get(&span.start)?.as_ref()));
-        }
         let values = Values::if_wanted(matches!(given, CompareTarget::Value(_)));
+        if span.end.is_none() {
+            return Ok(compare(self.before.find(&span.start, values)?.as_ref()));
+        }
         let mut pages = self.pages(self.before.revision(), span)?;
         let mut page = pages.next(values, PAGE_KEYS)?;
         if page.is_empty() {
@@ -335,10 +337,10 @@ impl<'a> Executor<'a> {
         self.before.revision() + u64::from(self.has_changed)
     }
 
-    fn value_of(&self, key: &Bytes) -> Result<Option<Value>, EtcdTxnError> {
+    fn value_of(&self, key: &Bytes, values: Values) -> Result<Option<Value>, EtcdTxnError> {
         match self.written.get(key) {
             Some(write) => Ok(write.value.clone()),
-            None => Ok(self.before.get(key)?),
+            None => Ok(self.before.find(key, values)?),
         }
     }
 
@@ -354,7 +356,7 @@ impl<'a> Executor<'a> {
     }
 
     fn put(&mut self, put: &EtcdPut) -> Result<EtcdPutDone, EtcdTxnError> {
-        let before = self.before.get(&put.key)?;
+        let before = self.before.find(&put.key, Values::if_wanted(put.keep_value || put.want_previous))?;
         self.has_changed = true;
         let revision = self.revision();
         let (value, content_type) = match &before {
@@ -371,12 +373,13 @@ impl<'a> Executor<'a> {
     }
 
     fn delete(&mut self, delete: &EtcdDelete) -> Result<EtcdDeleteDone, EtcdTxnError> {
+        let values = Values::if_wanted(delete.want_previous);
         let existing = match &delete.span.end {
             None => {
-                let value = self.value_of(&delete.span.start)?;
+                let value = self.value_of(&delete.span.start, values)?;
                 value.map(|value| (delete.span.start.clone(), value)).into_iter().collect()
             }
-            Some(_) => self.keys_in(&delete.span, Values::if_wanted(delete.want_previous))?,
+            Some(_) => self.keys_in(&delete.span, values)?,
         };
         let deleted = existing.len() as u64;
         self.has_changed |= deleted > 0;
@@ -462,7 +465,10 @@ impl<'a> Executor<'a> {
     fn read(&mut self, select: &Select) -> Result<Selected, EtcdTxnError> {
         let (span, selector) = (&select.span, Selector::new(select));
         let Selection { items, count, more } = match (select.revision, &span.end) {
-            (0, None) => selector.of(self.value_of(&span.start)?.map(|value| (span.start.clone(), value))),
+            (0, None) => {
+                let found = self.value_of(&span.start, selector.values())?;
+                selector.of(found.map(|value| (span.start.clone(), value)))
+            }
             (0, _) if self.written_in(span).next().is_some() => {
                 let found = self.keys_in(span, selector.values())?;
                 selector.of(found)

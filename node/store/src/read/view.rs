@@ -134,7 +134,12 @@ impl View {
 
     /// Returns the value of a key, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Result<Option<Value>, StoreError> {
-        let found = self.state.layers.newest(key, self.revision(), Values::Wanted)?;
+        self.find(key, Values::Wanted)
+    }
+
+    /// Returns the state of a key, with or without its value, or `None` if it does not exist.
+    pub(crate) fn find(&self, key: &[u8], values: Values) -> Result<Option<Value>, StoreError> {
+        let found = self.state.layers.newest(key, self.revision(), values)?;
         Ok(found.filter(|row| row.is_live(self.state.position.last_clear)).map(Resolved::into_value))
     }
 
