@@ -16,8 +16,8 @@ use std::sync::Arc;
 const ROWS_MAX: usize = 1_000;
 /// The maximum number of events in one chunk of a revision that deleted all keys.
 const CHUNK_EVENTS_MAX: usize = 256;
-/// The approximate number of bytes of keys and values in a single read of history.
-const BYTES_MAX: usize = 32 << 10;
+/// The default size of a page of history. It is small because each of thousands of watchers may hold one.
+pub const PAGE_BYTES: usize = 32 << 10;
 
 /// A watcher's position in the stream of changes.
 #[derive(Debug)]
@@ -34,6 +34,8 @@ pub struct Cursor {
     /// `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
+    /// The approximate number of bytes of keys and values in a single read of history.
+    page_bytes: usize,
     /// The changes read from history that come after the undelivered events in `page`, and whose previous values have
     /// not been looked up yet.
     unfinished: VecDeque<(Event, Option<Before>)>,
@@ -68,7 +70,24 @@ impl Cursor {
     /// registering `filter` returned.
     pub fn new(filter: Filter, after: u64, generation: u64) -> Cursor {
         let (page, page_through, unfinished) = (VecDeque::new(), after, VecDeque::new());
-        Cursor { filter, after, generation, seq: 0, page, page_through, unfinished, clearing: None }
+        Cursor {
+            filter,
+            after,
+            generation,
+            seq: 0,
+            page,
+            page_through,
+            page_bytes: PAGE_BYTES,
+            unfinished,
+            clearing: None,
+        }
+    }
+
+    /// Sets the size of a page of history. Each page costs a handoff to another thread, so a watcher with small pages
+    /// cannot keep up with large values.
+    #[must_use]
+    pub fn with_page_bytes(self, page_bytes: usize) -> Cursor {
+        Cursor { page_bytes, ..self }
     }
 
     /// Returns the revision up to which the watcher has received all events.
@@ -178,8 +197,9 @@ impl Cursor {
     }
 
     fn read_changes(&mut self, view: &View) -> Result<(), HistoryError> {
-        let keys = self.filter.keys.clone();
-        let changes = view.changes(self.after, |key| keys.contain(key), ROWS_MAX, BYTES_MAX)?;
+        let (start, end) = self.filter.keys.bounds();
+        let keys = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
+        let changes = view.changes(self.after, keys, ROWS_MAX, self.page_bytes)?;
         self.page_through = changes.through;
         for Change { revision, what, before, nth } in changes.items {
             let (key, what) = match what {
@@ -205,7 +225,7 @@ impl Cursor {
     /// is full.
     fn finish_events(&mut self, view: &View) -> Result<(), HistoryError> {
         let mut bytes = 0;
-        while bytes < BYTES_MAX {
+        while bytes < self.page_bytes {
             let Some((mut event, before)) = self.unfinished.pop_front() else { break };
             let revision = event.revision;
             if self.filter.prev {
@@ -237,7 +257,7 @@ impl Cursor {
         let (start, end) = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
         let values = if self.filter.prev { Values::Wanted } else { Values::LeftOut };
         let scan = Scan { values, ..Scan::new(start, end) };
-        let existing = view.page_at(revision - 1, scan, CHUNK_EVENTS_MAX, BYTES_MAX)?;
+        let existing = view.page_at(revision - 1, scan, CHUNK_EVENTS_MAX, self.page_bytes)?;
         let is_last = !existing.more;
         if let (false, Some((key, _))) = (is_last, existing.items.last()) {
             self.clearing = Some((revision, Some(key.clone())));

@@ -76,6 +76,8 @@ pub enum Step {
 impl Multiplex {
     /// Adds a watch, under an ID that is not in use.
     pub fn add(&mut self, id: i64, cursor: Cursor) {
+        // A stream reads one page at a time, and sends it in the same turn.
+        let cursor = cursor.with_page_bytes(TURN_BYTES);
         let old =
             self.watches.insert(id, Watch { resume_after: cursor.after(), cursor, owes_progress: false });
         assert!(old.is_none(), "there are two watches with the ID {id}");

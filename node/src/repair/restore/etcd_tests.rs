@@ -125,7 +125,7 @@ fn later_changes_see_the_imported_versions_until_they_are_compacted() {
     apply(&mut store, put(keys[1]));
     apply(&mut store, Operation::Delete(Delete { key: keys[2].into(), ..Delete::default() }));
     let check = |view: View| {
-        let changes = view.changes(start, |_| true, 10, 1 << 20).unwrap().items;
+        let changes = view.changes(start, balsa_store::ALL_KEYS, 10, 1 << 20).unwrap().items;
         assert_eq!(changes.len(), 3);
         for ((key, imported), change) in keys.iter().zip(&imported).zip(changes) {
             assert_eq!(view.value_before(key.as_bytes(), change.revision, change.before).unwrap(), *imported);

@@ -1,6 +1,8 @@
 //! General transactions, which implement etcd's API. Operations run in order at one revision, and each sees the writes of
 //! earlier operations.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 
 use super::TxnItem;
@@ -60,6 +62,16 @@ impl Span {
     /// Creates a span of one key.
     pub fn one(key: Bytes) -> Span {
         Span { start: key, end: None }
+    }
+
+    /// Returns the start and the end of the range.
+    pub(crate) fn keys(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        let end = match &self.end {
+            None => Bound::Included(&self.start[..]),
+            Some(end) if end.is_empty() => Bound::Unbounded,
+            Some(end) => Bound::Excluded(&end[..]),
+        };
+        (Bound::Included(&self.start), end)
     }
 
     /// Returns whether a key is in the range.

@@ -28,6 +28,7 @@ use crate::format::rows::{
     self, ChangeAt, ChangeKind, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY,
     TABLE_KEYS,
 };
+use crate::mvcc::history_index::{HistoryIndex, Segment};
 use crate::mvcc::layers;
 use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow};
 use crate::mvcc::row_cache::RowCache;
@@ -47,6 +48,8 @@ pub struct FlushJob {
     /// The state of the row store before the flush.
     pub(crate) durable: Durable,
     pub(crate) frozen: Arc<Frozen>,
+    /// The index to which the flush adds its changes.
+    pub(crate) history: Arc<HistoryIndex>,
     /// Memory from the previous flush, which this job frees.
     pub(crate) retired: Cell<Option<Retired>>,
     /// The minimum number of rows that this flush scans for garbage.
@@ -112,8 +115,14 @@ impl FlushJob {
         system.extend(self.frozen.system.iter().map(|(key, value)| (key.clone(), value.clone())));
         system.insert(Bytes::from_static(META_KEY), Some(Bytes::from(durable.to_row().encode_to_vec())));
 
-        let keyspace =
-            changes.keys.iter().map(KeyChange::row).chain(changes.history.iter().map(HistoryChange::row));
+        let revisions = self.durable.position.revision + 1..=durable.position.revision;
+        let mut segment = Segment::new(revisions.clone());
+        let history = changes.history.iter().map(|change| {
+            let (at, row) = change.row();
+            segment.push(at, &row);
+            (rows::history_key(at, &row.key), Some(Bytes::from(row.encode_to_vec())))
+        });
+        let keyspace = changes.keys.iter().map(KeyChange::row).chain(history);
         let mut rows = Merge { keyspace: keyspace.peekable(), system: system.into_iter().peekable() };
         self.row_store.ingest(&mut rows)?;
         // The flushed rows are already in the row store, so the flush must not be retried if a later step fails.
@@ -122,6 +131,10 @@ impl FlushJob {
             self.row_store
                 .abandon(rows::number_key(TABLE_HISTORY, 0)..rows::number_key(TABLE_HISTORY, *clear));
         }
+        if !revisions.is_empty() {
+            self.history.insert(segment);
+        }
+        self.history.prune(durable.position.compacted);
         Ok(durable)
     }
 
@@ -207,7 +220,7 @@ impl HistoryChange<'_> {
         }
     }
 
-    fn row(&self) -> Change {
+    fn row(&self) -> (ChangeAt, HistoryRow) {
         let row = match self {
             HistoryChange::Key { change, previous } => HistoryRow {
                 kind: if change.row.deleted { ChangeKind::Delete } else { ChangeKind::Put } as i32,
@@ -228,13 +241,11 @@ impl HistoryChange<'_> {
                 ..HistoryRow::default()
             },
         };
-        let key = match self {
-            HistoryChange::Key { change, .. } => {
-                rows::history_key(change.row.at(change.revision), &change.key)
-            }
-            HistoryChange::Clear(clear) => rows::number_key(TABLE_HISTORY, clear.revision),
+        let at = match self {
+            HistoryChange::Key { change, .. } => change.row.at(change.revision),
+            HistoryChange::Clear(clear) => ChangeAt { revision: clear.revision, shared: false },
         };
-        (key, Some(Bytes::from(row.encode_to_vec())))
+        (at, row)
     }
 }
 

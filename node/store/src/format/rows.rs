@@ -70,6 +70,12 @@ pub(crate) const TABLE_TOKENS: u8 = b'v';
 /// The key of the metadata row.
 pub(crate) const META_KEY: &[u8] = b"m";
 
+/// A range of keys, given by its start and its end.
+pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+/// The range of all keys.
+pub const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
+
 /// Returns the table that holds the bodies of the large recorded replies in `table`.
 pub(crate) const fn body_table(table: u8) -> u8 {
     if table == TABLE_REPLIES { TABLE_REPLY_BODIES } else { TABLE_SESSION_BODIES }
@@ -112,6 +118,11 @@ pub(crate) fn history_key(at: ChangeAt, key: &[u8]) -> Bytes {
         row.put_slice(key);
     }
     row.freeze()
+}
+
+/// Returns the change that a row key of the history table identifies. This is the inverse of [`history_key`].
+pub(crate) fn parse_history_key(row_key: &[u8]) -> Result<ChangeAt, StoreError> {
+    Ok(ChangeAt { revision: read_number(&row_key[1..])?, shared: row_key.len() > 1 + size_of::<u64>() })
 }
 
 /// Returns the row key that records a key's attachment to a lease, without the table prefix.

@@ -1,25 +1,25 @@
 //! A cache of the number of keys in recently read ranges.
 //!
 //! Every page of a range read reports the range's total count, and counting a million keys takes a second. A cached
-//! count is advanced to a later revision by replaying the changes in between, as long as those changes are still in the
-//! overlays (memtables).
+//! count is advanced to a later revision by replaying the changes in between, as long as the overlays (memtables) and
+//! the history index have them.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::layers::Layers;
-use super::overlay::{Counters, Ordered, Overlay};
+use super::history_index::Effect;
+use super::layers::{Layers, Values};
+use super::overlay::Ordered;
 use crate::command::Span;
+use crate::error::StoreError;
 
 /// The maximum number of cached counts.
 const RANGES_MAX: usize = 256;
 /// A range's key count is not cached if the range's two bounds together exceed this size.
 const SPAN_BYTES_MAX: usize = 16 << 10;
-/// The maximum number of changes to replay when updating a range's cached key count. With more changes, the keys are
-/// counted again.
-const CHANGES_MAX: usize = 10_000;
 
 /// Cached key counts of ranges, oldest first. All views of a store share them.
 #[derive(Debug, Default)]
@@ -34,37 +34,17 @@ struct CachedCount {
 
 impl CountCache {
     /// Returns the number of keys in a range at a revision, if it can be derived from a cached count.
-    pub(crate) fn get(&self, layers: &Layers, span: &Span, revision: u64) -> Option<u64> {
+    pub(crate) fn get(&self, layers: &Layers, span: &Span, revision: u64) -> Result<Option<u64>, StoreError> {
         let cached = {
             let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let fits = |cached: &&CachedCount| cached.revision <= revision && cached.span == *span;
-            all.iter().filter(fits).max_by_key(|cached| cached.revision)?.clone()
+            all.iter().filter(fits).max_by_key(|cached| cached.revision).cloned()
         };
-        if cached.revision == revision {
-            return Some(cached.keys);
-        }
-        let overlays = layers.frozen.iter().chain([&layers.active]);
-        let first = overlays.clone().find_map(|overlay| overlay.first_revision())?;
-        if first > cached.revision + 1 {
-            return None;
-        }
-        let (mut keys, mut changes) = (cached.keys, 0);
-        for overlay in overlays {
-            for change in overlay.changes_above(cached.revision).take_while(|it| it.revision() <= revision) {
-                changes += 1;
-                if changes > CHANGES_MAX {
-                    return None;
-                }
-                keys = match change {
-                    Ordered::Clear(_) => 0,
-                    Ordered::Key { key, revision } if span.contains(key) => {
-                        keys.checked_add_signed(count_delta(overlay, key, *revision)?)?
-                    }
-                    Ordered::Key { .. } => keys,
-                };
-            }
-        }
-        Some(keys)
+        let Some(cached) = cached else { return Ok(None) };
+        let flushed = flushed_delta(layers, span, cached.revision + 1..=layers.flushed_through(revision));
+        let Some(flushed) = flushed else { return Ok(None) };
+        let unflushed = unflushed_delta(layers, &cached, revision)?;
+        Ok(unflushed.and_then(|unflushed| cached.keys.checked_add_signed(flushed + unflushed)))
     }
 
     /// Caches the number of keys in a range at a revision.
@@ -75,7 +55,11 @@ impl CountCache {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|cached| cached.span != span || cached.revision > revision);
         if all.len() >= RANGES_MAX {
-            all.pop_front();
+            // Each page of a paginated read adds the rest of its range, which starts just after a key. Evict those
+            // ranges first, so that one long read does not displace all other counts.
+            let is_rest = |cached: &CachedCount| cached.span.start.ends_with(&[0]);
+            let oldest_rest = all.iter().take(RANGES_MAX / 2).position(is_rest);
+            all.remove(oldest_rest.unwrap_or(0));
         }
         // Copy the range's bounds, because they may be slices that keep a larger buffer in memory.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -84,12 +68,49 @@ impl CountCache {
     }
 }
 
-/// Returns the effect of a change on the number of keys, or `None` if its row does not say whether the key existed.
-fn count_delta(overlay: &Overlay, key: &Bytes, revision: u64) -> Option<i64> {
-    let (_, row) = overlay.newest(key, revision)?;
-    match row.counters {
-        _ if row.deleted => Some(-1), // A deletion is recorded only for a key that existed.
-        Counters::Known { version, .. } => Some(i64::from(version == 1)),
-        Counters::Deferred { .. } => None,
+/// Returns how the flushed changes at these revisions altered the number of keys in a range. Returns `None` if they
+/// include a clear (delete-all), or are not all in the history index.
+fn flushed_delta(layers: &Layers, span: &Span, revisions: RangeInclusive<u64>) -> Option<i64> {
+    let ((mut first, last), mut delta) = (revisions.into_inner(), 0);
+    while first <= last {
+        let segment = layers.history.get(first)?;
+        for entry in segment.changes_in(span.keys()).filter(|entry| (first..=last).contains(&entry.revision))
+        {
+            delta += count_delta(entry.effect)?;
+        }
+        first = segment.last_revision() + 1;
+    }
+    Some(delta)
+}
+
+/// Returns how the changes in the overlays (memtables) up to `revision` altered a cached count. Returns `None` if they
+/// include a clear (delete-all), or if counting again is cheaper.
+fn unflushed_delta(layers: &Layers, cached: &CachedCount, revision: u64) -> Result<Option<i64>, StoreError> {
+    let changes =
+        layers.overlays().flat_map(|overlay| overlay.changes_for(cached.span.keys(), cached.revision));
+    let (mut delta, mut lookups) = (0, 0);
+    for change in changes.take_while(|change| change.revision() <= revision) {
+        let effect = match change {
+            Ordered::Clear(_) => Effect::Cleared,
+            Ordered::Key { key, .. } if !cached.span.contains(key) => continue,
+            Ordered::Key { .. } if lookups > cached.keys => return Ok(None),
+            Ordered::Key { key, revision } => {
+                lookups += 1;
+                let Some(row) = layers.at(key, *revision, Values::LeftOut)? else { return Ok(None) };
+                Effect::of(row.deleted, row.version)
+            }
+        };
+        let Some(step) = count_delta(effect) else { return Ok(None) };
+        delta += step;
+    }
+    Ok(Some(delta))
+}
+
+fn count_delta(effect: Effect) -> Option<i64> {
+    match effect {
+        Effect::Created => Some(1),
+        Effect::Updated => Some(0),
+        Effect::Deleted => Some(-1),
+        Effect::Cleared => None,
     }
 }

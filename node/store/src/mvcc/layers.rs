@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::history_index::HistoryIndex;
 use super::overlay::{Counters, Overlay, OverlayRow};
 use super::row_cache::CachedRows;
 use crate::command::Value;
@@ -24,6 +25,7 @@ pub(crate) struct Layers {
     /// The overlay (memtable) being flushed.
     pub(crate) frozen: Option<Arc<Overlay>>,
     pub(crate) row_store: Arc<CachedRows>,
+    pub(crate) history: Arc<HistoryIndex>,
 }
 
 /// Whether a read returns values. Leaving them out saves memory, and a lookup for each large value.
@@ -120,13 +122,49 @@ impl Layers {
         if let Some((revision, row)) = self.frozen.as_ref().and_then(|frozen| frozen.newest(key, revision)) {
             return resolve(revision, row, values, || newest_in_row_store(&*self.row_store, key)).map(Some);
         }
-        match newest_in_row_store(&*self.row_store, key)? {
-            None => Ok(None),
-            Some(row) if row.revision <= revision => {
-                resolve_key_row(&*self.row_store, key, row, values).map(Some)
-            }
-            Some(row) => change_before(&*self.row_store, key, row.at(), revision, values),
+        let Some(row) = newest_in_row_store(&*self.row_store, key)? else { return Ok(None) };
+        self.flushed_at(key, row, revision, values)
+    }
+
+    /// Returns the newest flushed change of `key` at or below `revision`, given the key's row in the row store.
+    pub(crate) fn flushed_at(
+        &self,
+        key: &[u8],
+        row: KeyRow,
+        revision: u64,
+        values: Values,
+    ) -> Result<Option<Resolved>, StoreError> {
+        let row_store = &*self.row_store;
+        if row.revision <= revision {
+            return resolve_key_row(row_store, key, row, values).map(Some);
         }
+        // Follow the key's version chain back. The index skips all of the key's changes in a segment at once.
+        let mut at = row.at();
+        while at.revision > revision {
+            let segment = self.history.get(at.revision);
+            at = match segment.and_then(|segment| segment.before_changes_above(key, revision)) {
+                Some(before) => before,
+                None => {
+                    let change = retained_row(row_store, at, key)?;
+                    if self.history.record_miss(change.value.len()) {
+                        self.history.get_or_load(row_store, at.revision..=row.revision)?;
+                    }
+                    change.before()
+                }
+            };
+        }
+        change_at(row_store, key, at, values)
+    }
+
+    /// Returns the last revision, up to `newest`, that is in the row store rather than in the overlays (memtables).
+    pub(crate) fn flushed_through(&self, newest: u64) -> u64 {
+        let first = self.overlays().find_map(Overlay::first_revision);
+        first.map_or(newest, |first| newest.min(first - 1))
+    }
+
+    /// Returns the overlays (memtables), oldest first.
+    pub(crate) fn overlays(&self) -> impl Iterator<Item = &Overlay> {
+        self.frozen.as_deref().into_iter().chain([&*self.active])
     }
 
     /// Returns the revision of the newest clear (delete-all) at or below `revision`, or 0 if there is none. `revision`
@@ -252,23 +290,15 @@ pub(crate) fn history_row(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// Returns the newest change of a key at or below `revision`, by following the key's version chain back from `from`.
-fn change_before(
+/// Returns the history row of a change above the compacted revision. Garbage collection never removes such a row, so
+/// its absence means corruption.
+pub(crate) fn retained_row(
     row_store: &dyn RowSnapshot,
+    at: ChangeAt,
     key: &[u8],
-    mut from: ChangeAt,
-    revision: u64,
-    values: Values,
-) -> Result<Option<Resolved>, StoreError> {
-    while from.revision > revision {
-        // Garbage collection removes only changes at or below the compacted revision, so a missing newer change means
-        // corruption.
-        let row = change_row(row_store, from, key)?.ok_or_else(|| {
-            StoreError::corrupt(format!("the change at revision {} is missing", from.revision))
-        })?;
-        from = row.before();
-    }
-    change_at(row_store, key, from, values)
+) -> Result<HistoryRow, StoreError> {
+    change_row(row_store, at, key)?
+        .ok_or_else(|| StoreError::corrupt(format!("the change at revision {} is missing", at.revision)))
 }
 
 /// Returns a change of a key, or `None` if it does not exist or has been swept.

@@ -2,6 +2,7 @@
 //!
 //! [`layers`] looks up one key at a revision, and [`scan`] iterates over a range.
 
+pub(crate) mod history_index;
 pub(crate) mod overlay;
 pub(crate) mod row_cache;
 

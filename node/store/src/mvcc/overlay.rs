@@ -24,7 +24,7 @@ use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
 use crossbeam_skiplist::map::Entry;
 
-use crate::format::rows::ChangeAt;
+use crate::format::rows::{ChangeAt, KeyRange};
 
 /// The memory overhead of a row: its skip list node and its entries in the index and the revision order.
 pub(crate) const ROW_BYTES: usize = 370;
@@ -34,6 +34,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// A key or value of at least this size gets its own allocation.
 const LARGE_BYTES: usize = 8 << 10;
+
+/// The changes of a key range are found by key if that visits at most this many keys and changes.
+const SPARSE_CHANGES_MAX: usize = 256;
 
 /// Unflushed changes, indexed by key and by revision.
 #[derive(Default)]
@@ -49,6 +52,8 @@ pub(crate) struct Overlay {
     links: boxcar::Vec<Box<Link>>,
     /// The changes in revision order. A change is pushed here only after its row has been inserted.
     order: boxcar::Vec<Ordered>,
+    /// The positions of the clears (delete-all) in `order`.
+    clears: boxcar::Vec<usize>,
 }
 
 /// A handle to the version chain of one key.
@@ -58,6 +63,8 @@ struct Chain(usize);
 /// A change in its key's version chain. The oldest link points to itself.
 struct Link {
     revision: u64,
+    /// The position of the change in the revision order.
+    in_order: usize,
     /// The number of older links in the version chain.
     depth: usize,
     /// The position of the next older link in the version chain.
@@ -160,7 +167,7 @@ impl Overlay {
             let is_even = first.depth - second.depth == second.depth - self.links[second.jump].depth;
             (first.depth + 1, older, if is_even { second.jump } else { older })
         });
-        self.links.push(Box::new(Link { revision, depth, older, jump, row }));
+        self.links.push(Box::new(Link { revision, in_order: self.order.count(), depth, older, jump, row }));
         let chain = chain.unwrap_or_else(|| {
             let chain = Chain(self.chains.push(AtomicUsize::new(position)));
             self.index.write().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), chain);
@@ -173,11 +180,40 @@ impl Overlay {
 
     /// Adds a clear (delete-all) to the memtable. Revisions must not decrease.
     pub(crate) fn insert_clear(&self, clear: ClearChange) {
-        self.order.push(Ordered::Clear(clear));
+        self.clears.push(self.order.push(Ordered::Clear(clear)));
     }
 
-    /// Returns the changes above `after` in revision order, possibly including changes that are added concurrently.
-    pub(crate) fn changes_above(&self, after: u64) -> impl Iterator<Item = &Ordered> + '_ {
+    /// Returns the clears (delete-all) and the changes to a key range above `after`, in revision order. The result may
+    /// include changes to other keys, and changes that are added concurrently.
+    pub(crate) fn changes_for(
+        &self,
+        keys: KeyRange<'_>,
+        after: u64,
+    ) -> impl Iterator<Item = &Ordered> + use<'_> {
+        let (first, end) = (self.first_above(after), self.order.count());
+        let sparse = (end - first > SPARSE_CHANGES_MAX).then(|| self.sparse_positions(keys, first)).flatten();
+        let all = if sparse.is_some() { 0..0 } else { first..end };
+        sparse.into_iter().flatten().chain(all).map_while(|position| self.order.get(position))
+    }
+
+    /// Returns the positions in `order`, from `first` on, of the clears and the changes to a key range. Returns `None`
+    /// if finding them would visit more than [`SPARSE_CHANGES_MAX`] keys and changes.
+    fn sparse_positions(&self, keys: KeyRange<'_>, first: usize) -> Option<Vec<usize>> {
+        let clears = (0..self.clears.count()).rev().filter_map(|clear| self.clears.get(clear).copied());
+        let mut positions: Vec<usize> = clears.take_while(|position| *position >= first).collect();
+        for (visited, entry) in self.keys.range::<[u8], _>(keys).enumerate() {
+            let changes = self.links_of(*entry.value()).map(|link| link.in_order);
+            positions.extend(changes.take_while(|position| *position >= first).take(SPARSE_CHANGES_MAX + 1));
+            if visited + positions.len() > SPARSE_CHANGES_MAX {
+                return None;
+            }
+        }
+        positions.sort_unstable();
+        Some(positions)
+    }
+
+    /// Returns the position in `order` of the first change above `after`.
+    fn first_above(&self, after: u64) -> usize {
         let (mut low, mut high) = (0, self.order.count());
         while low < high {
             let middle = low + (high - low) / 2;
@@ -186,7 +222,7 @@ impl Overlay {
                 _ => high = middle,
             }
         }
-        (low..).map_while(|at| self.order.get(at))
+        low
     }
 
     /// Returns the revision of the first change, or `None` if the memtable is empty.
@@ -196,7 +232,7 @@ impl Overlay {
 
     /// Returns the clear (delete-all) at a revision, if it is in this memtable.
     pub(crate) fn clear_at(&self, revision: u64) -> Option<ClearChange> {
-        match self.changes_above(revision.checked_sub(1)?).next()? {
+        match self.order.get(self.first_above(revision.checked_sub(1)?))? {
             Ordered::Clear(clear) if clear.revision == revision => Some(*clear),
             _ => None,
         }

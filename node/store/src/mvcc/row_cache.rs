@@ -182,7 +182,12 @@ mod tests {
         };
         for (active, frozen) in [(overlay(), None), (Arc::default(), Some(overlay()))] {
             let row_store = Arc::new(Counting::default());
-            let layers = Layers { active, frozen, row_store: CachedRows::of(row_store.clone()) };
+            let layers = Layers {
+                active,
+                frozen,
+                row_store: CachedRows::of(row_store.clone()),
+                history: Arc::default(),
+            };
             for _ in 0..2 {
                 let found = layers.newest(b"x", 5, Values::Wanted).unwrap().unwrap();
                 assert_eq!((found.create_revision, found.version), (5, 1));

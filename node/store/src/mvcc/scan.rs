@@ -46,7 +46,7 @@ impl<'a> ForwardScan<'a> {
         values: Values,
     ) -> Self {
         let (row_start, row_end) = rows::range_of(TABLE_KEYS, start, end);
-        let overlays = layers.frozen.iter().chain([&layers.active]).map(|overlay| {
+        let overlays = layers.overlays().map(|overlay| {
             let keys = overlay.keys_at(start, end.map(Bytes::copy_from_slice), read_point.revision);
             (Box::new(keys) as Box<dyn Iterator<Item = Bytes>>).peekable()
         });
@@ -105,14 +105,11 @@ impl<'a> ForwardScan<'a> {
         }
         let Some((row_key, row)) = self.row_store_next.take() else { return Ok(None) };
         let row: KeyRow = rows::decode(&row_key, row)?;
-        if row.revision > revision {
-            return Ok(Some((key.clone(), layers.at(&key, revision, self.values)?)));
-        }
-        if !layers::is_live(&row, clear) {
+        if row.revision <= revision && !layers::is_live(&row, clear) {
             return Ok(Some((key, None)));
         }
-        let row = layers::resolve_key_row(&*layers.row_store, &key, row, self.values)?;
-        Ok(Some((key, Some(row))))
+        let change = layers.flushed_at(&key, row, revision, self.values)?;
+        Ok(Some((key, change)))
     }
 }
 

@@ -172,12 +172,7 @@ impl<'a> Pages<'a> {
 
 /// Returns the bounds of a key range, or `None` if the range is empty.
 fn bounds(span: &Span) -> Option<(Bound<Bytes>, Bound<&[u8]>)> {
-    let start = Bound::Included(span.start.clone());
-    match &span.end {
-        None => Some((start, Bound::Included(&span.start))),
-        Some(end) if end.is_empty() => Some((start, Bound::Unbounded)),
-        Some(end) => (span.start < *end).then_some((start, Bound::Excluded(end))),
-    }
+    span.contains(&span.start).then(|| (Bound::Included(span.start.clone()), span.keys().1))
 }
 
 /// The state of a running transaction.
@@ -424,7 +419,7 @@ impl<'a> Executor<'a> {
         if rest.left.is_none() {
             return Ok(seen);
         }
-        let count = match self.before.state.counts.get(&self.before.state.layers, span, revision) {
+        let count = match self.before.state.counts.get(&self.before.state.layers, span, revision)? {
             Some(known) => known,
             None => seen + rest.count()?,
         };

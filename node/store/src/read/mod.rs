@@ -2,6 +2,7 @@
 
 pub(crate) mod view;
 
+pub(crate) mod changes;
 mod effects;
 pub(crate) mod etcd_txn;
 pub(crate) mod history;

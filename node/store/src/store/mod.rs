@@ -121,7 +121,12 @@ impl Store {
         };
         let leases = Leases::open(&*snapshot, limits)?;
         let access = Arc::new(Access::open(&*snapshot)?);
-        let layers = Layers { active: Arc::default(), frozen: None, row_store: CachedRows::of(snapshot) };
+        let layers = Layers {
+            active: Arc::default(),
+            frozen: None,
+            row_store: CachedRows::of(snapshot),
+            history: Arc::default(),
+        };
         let counts = Arc::<CountCache>::default();
         let published = Arc::new(ArcSwap::from_pointee(Published {
             counts: Arc::clone(&counts),
@@ -453,6 +458,7 @@ impl Store {
         Some(FlushJob {
             row_store: Arc::clone(&self.row_store),
             durable: self.durable.clone(),
+            history: Arc::clone(&self.layers.history),
             frozen,
             retired: std::cell::Cell::new(self.retired.take()),
             sweep_rows: self.config.sweep_rows,

@@ -41,7 +41,7 @@ const QUESTIONS: [Question; 12] = [
         let back = Scan { order: Order::Descending, ..ALL };
         told(store.reader().view().page_at(25, back, 100, usize::MAX))
     }),
-    ("changes", |store| told(store.reader().view().changes(10, |_| true, 100, usize::MAX))),
+    ("changes", |store| told(store.reader().view().changes(10, balsa_store::ALL_KEYS, 100, usize::MAX))),
     ("a snapshot", |store| {
         let mut source = store.begin_snapshot();
         while source.next_chunk(100)?.is_some() {}

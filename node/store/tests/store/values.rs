@@ -11,7 +11,7 @@ use balsa_store::command::{
     EtcdPut, EtcdTxn, Expire, GrantLease, KeepLease, Nothing, OpenSession, Operation, Put, Select, Span, Txn,
     TxnCondition, TxnOp, TxnOpKind, TxnTest,
 };
-use balsa_store::{Order, Scan, Store, StoreConfig, Values, command};
+use balsa_store::{ALL_KEYS, Order, Scan, Store, StoreConfig, Values, command};
 use bytes::Bytes;
 
 use crate::common::probe::Probe;
@@ -274,7 +274,7 @@ fn recent_changes_are_read_without_the_disk() {
         let job = is_flushing.then(|| bench.store.force_rotate().unwrap());
         bench.store.publish();
         bench.read.store(0, Ordering::Relaxed);
-        let changes = bench.store.reader().view().changes(20, |_| true, 10, usize::MAX).unwrap();
+        let changes = bench.store.reader().view().changes(20, ALL_KEYS, 10, usize::MAX).unwrap();
         assert_eq!(changes.items.len(), 1 + usize::from(is_flushing));
         assert_eq!(bench.read.load(Ordering::Relaxed), 0);
         drop(job);

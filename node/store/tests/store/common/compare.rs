@@ -6,7 +6,7 @@ use std::ops::Bound;
 use balsa_store::command::Value;
 use balsa_store::model::Model;
 use balsa_store::{
-    Change, Changed, HistoryError, LeaseInfo, LeaseKind, LockStatus, Order, Scan, Store, View,
+    ALL_KEYS, Change, Changed, HistoryError, LeaseInfo, LeaseKind, LockStatus, Order, Scan, Store, View,
 };
 use bytes::Bytes;
 
@@ -156,7 +156,7 @@ fn check_past(view: &View, model: &Model) {
             matches!(refused, Err(HistoryError::Compacted { oldest: at }) if at == oldest),
             "{refused:?}"
         );
-        let refused = view.changes(oldest - 1, |_| true, 10, 10);
+        let refused = view.changes(oldest - 1, ALL_KEYS, 10, 10);
         assert!(matches!(refused, Err(HistoryError::Compacted { .. })), "{refused:?}");
     }
     assert!(matches!(view.get_at(b"a", newest + 1), Err(HistoryError::Future { .. })));
@@ -164,10 +164,12 @@ fn check_past(view: &View, model: &Model) {
     // Read all changes in pages of three, and the changes of one key in pages limited by bytes.
     for (only, rows_max, bytes_max) in [(None, 3, usize::MAX), (Some("a"), usize::MAX, 10)] {
         let wanted = |key: &[u8]| only.is_none_or(|only: &str| only.as_bytes() == key);
+        let keys = only
+            .map_or(ALL_KEYS, |only| (Bound::Included(only.as_bytes()), Bound::Included(only.as_bytes())));
         let mut found: std::collections::BTreeMap<(u64, Bytes), _> = std::collections::BTreeMap::new();
         let mut after = oldest;
         while after < newest {
-            let page = view.changes(after, wanted, rows_max, bytes_max).unwrap();
+            let page = view.changes(after, keys, rows_max, bytes_max).unwrap();
             assert!(page.through > after, "a page goes further");
             // A page of changes must stay within its limits, apart from the changes of its last revision.
             let last = page.items.last().map_or(page.through, |last| last.revision);
