@@ -27,6 +27,7 @@ use balsa_engine::status::Phase;
 use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::{Permission, RejectReason, Span};
+use balsa_watch::Interest;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Fuse, FutureExt};
 use futures_util::stream::{self, StreamExt};
@@ -39,6 +40,8 @@ use tonic::Code;
 
 /// Approximate size of each fragment of a large watch response, in bytes, for clients that accept fragments.
 const FRAGMENT_BYTES: usize = 1 << 20;
+/// The maximum number of a stream's requests that are handled together, and share one ReadIndex.
+const REQUESTS_AT_ONCE: usize = 256;
 /// The watch ID in responses that apply to no watch, or to all watches of the stream.
 const NO_WATCH: i64 = -1;
 
@@ -49,7 +52,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
     let session = Box::new(Session {
         leader_lost: require_leader::lost(&call).fuse(),
         call,
-        requests: requests.fuse(),
+        requests: requests.ready_chunks(REQUESTS_AT_ONCE).fuse(),
         responses: VecDeque::new(),
         multiplex: Multiplex::default(),
         watches: BTreeMap::new(),
@@ -68,7 +71,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
 /// The state of one watch stream: its incoming requests and its watches.
 struct Session {
     call: Arc<Call>,
-    requests: stream::Fuse<Messages<WatchRequest>>,
+    requests: stream::Fuse<stream::ReadyChunks<Messages<WatchRequest>>>,
     /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a response.
     responses: VecDeque<WatchResponse>,
     multiplex: Multiplex,
@@ -88,6 +91,15 @@ struct Session {
 struct Ending {
     error: EtcdError,
     has_last_round_begun: bool,
+}
+
+/// How a new watch determines the current revision.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    /// This node first catches up with the cluster.
+    AfterReadIndex,
+    /// This node has already caught up since the request arrived.
+    Local,
 }
 
 /// The options of a watch.
@@ -122,8 +134,8 @@ impl Session {
         Ok(self.responses.pop_front())
     }
 
-    /// Begins a round (one pass over the stream's watches that have something to send), and takes a client request if
-    /// there is one. Waits for new work if the round has none.
+    /// Begins a round (one pass over the stream's watches that have something to send), and handles the client's
+    /// requests, if any. Waits for new work if the round has none.
     async fn begin_round(&mut self) -> Result<(), EtcdError> {
         while let Some(Some(ids)) = self.news.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
@@ -139,9 +151,9 @@ impl Session {
             () = &mut self.leader_lost => {
                 self.ending = Some(Ending { error: EtcdError::no_leader(), has_last_round_begun: false });
             }
-            request = self.requests.next(), if !self.requests.is_done() => {
-                if let Some(request) = request {
-                    Box::pin(self.handle(request?)).await?;
+            requests = self.requests.next(), if !self.requests.is_done() => {
+                if let Some(requests) = requests {
+                    Box::pin(self.handle(requests)).await?;
                 }
             }
             () = tokio::task::coop::consume_budget(), if has_work => {}
@@ -194,21 +206,30 @@ impl Session {
         self.reauthorize()
     }
 
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), EtcdError> {
-        if let Some(create) = request.create_request {
-            let response = self.create(create).await?;
-            self.responses.push_back(WatchResponse { created: true, ..response });
-        } else if let Some(cancel) = request.cancel_request {
-            self.cancel(cancel.watch_id, 0, "");
-        } else if request.progress_request.is_some() && !self.watches.is_empty() {
-            self.multiplex.request_stream_progress(self.call.context.view().revision());
+    /// Handles requests that have arrived together. Once this node has caught up for the first new watch, it is recent
+    /// enough for the others.
+    async fn handle(&mut self, requests: Vec<Result<WatchRequest, EtcdError>>) -> Result<(), EtcdError> {
+        let mut start = Start::AfterReadIndex;
+        for request in requests {
+            let request = request?;
+            if let Some(create) = request.create_request {
+                let response = self.create(create, start).await?;
+                if !response.canceled {
+                    start = Start::Local;
+                }
+                self.responses.push_back(WatchResponse { created: true, ..response });
+            } else if let Some(cancel) = request.cancel_request {
+                self.cancel(cancel.watch_id, 0, "");
+            } else if request.progress_request.is_some() && !self.watches.is_empty() {
+                self.multiplex.request_stream_progress(self.call.context.view().revision());
+            }
         }
         Ok(())
     }
 
     /// Creates a watch or rejects it. A transient error ends the whole stream, because a client retries only after its
     /// stream has ended.
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<WatchResponse, EtcdError> {
+    async fn create(&mut self, create: WatchCreateRequest, start: Start) -> Result<WatchResponse, EtcdError> {
         if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             return Ok(self.canceled(NO_WATCH, "mvcc: duplicate watch ID provided on the WatchStream"));
         }
@@ -226,7 +247,7 @@ impl Session {
             }
         };
         let call = self.call.next_request();
-        let newest = current_revision(&call, &span).await;
+        let newest = current_revision(&call, &span, start).await;
         call.finish("/etcdserverpb.Watch/Watch", newest.as_ref().err());
         let newest = match newest {
             Ok(newest) => newest,
@@ -279,7 +300,7 @@ impl Session {
     /// Reads the next events of a watch from history, and cancels the watch if those events are compacted.
     async fn read_history(&mut self, id: i64) -> Result<(), EtcdError> {
         let Some(slot) = self.multiplex.cursor(id) else { return Ok(()) };
-        let mut cursor = std::mem::replace(slot, Cursor::new(slot.filter().clone(), 0, 0));
+        let mut cursor = std::mem::replace(slot, Cursor::new(slot.filter().clone(), 0, &Interest::default()));
         let view = self.call.context.view();
         let first = view.first_revision();
         let read;
@@ -343,13 +364,13 @@ impl Session {
 /// The read is linearizable, so that a client that has just written a key does not receive that write. Without a
 /// quorum, a stream that does not require a leader uses this node's revision, because an error would end all its
 /// watches.
-async fn current_revision(call: &Call, span: &Span) -> Result<u64, EtcdError> {
+async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64, EtcdError> {
     let context = &call.context;
     let may_read = |caller: &Caller| caller.check(Permission::Read, span.into());
     // A client cannot resume a watch from revision 0, which means "now".
     let may_be_stale =
         || !call.needs_leader && context.status().phase == Phase::Running && context.view().revision() > 0;
-    if !(context.service.is_leader_lost() && may_be_stale()) {
+    if start == Start::AfterReadIndex && !(context.service.is_leader_lost() && may_be_stale()) {
         match call.linearizable_view(may_read).await {
             Err(error) if error.code == Code::Unavailable && may_be_stale() => {}
             view => return Ok(view?.revision()),

@@ -12,7 +12,7 @@ use crate::shell::Signal;
 use arc_swap::ArcSwap;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::{HistoryError, Reader, View};
-use balsa_watch::cursor::{Cursor, Next};
+use balsa_watch::cursor::{Cursor, Next, PAGE_BYTES};
 use balsa_watch::feed::{Feed, FeedResult};
 use balsa_watch::filter::{Filter, Interest, Interests};
 use balsa_watch::ring::Ring;
@@ -26,12 +26,16 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
-/// The watch hub's pause between batches of changes, per watcher. It is about the time needed to wake one watcher and
+/// The watch hub's pause between batches of changes, per woken watcher. It is about the time needed to wake one watcher and
 /// write to its connection.
 const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
 /// The watch hub's minimum pause between batches of changes. Shorter pauses are skipped, because tokio's timers have
 /// millisecond resolution.
 const PACE_LEAST: Duration = Duration::from_millis(1);
+/// The memory for pages of history, which is divided by the number of watchers when a watch starts.
+const PAGES_BYTES: usize = 8 << 20;
+/// The size of a watcher's page of history while there are few watchers.
+const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// The reason given to watchers when the watch hub is closed.
 pub const STOPPING: &str = "the node is stopping";
@@ -198,7 +202,9 @@ pub struct Registration {
 impl Registration {
     /// Creates a cursor over this watcher's events, starting after the revision `after`.
     pub fn cursor(&self, after: u64) -> Cursor {
-        Cursor::new(self.filter.clone(), after, self.interest.generation)
+        let share = PAGES_BYTES / self.shared.watchers.load(Ordering::SeqCst).max(1);
+        Cursor::new(self.filter.clone(), after, &self.interest)
+            .with_page_bytes(share.clamp(PAGE_BYTES, PAGE_BYTES_MAX))
     }
 
     /// Returns the watch hub's current state, and marks that state as seen by this watcher.
@@ -245,6 +251,13 @@ impl Drop for Registration {
     }
 }
 
+/// Returns the pause after waking this many watchers. Changes during the pause are combined into the next batch. This
+/// limits how often many watchers are woken, since their connections share a thread with other clients.
+fn pace(woken: usize) -> Duration {
+    let pace = PACE_PER_WATCHER * u32::try_from(woken).unwrap_or(u32::MAX);
+    if pace < PACE_LEAST { Duration::ZERO } else { pace }
+}
+
 type Proof = Pin<Box<dyn Future<Output = Result<(), ReadError>> + Send>>;
 
 impl Shared {
@@ -277,7 +290,7 @@ impl Shared {
         closed: &mut watch::Receiver<bool>,
     ) -> Result<(), &'static str> {
         let listener = self.published.listen();
-        feed.restart(&self.view());
+        feed.restart(&self.view(), &self.interests);
         self.head.send_modify(|head| head.newest = feed.head());
         let interval = self.config.progress_interval;
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
@@ -289,8 +302,8 @@ impl Shared {
             published.as_mut().enable();
             let is_due = due <= tokio::time::Instant::now();
             if is_due {
-                self.follow(feed)?;
-                due = tokio::time::Instant::now() + self.pace();
+                let woken = self.follow(feed)?;
+                due = tokio::time::Instant::now() + pace(woken);
             }
             tokio::select! {
                 () = async {
@@ -323,24 +336,19 @@ impl Shared {
         Ok(())
     }
 
-    /// Returns the pause after each batch of changes. Changes during the pause are combined into the next batch. This
-    /// limits how often all watchers are woken, since their connections share a thread with other clients.
-    fn pace(&self) -> Duration {
-        let pace = PACE_PER_WATCHER * u32::try_from(self.watchers.load(Ordering::SeqCst)).unwrap_or(u32::MAX);
-        if pace < PACE_LEAST { Duration::ZERO } else { pace }
-    }
-
     /// Copies the store's newly published changes into the ring buffer, and wakes the watchers that match them.
-    fn follow(&self, feed: &mut Feed) -> Result<(), &'static str> {
+    /// Returns the largest number of watchers that one batch woke.
+    fn follow(&self, feed: &mut Feed) -> Result<usize, &'static str> {
         // Take the store's view before reading which keys are watched. A watcher that registers later starts after this
         // view, unless it asks for history, so it cannot miss a change that is skipped as unwatched.
         let view = self.view();
+        let mut woken = 0;
         loop {
             let fed = match feed.follow(&self.ring, &view, &self.interests) {
                 Ok(FeedResult::Nothing) => {
                     self.interests.notify_new_watchers();
                     self.followed.notify_waiters();
-                    return Ok(());
+                    return Ok(woken);
                 }
                 Ok(fed) => fed,
                 Err(
@@ -361,7 +369,7 @@ impl Shared {
             if fed == FeedResult::News
                 && let Some(batch) = self.ring.get(newest.0)
             {
-                self.interests.notify(&batch);
+                woken = woken.max(self.interests.notify(&batch));
             }
         }
     }
@@ -458,11 +466,16 @@ mod tests {
         fn put(&mut self, key: &'static str, value: &Bytes) {
             let (key, value) = (Bytes::from_static(key.as_bytes()), value.clone());
             self.apply(Operation::Put(Put { key, value, ..Put::default() }));
-            self.hub.0.follow(&mut self.feed).unwrap();
+            self.follow();
+        }
+
+        /// Returns the number of watchers that were woken.
+        fn follow(&mut self) -> usize {
+            self.hub.0.follow(&mut self.feed).unwrap()
         }
 
         /// Returns whether running `done` wakes the waiting watcher `sleeper`.
-        fn wakes(&mut self, sleeper: &mut Registration, done: impl FnOnce(&mut Rig)) -> bool {
+        fn wakes<T>(&mut self, sleeper: &mut Registration, done: impl FnOnce(&mut Rig) -> T) -> bool {
             let news = sleeper.listen();
             sleeper.head();
             done(self);
@@ -479,7 +492,7 @@ mod tests {
         {
             let mut rig = Rig::new();
             let (mut cold, _hot) = (rig.watch("cold"), rig.watch("hot"));
-            rig.hub.0.follow(&mut rig.feed).unwrap();
+            rig.follow();
             let mut cursor = cold.cursor(0);
             let mut wakes = 0;
             for _ in 0..changes {
@@ -497,6 +510,14 @@ mod tests {
     }
 
     #[test]
+    fn idle_watchers_do_not_count_towards_the_pause_between_batches() {
+        let mut rig = Rig::new();
+        let _watchers = ["a", "a", "b", "c", "d"].map(|key| rig.watch(key));
+        rig.apply(Operation::Put(Put { key: "a".into(), ..Put::default() }));
+        assert_eq!(rig.follow(), 2);
+    }
+
+    #[test]
     fn a_change_that_is_compacted_at_once_still_reaches_watchers() {
         let mut rig = Rig::new();
         rig.put("a", &Bytes::from("1"));
@@ -506,7 +527,7 @@ mod tests {
         let mut cursor = watcher.cursor(1);
         rig.apply(Operation::Put(Put { key: "a".into(), value: "2".into(), ..Put::default() }));
         rig.apply(Operation::Compact(Compact::at(2)));
-        rig.hub.0.follow(&mut rig.feed).unwrap();
+        rig.follow();
         let head = watcher.head();
         let Next::Revision(heard) = watcher.next(&mut cursor, &head) else {
             panic!("the change was lost to compaction")
@@ -522,7 +543,7 @@ mod tests {
         let mut newcomer = rig.watch("a");
         // A new watcher is woken once, because the watch hub may have skipped a change to its keys just before it
         // registered.
-        assert!(rig.wakes(&mut newcomer, |rig| rig.hub.0.follow(&mut rig.feed).unwrap()));
-        assert!(!rig.wakes(&mut newcomer, |rig| rig.hub.0.follow(&mut rig.feed).unwrap()));
+        assert!(rig.wakes(&mut newcomer, Rig::follow));
+        assert!(!rig.wakes(&mut newcomer, Rig::follow));
     }
 }

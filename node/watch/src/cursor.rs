@@ -4,7 +4,7 @@
 //! owner calls [`Cursor::read_history`] on a thread that may block on the disk.
 
 use crate::event::{Event, EventKind};
-use crate::filter::Filter;
+use crate::filter::{Filter, Interest, LastChange};
 use crate::ring::{Item, Ring};
 use balsa_store::{Before, Change, Changed, HistoryError, Scan, Values, View};
 use bytes::Bytes;
@@ -28,6 +28,10 @@ pub struct Cursor {
     /// The first generation (version) of the registry of watch filters that includes this cursor's filter. Batches
     /// built for an older generation may lack the cursor's changes.
     generation: u64,
+    last_change: LastChange,
+    /// Whether the cursor has reached the ring's head before. Until then it does not skip, so that a watch that starts
+    /// at a compacted revision is told so.
+    has_caught_up: bool,
     /// The sequence number of the next batch to read from the ring buffer.
     seq: u64,
     /// Undelivered events read from the store's history. Together with `unfinished`, they cover all revisions up to
@@ -66,19 +70,19 @@ pub enum Next {
 }
 
 impl Cursor {
-    /// Creates a cursor positioned after revision `after`. `generation` is the version of the filter registry that
-    /// registering `filter` returned.
-    pub fn new(filter: Filter, after: u64, generation: u64) -> Cursor {
-        let (page, page_through, unfinished) = (VecDeque::new(), after, VecDeque::new());
+    /// Creates a cursor positioned after revision `after`. `interest` is the result of registering `filter`.
+    pub fn new(filter: Filter, after: u64, interest: &Interest) -> Cursor {
         Cursor {
             filter,
             after,
-            generation,
+            generation: interest.generation,
+            last_change: interest.last_change.clone(),
+            has_caught_up: false,
             seq: 0,
-            page,
-            page_through,
+            page: VecDeque::new(),
+            page_through: after,
             page_bytes: PAGE_BYTES,
-            unfinished,
+            unfinished: VecDeque::new(),
             clearing: None,
         }
     }
@@ -118,6 +122,9 @@ impl Cursor {
         if self.clearing.is_some() || !self.unfinished.is_empty() {
             return Next::Behind;
         }
+        if self.has_caught_up && (self.last_change.get()..through).contains(&self.after) {
+            (self.after, self.seq) = (through, newest);
+        }
         while self.after < through {
             let batch = ring.get(self.seq).filter(|batch| batch.after <= self.after);
             let Some(batch) = batch else {
@@ -141,6 +148,7 @@ impl Cursor {
             self.after = batch.through;
             self.seq += 1;
         }
+        self.has_caught_up = true;
         Next::Wait
     }
 

@@ -63,14 +63,15 @@ impl Feed {
 
     /// Skips the feed (the ring buffer's writer) ahead to the revision of `view`. Cursors read older changes from the
     /// store's history.
-    pub fn restart(&mut self, view: &View) {
+    pub fn restart(&mut self, view: &View, interests: &Interests) {
         self.through = view.revision();
+        interests.record_unknown_changes(self.through);
     }
 
     /// Skips changes that are no longer available, for example after a snapshot. Cursors that needed them read history,
     /// which reports the compaction.
-    fn skip_ahead(&mut self, view: &View) -> FeedResult {
-        self.restart(view);
+    fn skip_ahead(&mut self, view: &View, interests: &Interests) -> FeedResult {
+        self.restart(view, interests);
         FeedResult::Leap
     }
 
@@ -82,15 +83,15 @@ impl Feed {
         view: &View,
         interests: &Interests,
     ) -> Result<FeedResult, HistoryError> {
+        // Read the filter registry's generation (version) before building the batch, so that watchers that register
+        // from now on read the store's history instead of this batch.
+        let generation = interests.begin_batch(self.through);
         if view.revision() <= self.through {
             return Ok(FeedResult::Nothing);
         }
-        // Read the filter registry's generation (version) before building the batch, so that watchers that register
-        // from now on read the store's history instead of this batch.
-        let generation = interests.generation();
-        let wanted = |key: &[u8]| interests.wanted(key) > Wanted::No;
+        let wanted = |key: &[u8]| interests.record_change(key, view.revision());
         let changes = match view.recent_changes(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {
-            Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
+            Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view, interests)),
             changes => changes?,
         };
         let after = self.through;
@@ -110,13 +111,14 @@ impl Feed {
                 Changed::Put { key, value } => (key, EventKind::Put(value)),
                 Changed::Delete { key } => (key, EventKind::Delete),
                 Changed::Clear => {
+                    interests.record_unknown_changes(revision);
                     items.push(Item::Clear(revision));
                     continue;
                 }
             };
             let prev = match interests.wanted(&key) {
                 Wanted::WithPrev => match view.value_before_recent(&key, revision) {
-                    Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view)),
+                    Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view, interests)),
                     prev => Some(prev?),
                 },
                 _ => None,

@@ -5,6 +5,7 @@ use balsa_store::access::end_of_prefix;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
@@ -85,6 +86,8 @@ struct Table {
     generation: u64,
     /// The wake-up handles of new watchers whose filters select changes that no earlier watcher wanted.
     newcomers: Vec<Arc<Notify>>,
+    /// The markers of the groups that were created since the feed last began a batch.
+    unset: Vec<LastChange>,
 }
 
 /// All watchers of the same key or prefix.
@@ -96,16 +99,43 @@ struct Group {
     news: Arc<Notify>,
     /// The sequence number of the last batch about which this group of watchers was notified.
     notified_batch: u64,
+    last_change: LastChange,
+}
+
+/// An upper bound on the revision of the last change to a group's keys, among the revisions that the feed has covered.
+/// A cursor at or above it can skip to the ring's head, so an idle watcher does not inspect other watchers' events.
+///
+/// The feed raises the bound before it publishes the head that includes a change.
+#[derive(Clone, Debug)]
+pub struct LastChange(Arc<AtomicU64>);
+
+impl Default for LastChange {
+    /// Returns a bound that lets no cursor skip, for keys that the feed has not followed yet.
+    fn default() -> LastChange {
+        LastChange(Arc::new(AtomicU64::new(u64::MAX)))
+    }
+}
+
+impl LastChange {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
+
+    fn raise(&self, revision: u64) {
+        self.0.fetch_max(revision, Ordering::Release);
+    }
 }
 
 /// A watcher's registration in [`Interests`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Interest {
     /// The first generation (version) of the registry of watch filters that includes this watcher's filter. Batches
     /// built for an older generation may lack the watcher's changes.
     pub generation: u64,
     /// Wakes the watcher for each batch that changes the watched keys.
     pub news: Arc<Notify>,
+    /// An upper bound on the revision of the last change to the watched keys.
+    pub last_change: LastChange,
 }
 
 /// Whether any watcher wants a change, and in what form.
@@ -135,6 +165,9 @@ impl Interests {
             }
         };
         let is_new = group.watchers == 0 || (filter.prev && group.with_prev == 0);
+        if group.watchers == 0 {
+            table.unset.push(group.last_change.clone());
+        }
         group.watchers += 1;
         group.with_prev += usize::from(filter.prev);
         let news = Arc::clone(&group.news);
@@ -142,7 +175,7 @@ impl Interests {
             table.generation += 1;
             table.newcomers.push(Arc::clone(&news));
         }
-        Interest { generation: table.generation, news }
+        Interest { generation: table.generation, news, last_change: group.last_change.clone() }
     }
 
     /// Removes a watcher.
@@ -172,10 +205,27 @@ impl Interests {
         table.generation += u64::from(is_last || is_last_prev);
     }
 
-    /// Returns the filter registry's current generation. Batches that are prepared after this call cover all watchers
+    /// Begins a batch of the changes above revision `after`, and returns its generation. The batch covers all watchers
     /// registered so far. See [`Interest::generation`].
-    pub fn generation(&self) -> u64 {
-        self.lock().generation
+    pub(crate) fn begin_batch(&self, after: u64) -> u64 {
+        let mut table = self.lock();
+        table.unset.drain(..).for_each(|last_change| last_change.0.store(after, Ordering::Release));
+        table.generation
+    }
+
+    /// Records that `key` has changed at or below `revision`. Returns whether any watcher wants the change.
+    pub(crate) fn record_change(&self, key: &[u8], revision: u64) -> bool {
+        let mut is_wanted = false;
+        self.lock().for_each_group(key, |group| {
+            group.last_change.raise(revision);
+            is_wanted = true;
+        });
+        is_wanted
+    }
+
+    /// Records that any key may have changed at or below `revision`.
+    pub(crate) fn record_unknown_changes(&self, revision: u64) {
+        self.lock().for_all_groups(|group| group.last_change.raise(revision));
     }
 
     /// Returns whether any watcher wants a change of `key`.
@@ -187,8 +237,8 @@ impl Interests {
         wanted
     }
 
-    /// Notifies the watchers of the keys that a batch changes.
-    pub fn notify(&self, batch: &Batch) {
+    /// Notifies the watchers of the keys that a batch changes, and returns their number.
+    pub fn notify(&self, batch: &Batch) -> usize {
         let mut to_notify = Vec::new();
         let mut table = self.lock();
         for item in &batch.items {
@@ -205,9 +255,8 @@ impl Interests {
             }
         }
         drop(table);
-        for news in to_notify {
-            news.notify_waiters();
-        }
+        to_notify.iter().for_each(|(news, _)| news.notify_waiters());
+        to_notify.iter().map(|(_, watchers)| watchers).sum()
     }
 
     /// Notifies the watchers that have registered since the last call. A batch that was being prepared while they
@@ -239,10 +288,11 @@ impl Table {
 }
 
 impl Group {
-    fn notify(&mut self, batch: u64, to_notify: &mut Vec<Arc<Notify>>) {
+    /// Adds the group's wake-up handle and number of watchers to `to_notify`, once per batch.
+    fn notify(&mut self, batch: u64, to_notify: &mut Vec<(Arc<Notify>, usize)>) {
         if self.notified_batch != batch {
             self.notified_batch = batch;
-            to_notify.push(Arc::clone(&self.news));
+            to_notify.push((Arc::clone(&self.news), self.watchers));
         }
     }
 }
@@ -288,7 +338,7 @@ mod tests {
         assert_eq!(interests.add(&with_prev).generation, 3);
         assert_eq!((interests.wanted(b"a/x"), interests.wanted(b"b")), (Wanted::WithPrev, Wanted::No));
         interests.remove(&with_prev);
-        assert_eq!((interests.wanted(b"a/y"), interests.generation()), (Wanted::Plain, 4));
+        assert_eq!((interests.wanted(b"a/y"), interests.begin_batch(0)), (Wanted::Plain, 4));
         for _ in 0..2 {
             interests.remove(&one);
         }

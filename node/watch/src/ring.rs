@@ -8,7 +8,7 @@ use arc_swap::ArcSwapOption;
 use std::sync::Arc;
 
 /// The default capacity of the ring buffer, in batches.
-pub const BATCHES_MAX: usize = 256;
+pub const BATCHES_MAX: usize = 2_048;
 
 /// A batch of consecutive changes, which is one element of the ring buffer.
 #[derive(Debug)]

@@ -127,14 +127,14 @@ impl World {
             Step::Feed => {
                 self.follow();
             }
-            Step::Restart => self.feed.restart(&self.store.reader().view()),
+            Step::Restart => self.feed.restart(&self.store.reader().view(), &self.interests),
             Step::Watch(filter, share) => {
                 let after = self.published * share / 100;
                 if self.watchers.len() >= 4 || after < self.store.reader().view().compacted_revision() {
                     return;
                 }
-                let generation = self.interests.add(&filter).generation;
-                let cursor = Cursor::new(filter.clone(), after, generation);
+                let interest = self.interests.add(&filter);
+                let cursor = Cursor::new(filter.clone(), after, &interest);
                 let (got, expected) = (Vec::new(), Vec::new());
                 self.watchers.push(Watcher {
                     cursor,
@@ -246,9 +246,9 @@ fn a_clear_of_very_many_keys_comes_in_pieces_without_duplicates() {
     world.step(Step::Publish);
     let filter =
         Filter { keys: Keys::Prefix(Bytes::from_static(b"k/")), puts: false, deletes: true, prev: true };
-    let generation = world.interests.add(&filter).generation;
+    let interest = world.interests.add(&filter);
     while world.follow() {}
-    let mut cursor = Cursor::new(filter, 900, generation);
+    let mut cursor = Cursor::new(filter, 900, &interest);
     let (mut keys, mut pieces) = (Vec::new(), Vec::new());
     loop {
         match cursor.next(&world.ring, world.feed.head()) {
@@ -288,8 +288,8 @@ fn large_previous_values_are_read_piece_by_piece() {
         world.step(Step::Apply(Operation::Delete(Delete { key: key.clone(), ..Delete::default() })))
     });
     world.step(Step::Publish);
-    let generation = world.interests.add(&filter).generation;
-    let mut cursor = Cursor::new(filter, 0, generation);
+    let interest = world.interests.add(&filter);
+    let mut cursor = Cursor::new(filter, 0, &interest);
     while world.follow() {
         let newest = world.ring.get(world.feed.head().0).unwrap();
         let memory: usize = newest.items.iter().map(|item| item.bytes()).sum();
@@ -311,6 +311,27 @@ fn large_previous_values_are_read_piece_by_piece() {
     }
     assert_eq!(told, [all.clone(), all].concat());
     assert_eq!(lasts, 1 + KEYS);
+}
+
+/// The cursor is given an empty ring, so it would report `Behind` if it looked at any batch.
+#[test]
+fn an_idle_watcher_does_not_inspect_the_events_of_other_keys() {
+    let mut world = World::new();
+    let filter =
+        |key: &'static str| Filter { keys: Keys::One(key.into()), puts: true, deletes: true, prev: false };
+    let put = |world: &mut World, key: &'static str| {
+        world.step(Step::Apply(Operation::Put(Put { key: key.into(), ..Put::default() })));
+        world.step(Step::Publish);
+        world.follow();
+    };
+    world.interests.add(&filter("hot"));
+    let mut cursor = Cursor::new(filter("cold"), 0, &world.interests.add(&filter("cold")));
+    assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
+    (0..100).for_each(|_| put(&mut world, "hot"));
+    assert!(matches!(cursor.next(&Ring::new(1), world.feed.head()), Next::Wait));
+    assert_eq!(cursor.after(), 100);
+    put(&mut world, "cold");
+    assert!(matches!(cursor.next(&Ring::new(1), world.feed.head()), Next::Behind));
 }
 
 #[test]
@@ -340,8 +361,8 @@ fn a_watcher_that_sleeps_while_other_keys_change_is_not_left_behind() {
         world.step(Step::Publish);
         world.feed.follow(&world.ring, &world.store.reader().view(), &world.interests).unwrap()
     };
-    let generation = world.interests.add(&filter(b"cold")).generation;
-    let mut cursor = Cursor::new(filter(b"cold"), 0, generation);
+    let interest = world.interests.add(&filter(b"cold"));
+    let mut cursor = Cursor::new(filter(b"cold"), 0, &interest);
     for _ in 0..1_000 {
         assert_eq!(put(&mut world, b"hot"), FeedResult::Quiet);
     }
@@ -359,8 +380,8 @@ fn a_watcher_that_sleeps_while_other_keys_change_is_not_left_behind() {
     assert!(matches!(cursor.next(&world.ring, world.feed.head()), Next::Wait));
     assert_eq!(cursor.after(), 2_002);
     // A new watcher of a previously unwatched key reads its past changes from history.
-    let generation = world.interests.add(&filter(b"hot")).generation;
-    let mut other = Cursor::new(filter(b"hot"), 2_001, generation);
+    let interest = world.interests.add(&filter(b"hot"));
+    let mut other = Cursor::new(filter(b"hot"), 2_001, &interest);
     assert!(matches!(other.next(&world.ring, world.feed.head()), Next::Behind));
     assert_eq!(put(&mut world, b"hot"), FeedResult::News);
 }

@@ -97,15 +97,15 @@ impl WatchStream {
     fn connect(&mut self, input: &TurnInput<'_>) {
         if self.at.replace(input.at) != Some(input.at) {
             (self.hub, self.multiplex) = Default::default();
-            self.hub.feed.restart(input.view);
+            self.hub.feed.restart(input.view, &self.hub.interests);
             (0..IDS.cast_signed()).for_each(|id| self.open(id));
         }
     }
 
     fn open(&mut self, id: i64) {
         if let Some((filter, checker)) = self.watches.get(&id) {
-            let generation = self.hub.interests.add(filter).generation;
-            self.multiplex.add(id, Cursor::new(filter.clone(), checker.complete(), generation));
+            let interest = self.hub.interests.add(filter);
+            self.multiplex.add(id, Cursor::new(filter.clone(), checker.complete(), &interest));
         }
     }
 

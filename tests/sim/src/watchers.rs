@@ -71,11 +71,11 @@ impl Watcher {
             self.checker = watch::Watcher::new(view.revision());
         }
         if hub.watchers == 0 {
-            hub.feed.restart(view);
+            hub.feed.restart(view, &hub.interests);
         }
         hub.watchers += 1;
-        let generation = hub.interests.add(&self.filter).generation;
-        let cursor = Cursor::new(self.filter.clone(), self.checker.complete(), generation);
+        let interest = hub.interests.add(&self.filter);
+        let cursor = Cursor::new(self.filter.clone(), self.checker.complete(), &interest);
         self.at = Some(OpenWatch { slot, incarnation, cursor });
         goes_on || !std::mem::replace(&mut self.has_begun, true)
     }
