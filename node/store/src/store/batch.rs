@@ -90,8 +90,8 @@ impl Store {
         // Attach keys to leases before detaching any, because a lease that exists only for a key is removed with its
         // last key.
         let leases = changes.iter().map(|change| (&change.key, change.staged.lease()));
-        let (leased, others): (Vec<_>, Vec<_>) = leases.partition(|(_, lease)| *lease != 0);
-        for (key, lease) in leased.into_iter().chain(others) {
+        let leased = leases.clone().filter(|(_, lease)| *lease != 0);
+        for (key, lease) in leased.chain(leases.filter(|(_, lease)| *lease == 0)) {
             self.update_attachment(revision, key, lease);
         }
         for Effective { key, staged, nth, current, is_live } in changes {

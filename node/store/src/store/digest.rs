@@ -36,10 +36,14 @@ fn number(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-/// Hashes a message by its protobuf encoding, which is deterministic.
+/// Hashes a message by its protobuf encoding, which is deterministic. The end of `out` serves as the buffer.
 fn message(out: &mut Vec<u8>, tag: u8, message: &impl Message) {
     out.push(tag);
-    number(out, xxh3_64(&message.encode_to_vec()));
+    let start = out.len();
+    message.encode_raw(out);
+    let hash = xxh3_64(&out[start..]);
+    out.truncate(start);
+    number(out, hash);
 }
 
 /// Hashes the fields of an operation that affect the state. The outcome of a condition is hashed as part of the reply.
