@@ -142,13 +142,7 @@ impl Process {
 
     fn status_bytes(&self, name: &str) -> Outcome<u64> {
         let pid = self.pid().ok_or_else(|| Failure("there is no process to measure".to_string()))?;
-        let status =
-            std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a process's status")?;
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line
-            .and_then(|line| line.trim().strip_suffix("kB"))
-            .and_then(|kib| kib.trim().parse::<u64>().ok());
-        kib.map(|kib| kib * 1024).ok_or_else(|| Failure(format!("the process's status has no {name}")))
+        status_bytes(pid, name)
     }
 
     /// Returns the contents of the process's log file.
@@ -169,6 +163,15 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.kill(); // Ignore errors, because `drop` cannot report them.
     }
+}
+
+/// Returns a memory figure of any process in bytes. `name` is a label in `/proc/PID/status`, such as `VmRSS:`.
+pub fn status_bytes(pid: u32, name: &str) -> Outcome<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a process's status")?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let kib =
+        line.and_then(|line| line.trim().strip_suffix("kB")).and_then(|kib| kib.trim().parse::<u64>().ok());
+    kib.map(|kib| kib * 1024).ok_or_else(|| Failure(format!("the process's status has no {name}")))
 }
 
 /// Returns an exit status as text.

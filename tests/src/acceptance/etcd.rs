@@ -26,6 +26,7 @@ pub struct Etcd {
 struct Node {
     child: Child,
     address: String,
+    data: PathBuf,
 }
 
 /// Finds the etcd binary in `BALSA_ETCD` or on the PATH.
@@ -47,6 +48,11 @@ pub fn version(binary: &Path) -> Outcome<String> {
 impl Etcd {
     /// Starts an etcd cluster, and waits until every node responds.
     pub async fn start(binary: &Path, nodes: usize) -> Outcome<Etcd> {
+        Etcd::start_with(binary, nodes, &[]).await
+    }
+
+    /// Starts an etcd cluster with additional `arguments`, and waits until every node responds.
+    pub async fn start_with(binary: &Path, nodes: usize, arguments: &[&str]) -> Outcome<Etcd> {
         let folder = tempfile::Builder::new().prefix("etcd-").tempdir_in(binary::scratch()?);
         let mut etcd = Etcd { nodes: Vec::new(), folder: folder.context("create a directory for etcd")? };
         let mut places = Vec::new();
@@ -66,10 +72,10 @@ impl Etcd {
             command.args(["--name", &name, "--data-dir", binary::text(&data)?]);
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command.args(["--initial-cluster", &initial.join(","), "--log-level", "warn"]);
+            command.args(["--initial-cluster", &initial.join(","), "--log-level", "warn"]).args(arguments);
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
             let child = child.context(format!("start {}", binary.display()))?;
-            etcd.nodes.push(Node { child, address });
+            etcd.nodes.push(Node { child, address, data });
         }
         eventually("etcd to be healthy", WAIT_TIMEOUT, async || {
             for node in &etcd.nodes {
@@ -98,7 +104,13 @@ impl Etcd {
         self.nodes.iter().map(|node| node.child.id()).collect()
     }
 
-    fn log_tail(&self) -> String {
+    /// Returns the nodes' data directories.
+    pub fn data_directories(&self) -> Vec<PathBuf> {
+        self.nodes.iter().map(|node| node.data.clone()).collect()
+    }
+
+    /// Returns the last lines of every node's log.
+    pub fn log_tail(&self) -> String {
         let mut text = String::new();
         for slot in 0..self.nodes.len() {
             let log = self.folder.path().join(format!("etcd-{slot}.log"));

@@ -5,9 +5,9 @@ use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
     backup, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs, etcd_bench,
     etcd_partition, etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy, k8s_failover,
-    k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade, leases, locks,
-    many_keys, membership, nemesis, openapi, overload, released, security, seed_curl, slow_follower, soak,
-    ttl_churn, user_input, watch,
+    k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade,
+    kubernetes_load, leases, locks, many_keys, membership, nemesis, openapi, overload, released, security,
+    seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
 use balsa_tests::leader_stop::StopMethod;
@@ -80,6 +80,9 @@ enum Test {
         #[arg(long)]
         rounds: Option<usize>,
     },
+    /// Sends the load of a large Kubernetes cluster to three Balsa nodes and then to three etcd nodes, and compares CPU
+    /// time, latency, memory and disk use. Needs 15 GB of disk. Quick: a small store and a short load.
+    KubernetesLoad(kubernetes_load::Options),
     /// Kills random nodes with SIGKILL during writes.
     CrashLoop {
         /// The number of kills [default: 100, quick: 10]
@@ -294,6 +297,9 @@ fn main() -> ExitCode {
         Test::EtcdBench { rounds } => {
             let (rounds, scale) = (rounds.unwrap_or(if quick { 1 } else { 7 }), if quick { 50 } else { 100 });
             conclude("etcd-bench", run(etcd_bench::run(rounds, scale)))
+        }
+        Test::KubernetesLoad(options) => {
+            conclude("kubernetes-load", run(kubernetes_load::run(&options, quick)))
         }
         Test::CrashLoop { kills, per_second, seed } => {
             let kills = kills.unwrap_or(if quick { 10 } else { 100 });
