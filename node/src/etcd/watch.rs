@@ -20,14 +20,11 @@ use super::protocol::Messages;
 use super::require_leader;
 use crate::service::{Caller, Error};
 use crate::watch::hub::STOPPING;
-use crate::watch::{
-    self, ChangedWatches, Cursor, EventKind, Filter, Head, Keys, Multiplex, RegisterError, Step,
-};
+use crate::watch::{self, ChangedWatches, EventKind, Filter, Head, Keys, Multiplex, RegisterError, Step};
 use balsa_engine::status::Phase;
 use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::{Permission, RejectReason, Span};
-use balsa_watch::Interest;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Fuse, FutureExt};
 use futures_util::stream::{self, StreamExt};
@@ -115,17 +112,11 @@ impl Session {
     async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
         while self.responses.is_empty() {
             match self.multiplex.next(self.call.context.service.hub.ring()) {
-                Some(Step::Events(id, events)) => self.send_events(id, &events),
-                Some(Step::Progress(id, revision)) => {
-                    self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision));
-                }
                 // When the stream is ending, drop a watch that is still catching up, so that it does not delay the
                 // failover of the other watches.
                 Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.remove(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
-                // The revision's events are too large to send. Cancel the watch as if that revision were compacted,
-                // which makes the client list the keys again.
-                Some(Step::TooLarge(id, revision)) => self.cancel(id, revision + 1, ""),
+                Some(step) => self.carry_out(step)?,
                 None if self.requests.is_done() && self.watches.is_empty() => break,
                 None if self.ending.is_some() => self.finish()?,
                 None => self.begin_round().await?,
@@ -297,22 +288,35 @@ impl Session {
         Ok(())
     }
 
-    /// Reads the next events of a watch from history, and cancels the watch if those events are compacted.
+    /// Lets the watches that are behind read history on the blocking pool, starting with the watch `id`.
     async fn read_history(&mut self, id: i64) -> Result<(), EtcdError> {
-        let Some(slot) = self.multiplex.cursor(id) else { return Ok(()) };
-        let mut cursor = std::mem::replace(slot, Cursor::new(slot.filter().clone(), 0, &Interest::default()));
-        let view = self.call.context.view();
-        let first = view.first_revision();
-        let read;
-        (read, *slot) =
-            self.call.context.service.read_for_watcher(move || (cursor.read_history(&view), cursor)).await?;
-        match read {
-            Ok(()) => self.reauthorize()?,
-            Err(HistoryError::Compacted { .. }) => self.cancel(id, first, ""),
-            Err(error) => {
+        let (mut multiplex, service) = (std::mem::take(&mut self.multiplex), &self.call.context.service);
+        let (hub, view) = (service.hub.clone(), service.view());
+        let steps;
+        (steps, self.multiplex) = service
+            .read_for_watcher(move || (multiplex.read_history(id, hub.ring(), &view), multiplex))
+            .await?;
+        self.reauthorize()?;
+        steps.into_iter().try_for_each(|step| self.carry_out(step))
+    }
+
+    /// Queues the response for a step, unless its watch has been cancelled since.
+    fn carry_out(&mut self, step: Step) -> Result<(), EtcdError> {
+        match step {
+            Step::Events(id, events) => self.send_events(id, &events),
+            Step::Progress(Some(id), _) if !self.watches.contains_key(&id) => {}
+            Step::Progress(id, revision) => {
+                self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision))
+            }
+            // The revision's events are too large to send. Cancel the watch as if that revision were compacted, which
+            // makes the client list the keys again.
+            Step::TooLarge(id, revision) => self.cancel(id, revision + 1, ""),
+            Step::Unreadable(id, HistoryError::Compacted { oldest }) => self.cancel(id, oldest + 1, ""),
+            Step::Unreadable(_, error) => {
                 tracing::error!(%error, "cannot read history; ending a watch");
                 return Err(EtcdError::stopped());
             }
+            Step::ReadHistory(id) => unreachable!("the caller reads the history of watch {id}"),
         }
         Ok(())
     }

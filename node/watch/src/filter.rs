@@ -127,7 +127,7 @@ impl LastChange {
 }
 
 /// A watcher's registration in [`Interests`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Interest {
     /// The first generation (version) of the registry of watch filters that includes this watcher's filter. Batches
     /// built for an older generation may lack the watcher's changes.

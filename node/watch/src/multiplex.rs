@@ -12,6 +12,7 @@
 use crate::cursor::{Cursor, Next};
 use crate::event::Event;
 use crate::ring::Ring;
+use balsa_store::{HistoryError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ const TURN_BYTES: usize = 768 << 10;
 /// The size limit of one revision's events on a watch stream, as measured by [`Event::bytes`]: about 16 MiB of keys and
 /// values.
 const REVISION_BYTES_MAX: usize = 48 << 20;
+/// The maximum number of pages that one call of [`Multiplex::read_history`] reads.
+const PAGES_AT_ONCE: usize = 64;
 
 /// The watches of a stream, by their IDs.
 #[derive(Debug, Default)]
@@ -67,8 +70,10 @@ pub enum Step {
     Events(i64, Vec<Arc<Event>>),
     /// Notify the client that one watch, or all watches if `None`, have sent all events up to this revision.
     Progress(Option<i64>, u64),
-    /// The watch is behind the ring buffer: call [`Cursor::read_history`] for it, or remove it.
+    /// The watch is behind the ring buffer: call [`Multiplex::read_history`] for it, or remove it.
     ReadHistory(i64),
+    /// The watch has been removed, because its history cannot be read.
+    Unreadable(i64, HistoryError),
     /// Remove this watch: its next revision is too large to be sent whole.
     TooLarge(i64, u64),
 }
@@ -92,11 +97,6 @@ impl Multiplex {
         }
         self.watches.remove(&id);
         self.due.remove(&id);
-    }
-
-    /// Returns the cursor of a watch.
-    pub fn cursor(&mut self, id: i64) -> Option<&mut Cursor> {
-        self.watches.get_mut(&id).map(|watch| &mut watch.cursor)
     }
 
     /// Schedules a watch that may have new events.
@@ -170,6 +170,45 @@ impl Multiplex {
         self.awaited = None;
         self.watches.values_mut().for_each(|watch| watch.resume_after = through);
         resume_after.map(|_| Step::Progress(None, through))
+    }
+
+    /// Reads the history of a watch that is behind, and continues the round. Returns the steps taken, which the owner
+    /// must carry out in order before it calls [`Multiplex::next`] again. May read the disk.
+    ///
+    /// Many watches fall behind together when a client reconnects. One call serves as many of them as fit into one turn,
+    /// because a handoff to a thread that may block costs more than reading a quiet watch's history.
+    pub fn read_history(&mut self, id: i64, ring: &Ring, view: &View) -> Vec<Step> {
+        let (mut steps, mut pages, mut bytes) = (Vec::new(), 0, 0);
+        let mut next = Some(Step::ReadHistory(id));
+        while let Some(step) = next {
+            match step {
+                // The unfinished turn asks for this page again.
+                Step::ReadHistory(_) if pages == PAGES_AT_ONCE => {
+                    self.turn.has_read_history = false;
+                    break;
+                }
+                Step::ReadHistory(id) => {
+                    pages += 1;
+                    if let Some(Err(error)) =
+                        self.watches.get_mut(&id).map(|watch| watch.cursor.read_history(view))
+                    {
+                        self.remove(id);
+                        steps.push(Step::Unreadable(id, error));
+                    }
+                }
+                Step::TooLarge(id, _) => {
+                    self.remove(id);
+                    steps.push(step);
+                }
+                Step::Events(_, ref events) => {
+                    bytes += events.iter().map(|event| event.bytes()).sum::<usize>();
+                    steps.push(step);
+                }
+                Step::Progress(..) | Step::Unreadable(..) => steps.push(step),
+            }
+            next = if bytes < TURN_BYTES { self.next(ring) } else { None };
+        }
+        steps
     }
 
     fn take_turn(&mut self, id: i64, ring: &Ring) -> Option<Step> {

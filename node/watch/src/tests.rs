@@ -1,7 +1,7 @@
 //! Model-based tests: whether it reads the ring buffer or the store's history, each watcher gets its changes exactly
 //! once, complete and in order.
 
-use crate::{Cursor, EventKind, Feed, FeedResult, Filter, Interests, Keys, Next, Ring};
+use crate::{Cursor, EventKind, Feed, FeedResult, Filter, Interests, Keys, Multiplex, Next, Ring, multiplex};
 use balsa_store::command::{self, Clear, Command, Compact, Delete, DeleteRange, Operation, Put, Value};
 use balsa_store::model::Model;
 use balsa_store::{HistoryError, MemoryRows, Store, StoreConfig};
@@ -332,6 +332,32 @@ fn an_idle_watcher_does_not_inspect_the_events_of_other_keys() {
     assert_eq!(cursor.after(), 100);
     put(&mut world, "cold");
     assert!(matches!(cursor.next(&Ring::new(1), world.feed.head()), Next::Behind));
+}
+
+#[test]
+fn returning_watches_of_one_stream_share_their_handoffs_to_the_blocking_pool() {
+    const WATCHES: i64 = 200;
+    let (mut world, mut multiplex) = (World::new(), Multiplex::default());
+    for id in 0..WATCHES {
+        let key = Bytes::from(format!("k/{id}"));
+        world.step(Step::Apply(Operation::Put(Put { key: key.clone(), ..Put::default() })));
+        let filter = Filter { keys: Keys::One(key), puts: true, deletes: true, prev: false };
+        let interest = world.interests.add(&filter);
+        multiplex.add(id, Cursor::new(filter, 0, &interest));
+    }
+    [Step::Publish, Step::Flush, Step::Restart].into_iter().for_each(|step| world.step(step));
+    multiplex.begin_round(world.feed.head());
+    let (mut handoffs, mut received) = (0, Vec::new());
+    while let Some(step) = multiplex.next(&world.ring) {
+        let multiplex::Step::ReadHistory(id) = step else { panic!("{step:?}") };
+        handoffs += 1;
+        for step in multiplex.read_history(id, &world.ring, &world.store.reader().view()) {
+            let multiplex::Step::Events(id, events) = step else { panic!("{step:?}") };
+            received.extend(events.iter().map(|event| (id, event.revision.cast_signed())));
+        }
+    }
+    assert_eq!(received, Vec::from_iter((0..WATCHES).map(|id| (id, id + 1))));
+    assert_eq!(handoffs, 4);
 }
 
 #[test]

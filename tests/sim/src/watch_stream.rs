@@ -118,9 +118,20 @@ impl WatchStream {
 
     /// Advances the server side of the watch stream by one step. Returns whether there was anything to do.
     fn step(&mut self, input: &TurnInput<'_>, report: &mut Report) -> Result<bool, GuaranteeViolation> {
-        match self.multiplex.next(&self.hub.ring) {
-            None => return Ok(self.multiplex.begin_round(self.hub.feed.head())),
-            Some(Step::Events(id, events)) => {
+        let Some(step) = self.multiplex.next(&self.hub.ring) else {
+            return Ok(self.multiplex.begin_round(self.hub.feed.head()));
+        };
+        self.carry_out(step, input, report).map(|()| true)
+    }
+
+    fn carry_out(
+        &mut self,
+        step: Step,
+        input: &TurnInput<'_>,
+        report: &mut Report,
+    ) -> Result<(), GuaranteeViolation> {
+        match step {
+            Step::Events(id, events) => {
                 let Some((filter, checker)) = self.watches.get_mut(&id) else {
                     panic!("watch {id} has ended")
                 };
@@ -131,7 +142,7 @@ impl WatchStream {
                 }
                 report.saw("events on a shared stream");
             }
-            Some(Step::Progress(of, revision)) => {
+            Step::Progress(of, revision) => {
                 for (_, (filter, checker)) in
                     self.watches.iter_mut().filter(|(id, _)| of.is_none_or(|of| of == **id))
                 {
@@ -139,15 +150,15 @@ impl WatchStream {
                 }
                 report.saw("progress on a shared stream");
             }
-            Some(Step::ReadHistory(id)) => {
-                match self.multiplex.cursor(id).map(|cursor| cursor.read_history(input.view)) {
-                    Some(Ok(())) => {}
-                    Some(Err(HistoryError::Compacted { .. })) => self.remove(id),
-                    other => panic!("cannot read history for watch {id}: {other:?}"),
+            Step::ReadHistory(id) => {
+                for step in self.multiplex.read_history(id, &self.hub.ring, input.view) {
+                    self.carry_out(step, input, report)?;
                 }
             }
-            Some(Step::TooLarge(_, revision)) => panic!("revision {revision} is not that large"),
+            Step::Unreadable(id, HistoryError::Compacted { .. }) => self.remove(id),
+            Step::Unreadable(id, error) => panic!("cannot read history for watch {id}: {error}"),
+            Step::TooLarge(_, revision) => panic!("revision {revision} is not that large"),
         }
-        Ok(true)
+        Ok(())
     }
 }
