@@ -15,14 +15,14 @@
 //! alive, and the overlay's size in bytes is accurate.
 
 use std::collections::HashMap;
-use std::ops::{Bound, RangeBounds};
+use std::ops::Bound;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
-use crossbeam_skiplist::map::Entry;
+use crossbeam_skiplist::map::Range;
 
 use crate::format::rows::{ChangeAt, KeyRange};
 
@@ -244,18 +244,10 @@ impl Overlay {
         Some((link.revision, &link.row))
     }
 
-    /// Returns the keys from `start` to `end` that have a change at or below `revision`, in order.
-    pub(crate) fn keys_at(
-        &self,
-        start: Bound<&[u8]>,
-        end: Bound<Bytes>,
-        revision: u64,
-    ) -> impl Iterator<Item = Bytes> + use<'_> {
-        let within = (Bound::Unbounded, end);
-        std::iter::successors(self.keys.lower_bound(start), Entry::next)
-            .take_while(move |entry| within.contains(entry.key()))
-            .filter(move |entry| self.link_at(*entry.value(), revision).is_some())
-            .map(|entry| entry.key().clone())
+    /// Returns the keys in a range that have a change at or below `revision`, in order, each with its newest such change.
+    pub(crate) fn scan(&self, (start, end): KeyRange<'_>, revision: u64) -> OverlayScan<'_> {
+        let range = self.keys.range((start.map(Bytes::copy_from_slice), end.map(Bytes::copy_from_slice)));
+        OverlayScan { overlay: self, range, revision }
     }
 
     /// Returns the last key before `end` that has a change, at any revision.
@@ -291,6 +283,31 @@ impl Overlay {
 
     fn older(&self, link: &Link) -> Option<&Link> {
         (link.depth > 0).then(|| &*self.links[link.older])
+    }
+}
+
+/// An ascending scan over an overlay's keys at a revision.
+pub(crate) struct OverlayScan<'a> {
+    overlay: &'a Overlay,
+    range: Range<'a, Bytes, (Bound<Bytes>, Bound<Bytes>), Bytes, Chain>,
+    revision: u64,
+}
+
+/// A key with one of its changes in an overlay.
+pub(crate) struct OverlayChange<'a> {
+    pub(crate) key: Bytes,
+    pub(crate) revision: u64,
+    pub(crate) row: &'a OverlayRow,
+}
+
+impl<'a> Iterator for OverlayScan<'a> {
+    type Item = OverlayChange<'a>;
+
+    fn next(&mut self) -> Option<OverlayChange<'a>> {
+        self.range.find_map(|entry| {
+            let link = self.overlay.link_at(*entry.value(), self.revision)?;
+            Some(OverlayChange { key: entry.key().clone(), revision: link.revision, row: &link.row })
+        })
     }
 }
 
@@ -345,11 +362,12 @@ mod tests {
         assert_eq!(newest("b", u64::MAX), Some(2));
         assert_eq!(newest("c", u64::MAX), None);
 
-        let keys = |start, end, at| overlay.keys_at(start, end, at).collect::<Vec<_>>();
+        let keys =
+            |start, end, at| overlay.scan((start, end), at).map(|change| change.key).collect::<Vec<_>>();
         assert_eq!(keys(Bound::Unbounded, Bound::Unbounded, 9), ["a", "ab", "b"]);
-        assert_eq!(keys(Bound::Included(&b"a"[..]), Bound::Included("b".into()), 3), ["a", "b"]);
+        assert_eq!(keys(Bound::Included(&b"a"[..]), Bound::Included(&b"b"[..]), 3), ["a", "b"]);
         assert_eq!(keys(Bound::Excluded(&b"a"[..]), Bound::Unbounded, 3), ["b"]);
-        assert_eq!(keys(Bound::Excluded(&b"a"[..]), Bound::Excluded("b".into()), 9), ["ab"]);
+        assert_eq!(keys(Bound::Excluded(&b"a"[..]), Bound::Excluded(&b"b"[..]), 9), ["ab"]);
         assert!(keys(Bound::Excluded(&b"b"[..]), Bound::Unbounded, 9).is_empty());
     }
 

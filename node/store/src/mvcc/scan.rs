@@ -6,6 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::layers::{self, Layers, Resolved, Values};
+use super::overlay::{OverlayChange, OverlayScan};
 use crate::error::StoreError;
 use crate::format::rows::{self, KeyRow, TABLE_KEYS};
 use crate::row_store::{RowIter, RowSnapshot};
@@ -28,13 +29,9 @@ pub(crate) struct ForwardScan<'a> {
     layers: &'a Layers,
     read_point: ReadPoint,
     values: Values,
-    row_store: RowIter,
-    /// The row store's next row, not yet returned.
-    row_store_next: Option<(Bytes, Bytes)>,
-    /// The keys of each overlay (memtable) that remain to be scanned.
-    overlays: Vec<Peekable<Box<dyn Iterator<Item = Bytes> + 'a>>>,
-    from: Bound<Bytes>,
-    end: Bound<Bytes>,
+    row_store: Peekable<RowIter>,
+    /// The scans of the overlays (memtables), oldest first.
+    overlays: Vec<Peekable<OverlayScan<'a>>>,
 }
 
 impl<'a> ForwardScan<'a> {
@@ -46,71 +43,77 @@ impl<'a> ForwardScan<'a> {
         values: Values,
     ) -> Self {
         let (row_start, row_end) = rows::range_of(TABLE_KEYS, start, end);
-        let overlays = layers.overlays().map(|overlay| {
-            let keys = overlay.keys_at(start, end.map(Bytes::copy_from_slice), read_point.revision);
-            (Box::new(keys) as Box<dyn Iterator<Item = Bytes>>).peekable()
-        });
-        Self {
-            layers,
-            read_point,
-            values,
-            overlays: overlays.collect(),
-            row_store: layers
-                .row_store
-                .scan(row_start.as_ref().map(|key| &key[..]), row_end.as_ref().map(|key| &key[..])),
-            row_store_next: None,
-            from: start.map(Bytes::copy_from_slice),
-            end: end.map(Bytes::copy_from_slice),
-        }
+        let row_store = layers
+            .row_store
+            .scan(row_start.as_ref().map(|key| &key[..]), row_end.as_ref().map(|key| &key[..]));
+        let overlays =
+            layers.overlays().map(|overlay| overlay.scan((start, end), read_point.revision).peekable());
+        Self { layers, read_point, values, row_store: row_store.peekable(), overlays: overlays.collect() }
     }
 
     /// Returns the next live key.
     fn next_item(&mut self) -> Result<Option<(Bytes, Resolved)>, StoreError> {
+        let ReadPoint { revision, clear } = self.read_point;
         loop {
-            let Some((key, row)) = self.next_change()? else { return Ok(None) };
-            self.from = Bound::Excluded(key.clone());
-            if let Some(row) = row.filter(|row| row.is_live(self.read_point.clear)) {
-                return Ok(Some((key, row)));
+            let (key, change) = match self.next_newest()? {
+                None => return Ok(None),
+                // Skip deleted keys without further lookups, because a queue leaves many of them until compaction.
+                Some(Newest::Unflushed(change)) if change.row.deleted || change.revision <= clear => continue,
+                Some(Newest::Flushed(_, row))
+                    if row.revision <= revision && !layers::is_live(&row, clear) =>
+                {
+                    continue;
+                }
+                Some(Newest::Unflushed(OverlayChange { key, .. })) => {
+                    let change = self.layers.at(&key, revision, self.values)?;
+                    (key, change)
+                }
+                Some(Newest::Flushed(row_key, row)) => {
+                    let key = row_key.slice(1..);
+                    let change = self.layers.flushed_at(&key, row, revision, self.values)?;
+                    (key, change)
+                }
+            };
+            if let Some(change) = change.filter(|change| change.is_live(clear)) {
+                return Ok(Some((key, change)));
             }
         }
     }
 
-    /// Returns the next key in any layer with its newest change. The change is `None` if the key is known to be
-    /// deleted.
-    fn next_change(&mut self) -> Result<Option<(Bytes, Option<Resolved>)>, StoreError> {
-        let layers = self.layers;
-        let ReadPoint { revision, clear } = self.read_point;
-        while self.row_store_next.as_ref().is_none_or(|(key, _)| is_before(&key[1..], &self.from)) {
-            self.row_store_next = self.row_store.next().transpose()?;
-            if self.row_store_next.is_none() {
-                break;
-            }
+    /// Advances all layers past the lowest remaining key, and returns that key's entry in the newest layer that has it.
+    fn next_newest(&mut self) -> Result<Option<Newest<'a>>, StoreError> {
+        if let Some(Err(error)) = self.row_store.next_if(Result::is_err) {
+            return Err(error.into());
         }
-        let changed = self.overlays.iter_mut().filter_map(Peekable::peek).min().cloned();
-        let row_store = self.row_store_next.as_ref().map(|(key, _)| key.slice(1..));
-        let Some(key) = [&changed, &row_store].into_iter().flatten().min().cloned() else {
-            return Ok(None);
+        let flushed =
+            self.row_store.peek().and_then(|row| row.as_ref().ok()).map(|(row_key, _)| &row_key[1..]);
+        // Among equal keys, `min_by_key` returns the first, which is in the newest overlay.
+        let keys = self
+            .overlays
+            .iter_mut()
+            .enumerate()
+            .rev()
+            .filter_map(|(nth, scan)| Some((nth, &scan.peek()?.key)));
+        let lowest = keys
+            .min_by_key(|(_, key)| *key)
+            .filter(|(_, key)| flushed.is_none_or(|flushed| key[..] <= *flushed));
+        let Some(change) = lowest.map(|(nth, _)| nth).and_then(|nth| self.overlays[nth].next()) else {
+            let Some((row_key, row)) = self.row_store.next().transpose()? else { return Ok(None) };
+            let row = rows::decode(&row_key, row)?;
+            return Ok(Some(Newest::Flushed(row_key, row)));
         };
-        let in_bounds = match &self.end {
-            Bound::Included(end) => key <= end,
-            Bound::Excluded(end) => key < end,
-            Bound::Unbounded => true,
-        };
-        if !in_bounds {
-            return Ok(None);
-        }
-        if changed.as_ref() == Some(&key) {
-            self.overlays.iter_mut().for_each(|keys| drop(keys.next_if_eq(&key)));
-            return Ok(Some((key.clone(), layers.at(&key, revision, self.values)?)));
-        }
-        let Some((row_key, row)) = self.row_store_next.take() else { return Ok(None) };
-        let row: KeyRow = rows::decode(&row_key, row)?;
-        if row.revision <= revision && !layers::is_live(&row, clear) {
-            return Ok(Some((key, None)));
-        }
-        let change = layers.flushed_at(&key, row, revision, self.values)?;
-        Ok(Some((key, change)))
+        self.overlays.iter_mut().for_each(|scan| drop(scan.next_if(|older| older.key == change.key)));
+        self.row_store.next_if(|row| row.as_ref().is_ok_and(|(row_key, _)| row_key[1..] == change.key));
+        Ok(Some(Newest::Unflushed(change)))
     }
+}
+
+/// A key's entry in the newest layer that has the key.
+enum Newest<'a> {
+    /// The key's newest change in an overlay (memtable) at or below the scan's revision.
+    Unflushed(OverlayChange<'a>),
+    /// The key's row key and row in the row store. The row may be newer than the scan's revision.
+    Flushed(Bytes, KeyRow),
 }
 
 impl Iterator for ForwardScan<'_> {
@@ -118,15 +121,6 @@ impl Iterator for ForwardScan<'_> {
 
     fn next(&mut self) -> Option<ScanItem> {
         self.next_item().transpose()
-    }
-}
-
-/// Returns whether the scan has already passed `key`.
-fn is_before(key: &[u8], from: &Bound<Bytes>) -> bool {
-    match from {
-        Bound::Included(from) => key < from,
-        Bound::Excluded(from) => key <= from,
-        Bound::Unbounded => false,
     }
 }
 
