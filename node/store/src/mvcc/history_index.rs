@@ -111,16 +111,28 @@ impl HistoryIndex {
         Ok(self.insert(Segment::load(row_store, first..=last)?))
     }
 
-    /// Records that a version chain was followed through a history row of this size. Returns whether such lookups have
-    /// cost as much as loading a segment, which the caller should then do. A reader thus spends at most twice as much
-    /// as it would without the index, even if it never reads the segment again.
-    pub(crate) fn record_miss(&self, row_bytes: usize) -> bool {
+    /// Records that a version chain was followed through a history row of `row_bytes` bytes, on the way through the
+    /// `flushed` revisions. Once such lookups have cost as much as loading a segment, loads the first missing segment of
+    /// these revisions. A reader thus spends at most twice as much as it would without the index.
+    pub(crate) fn record_miss(
+        &self,
+        row_store: &dyn RowSnapshot,
+        flushed: RangeInclusive<u64>,
+        row_bytes: usize,
+    ) -> Result<(), StoreError> {
         let cost = LOOKUP_BYTES + row_bytes;
-        let is_due = self.missed_bytes.fetch_add(cost, Ordering::Relaxed) + cost >= LOAD_BYTES;
-        if is_due {
-            self.missed_bytes.store(0, Ordering::Relaxed);
+        if self.missed_bytes.fetch_add(cost, Ordering::Relaxed) + cost < LOAD_BYTES {
+            return Ok(());
         }
-        is_due
+        self.missed_bytes.store(0, Ordering::Relaxed);
+        let (mut first, last) = flushed.into_inner();
+        while let Some(segment) = self.get(first) {
+            first = segment.last_revision() + 1;
+        }
+        if first <= last {
+            self.get_or_load(row_store, first..=last)?;
+        }
+        Ok(())
     }
 
     /// Adds a segment, and evicts the segments that were added first until the index is within its memory limit.

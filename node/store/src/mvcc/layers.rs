@@ -146,9 +146,7 @@ impl Layers {
                 Some(before) => before,
                 None => {
                     let change = retained_row(row_store, at, key)?;
-                    if self.history.record_miss(change.value.len()) {
-                        self.history.get_or_load(row_store, at.revision..=row.revision)?;
-                    }
+                    self.history.record_miss(row_store, revision + 1..=row.revision, change.value.len())?;
                     change.before()
                 }
             };

@@ -7,6 +7,7 @@ mod behaviour;
 mod concurrency;
 mod format;
 mod full_disk;
+mod history_cost;
 mod kill;
 mod leases;
 mod life;
