@@ -37,8 +37,8 @@ use tonic::Code;
 
 /// Approximate size of each fragment of a large watch response, in bytes, for clients that accept fragments.
 const FRAGMENT_BYTES: usize = 1 << 20;
-/// The maximum number of a stream's requests that are handled together, and share one ReadIndex.
-const REQUESTS_AT_ONCE: usize = 256;
+/// The approximate memory limit for the requests of a stream that are handled together, and share one ReadIndex.
+const REQUESTS_BYTES: usize = 32 << 10;
 /// The watch ID in responses that apply to no watch, or to all watches of the stream.
 const NO_WATCH: i64 = -1;
 
@@ -49,7 +49,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
     let session = Box::new(Session {
         leader_lost: require_leader::lost(&call).fuse(),
         call,
-        requests: requests.ready_chunks(REQUESTS_AT_ONCE).fuse(),
+        requests: requests.fuse(),
         responses: VecDeque::new(),
         multiplex: Multiplex::default(),
         watches: BTreeMap::new(),
@@ -68,7 +68,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
 /// The state of one watch stream: its incoming requests and its watches.
 struct Session {
     call: Arc<Call>,
-    requests: stream::Fuse<stream::ReadyChunks<Messages<WatchRequest>>>,
+    requests: stream::Fuse<Messages<WatchRequest>>,
     /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a response.
     responses: VecDeque<WatchResponse>,
     multiplex: Multiplex,
@@ -142,8 +142,9 @@ impl Session {
             () = &mut self.leader_lost => {
                 self.ending = Some(Ending { error: EtcdError::no_leader(), has_last_round_begun: false });
             }
-            requests = self.requests.next(), if !self.requests.is_done() => {
-                if let Some(requests) = requests {
+            request = self.requests.next(), if !self.requests.is_done() => {
+                if let Some(request) = request {
+                    let requests = self.with_ready_requests(request?)?;
                     Box::pin(self.handle(requests)).await?;
                 }
             }
@@ -197,12 +198,24 @@ impl Session {
         self.reauthorize()
     }
 
+    /// Returns `first`, followed by the requests that have already arrived.
+    fn with_ready_requests(&mut self, first: WatchRequest) -> Result<Vec<WatchRequest>, EtcdError> {
+        let memory = |request: &WatchRequest| size_of::<WatchRequest>() + request.encoded_len();
+        let (mut bytes, mut requests) = (memory(&first), vec![first]);
+        while bytes < REQUESTS_BYTES
+            && let Some(request) = self.requests.next().now_or_never().flatten().transpose()?
+        {
+            bytes += memory(&request);
+            requests.push(request);
+        }
+        Ok(requests)
+    }
+
     /// Handles requests that have arrived together. Once this node has caught up for the first new watch, it is recent
     /// enough for the others.
-    async fn handle(&mut self, requests: Vec<Result<WatchRequest, EtcdError>>) -> Result<(), EtcdError> {
+    async fn handle(&mut self, requests: Vec<WatchRequest>) -> Result<(), EtcdError> {
         let mut start = Start::AfterReadIndex;
         for request in requests {
-            let request = request?;
             if let Some(create) = request.create_request {
                 let response = self.create(create, start).await?;
                 if !response.canceled {

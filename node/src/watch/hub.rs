@@ -12,7 +12,7 @@ use crate::shell::Signal;
 use arc_swap::ArcSwap;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::{HistoryError, Reader, View};
-use balsa_watch::cursor::{Cursor, Next, PAGE_BYTES};
+use balsa_watch::cursor::{Cursor, Next};
 use balsa_watch::feed::{Feed, FeedResult};
 use balsa_watch::filter::{Filter, Interest, Interests};
 use balsa_watch::ring::Ring;
@@ -32,10 +32,6 @@ const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
 /// The watch hub's minimum pause between batches of changes. Shorter pauses are skipped, because tokio's timers have
 /// millisecond resolution.
 const PACE_LEAST: Duration = Duration::from_millis(1);
-/// The memory for pages of history, which is divided by the number of watchers when a watch starts.
-const PAGES_BYTES: usize = 8 << 20;
-/// The size of a watcher's page of history while there are few watchers.
-const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// The reason given to watchers when the watch hub is closed.
 pub const STOPPING: &str = "the node is stopping";
@@ -202,9 +198,7 @@ pub struct Registration {
 impl Registration {
     /// Creates a cursor over this watcher's events, starting after the revision `after`.
     pub fn cursor(&self, after: u64) -> Cursor {
-        let share = PAGES_BYTES / self.shared.watchers.load(Ordering::SeqCst).max(1);
         Cursor::new(self.filter.clone(), after, &self.interest)
-            .with_page_bytes(share.clamp(PAGE_BYTES, PAGE_BYTES_MAX))
     }
 
     /// Returns the watch hub's current state, and marks that state as seen by this watcher.

@@ -4,20 +4,25 @@
 //! owner calls [`Cursor::read_history`] on a thread that may block on the disk.
 
 use crate::event::{Event, EventKind};
-use crate::filter::{Filter, Interest, LastChange};
+use crate::filter::{Filter, Interest, LargePages, LastChange};
 use crate::ring::{Item, Ring};
 use balsa_store::{Before, Change, Changed, HistoryError, Scan, Values, View};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The maximum number of changes that one read of history visits.
 const ROWS_MAX: usize = 1_000;
 /// The maximum number of events in one chunk of a revision that deleted all keys.
 const CHUNK_EVENTS_MAX: usize = 256;
-/// The default size of a page of history. It is small because each of thousands of watchers may hold one.
-pub const PAGE_BYTES: usize = 32 << 10;
+/// The approximate number of bytes of keys and values in a page of history. It is small because each of thousands of
+/// watchers may hold one.
+const PAGE_BYTES: usize = 32 << 10;
+/// The size of a page of history for a cursor that has a permit. Each page costs a handoff to another thread, so with
+/// small pages a watcher cannot keep up with large values.
+const LARGE_PAGE_BYTES: usize = 768 << 10;
 
 /// A watcher's position in the stream of changes.
 #[derive(Debug)]
@@ -38,8 +43,9 @@ pub struct Cursor {
     /// `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
-    /// The approximate number of bytes of keys and values in a single read of history.
-    page_bytes: usize,
+    large_pages: LargePages,
+    /// The permit for a large page, held until the page has been delivered.
+    large_page: Option<OwnedSemaphorePermit>,
     /// The changes read from history that come after the undelivered events in `page`, and whose previous values have
     /// not been looked up yet.
     unfinished: VecDeque<(Event, Option<Before>)>,
@@ -81,17 +87,11 @@ impl Cursor {
             seq: 0,
             page: VecDeque::new(),
             page_through: after,
-            page_bytes: PAGE_BYTES,
+            large_pages: interest.large_pages.clone(),
+            large_page: None,
             unfinished: VecDeque::new(),
             clearing: None,
         }
-    }
-
-    /// Sets the size of a page of history. Each page costs a handoff to another thread, so a watcher with small pages
-    /// cannot keep up with large values.
-    #[must_use]
-    pub fn with_page_bytes(self, page_bytes: usize) -> Cursor {
-        Cursor { page_bytes, ..self }
     }
 
     /// Returns the revision up to which the watcher has received all events.
@@ -193,6 +193,7 @@ impl Cursor {
 
     /// Reads the watcher's next events from the store's history. May read the disk.
     pub fn read_history(&mut self, view: &View) -> Result<(), HistoryError> {
+        self.large_page = self.large_page.take().or_else(|| self.large_pages.try_acquire());
         if self.unfinished.is_empty() {
             match self.clearing.take() {
                 Some((revision, last_key)) => self.read_clear(view, revision, last_key)?,
@@ -204,10 +205,14 @@ impl Cursor {
         Ok(())
     }
 
+    fn page_bytes(&self) -> usize {
+        if self.large_page.is_some() { LARGE_PAGE_BYTES } else { PAGE_BYTES }
+    }
+
     fn read_changes(&mut self, view: &View) -> Result<(), HistoryError> {
         let (start, end) = self.filter.keys.bounds();
         let keys = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
-        let changes = view.changes(self.after, keys, ROWS_MAX, self.page_bytes)?;
+        let changes = view.changes(self.after, keys, ROWS_MAX, self.page_bytes())?;
         self.page_through = changes.through;
         for Change { revision, what, before, nth } in changes.items {
             let (key, what) = match what {
@@ -233,7 +238,7 @@ impl Cursor {
     /// is full.
     fn finish_events(&mut self, view: &View) -> Result<(), HistoryError> {
         let mut bytes = 0;
-        while bytes < self.page_bytes {
+        while bytes < self.page_bytes() {
             let Some((mut event, before)) = self.unfinished.pop_front() else { break };
             let revision = event.revision;
             if self.filter.prev {
@@ -265,7 +270,7 @@ impl Cursor {
         let (start, end) = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
         let values = if self.filter.prev { Values::Wanted } else { Values::LeftOut };
         let scan = Scan { values, ..Scan::new(start, end) };
-        let existing = view.page_at(revision - 1, scan, CHUNK_EVENTS_MAX, self.page_bytes)?;
+        let existing = view.page_at(revision - 1, scan, CHUNK_EVENTS_MAX, self.page_bytes())?;
         let is_last = !existing.more;
         if let (false, Some((key, _))) = (is_last, existing.items.last()) {
             self.clearing = Some((revision, Some(key.clone())));
@@ -286,6 +291,7 @@ impl Cursor {
     fn finish_page(&mut self) {
         if self.page.is_empty() && self.unfinished.is_empty() {
             self.after = self.after.max(self.page_through);
+            self.large_page = None;
         }
     }
 }

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+/// The number of watchers that may hold a large page of history at once. All others read small pages.
+const LARGE_PAGES_MAX: usize = 8;
 
 /// The keys that a watcher selects.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -88,6 +91,23 @@ struct Table {
     newcomers: Vec<Arc<Notify>>,
     /// The markers of the groups that were created since the feed last began a batch.
     unset: Vec<LastChange>,
+    large_pages: LargePages,
+}
+
+/// The permits for large pages of history, which all watchers share.
+#[derive(Clone, Debug)]
+pub(crate) struct LargePages(Arc<Semaphore>);
+
+impl Default for LargePages {
+    fn default() -> LargePages {
+        LargePages(Arc::new(Semaphore::new(LARGE_PAGES_MAX)))
+    }
+}
+
+impl LargePages {
+    pub(crate) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0).try_acquire_owned().ok()
+    }
 }
 
 /// All watchers of the same key or prefix.
@@ -107,7 +127,7 @@ struct Group {
 ///
 /// The feed raises the bound before it publishes the head that includes a change.
 #[derive(Clone, Debug)]
-pub struct LastChange(Arc<AtomicU64>);
+pub(crate) struct LastChange(Arc<AtomicU64>);
 
 impl Default for LastChange {
     /// Returns a bound that lets no cursor skip, for keys that the feed has not followed yet.
@@ -135,7 +155,8 @@ pub struct Interest {
     /// Wakes the watcher for each batch that changes the watched keys.
     pub news: Arc<Notify>,
     /// An upper bound on the revision of the last change to the watched keys.
-    pub last_change: LastChange,
+    pub(crate) last_change: LastChange,
+    pub(crate) large_pages: LargePages,
 }
 
 /// Whether any watcher wants a change, and in what form.
@@ -175,7 +196,12 @@ impl Interests {
             table.generation += 1;
             table.newcomers.push(Arc::clone(&news));
         }
-        Interest { generation: table.generation, news, last_change: group.last_change.clone() }
+        Interest {
+            generation: table.generation,
+            news,
+            last_change: group.last_change.clone(),
+            large_pages: table.large_pages.clone(),
+        }
     }
 
     /// Removes a watcher.

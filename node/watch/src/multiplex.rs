@@ -74,15 +74,13 @@ pub enum Step {
     ReadHistory(i64),
     /// The watch has been removed, because its history cannot be read.
     Unreadable(i64, HistoryError),
-    /// Remove this watch: its next revision is too large to be sent whole.
+    /// The watch has been removed, because its next revision is too large to be sent whole.
     TooLarge(i64, u64),
 }
 
 impl Multiplex {
     /// Adds a watch, under an ID that is not in use.
     pub fn add(&mut self, id: i64, cursor: Cursor) {
-        // A stream reads one page at a time, and sends it in the same turn.
-        let cursor = cursor.with_page_bytes(TURN_BYTES);
         let old =
             self.watches.insert(id, Watch { resume_after: cursor.after(), cursor, owes_progress: false });
         assert!(old.is_none(), "there are two watches with the ID {id}");
@@ -196,15 +194,11 @@ impl Multiplex {
                         steps.push(Step::Unreadable(id, error));
                     }
                 }
-                Step::TooLarge(id, _) => {
-                    self.remove(id);
-                    steps.push(step);
-                }
                 Step::Events(_, ref events) => {
                     bytes += events.iter().map(|event| event.bytes()).sum::<usize>();
                     steps.push(step);
                 }
-                Step::Progress(..) | Step::Unreadable(..) => steps.push(step),
+                Step::Progress(..) | Step::Unreadable(..) | Step::TooLarge(..) => steps.push(step),
             }
             next = if bytes < TURN_BYTES { self.next(ring) } else { None };
         }
@@ -227,6 +221,7 @@ impl Multiplex {
                     turn.events.extend(revision.events);
                     turn.is_within_revision = !revision.is_last;
                     if turn.bytes > REVISION_BYTES_MAX {
+                        self.remove(id);
                         return Some(Step::TooLarge(id, revision.revision));
                     }
                 }

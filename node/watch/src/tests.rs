@@ -361,6 +361,28 @@ fn returning_watches_of_one_stream_share_their_handoffs_to_the_blocking_pool() {
 }
 
 #[test]
+fn a_few_lagging_watchers_read_large_pages_and_the_others_small_ones() {
+    let mut world = World::new();
+    for _ in 0..100 {
+        let put = Put { key: "k".into(), value: vec![b'1'; 32 << 10].into(), ..Put::default() };
+        world.step(Step::Apply(Operation::Put(put)));
+    }
+    world.step(Step::Publish);
+    let view = world.store.reader().view();
+    let lagging = || {
+        let filter = Filter { keys: Keys::One("k".into()), puts: true, deletes: true, prev: false };
+        let mut cursor = Cursor::new(filter.clone(), 0, &world.interests.add(&filter));
+        cursor.read_history(&view).unwrap();
+        cursor
+    };
+    let mut cursors: Vec<Cursor> = (0..10).map(|_| lagging()).collect();
+    let events: Vec<usize> = cursors.iter().map(|cursor| cursor.page().count()).collect();
+    assert_eq!(events, [24, 24, 24, 24, 24, 24, 24, 24, 1, 1]);
+    while let Next::Revision(_) = cursors[0].next(&world.ring, (0, 0)) {}
+    assert_eq!(lagging().page().count(), 24, "a delivered page frees its permit");
+}
+
+#[test]
 fn the_ring_is_limited_by_memory_too() {
     let mut world = World { ring: Ring::new(256), ..World::new() };
     let key = Bytes::from_static(b"k");

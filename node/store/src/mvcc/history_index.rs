@@ -98,14 +98,20 @@ impl HistoryIndex {
         row_store: &dyn RowSnapshot,
         flushed: RangeInclusive<u64>,
     ) -> Result<Arc<Segment>, StoreError> {
-        let (first, last) = flushed.into_inner();
-        if let Some(segment) = self.get(first) {
+        if let Some(segment) = self.get(*flushed.start()) {
             return Ok(segment);
         }
         let _loading = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(segment) = self.get(first) {
-            return Ok(segment);
-        }
+        self.get(*flushed.start()).map_or_else(|| self.load(row_store, flushed), Ok)
+    }
+
+    /// Loads a segment from the first of `flushed`, up to the next segment at most. The caller holds `loading`.
+    fn load(
+        &self,
+        row_store: &dyn RowSnapshot,
+        flushed: RangeInclusive<u64>,
+    ) -> Result<Arc<Segment>, StoreError> {
+        let (first, last) = flushed.into_inner();
         let next = self.segments().by_first_revision.range(first + 1..).next().map(|(next, _)| *next);
         let last = next.map_or(last, |next| last.min(next - 1));
         Ok(self.insert(Segment::load(row_store, first..=last)?))
@@ -124,13 +130,15 @@ impl HistoryIndex {
         if self.missed_bytes.fetch_add(cost, Ordering::Relaxed) + cost < LOAD_BYTES {
             return Ok(());
         }
+        // This load is optional, and the caller may be applying a log entry, so do not wait for other readers.
+        let Ok(_loading) = self.loading.try_lock() else { return Ok(()) };
         self.missed_bytes.store(0, Ordering::Relaxed);
         let (mut first, last) = flushed.into_inner();
         while let Some(segment) = self.get(first) {
             first = segment.last_revision() + 1;
         }
         if first <= last {
-            self.get_or_load(row_store, first..=last)?;
+            self.load(row_store, first..=last)?;
         }
         Ok(())
     }
