@@ -15,14 +15,14 @@
 //! alive, and the overlay's size in bytes is accurate.
 
 use std::collections::HashMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
-use crossbeam_skiplist::map::Range;
+use crossbeam_skiplist::map::Entry;
 
 use crate::format::rows::{ChangeAt, KeyRange};
 
@@ -201,7 +201,7 @@ impl Overlay {
     fn sparse_positions(&self, keys: KeyRange<'_>, first: usize) -> Option<Vec<usize>> {
         let clears = (0..self.clears.count()).rev().filter_map(|clear| self.clears.get(clear).copied());
         let mut positions: Vec<usize> = clears.take_while(|position| *position >= first).collect();
-        for (visited, entry) in self.keys.range::<[u8], _>(keys).enumerate() {
+        for (visited, entry) in self.entries_in(keys).enumerate() {
             let changes = self.links_of(*entry.value()).map(|link| link.in_order);
             positions.extend(changes.take_while(|position| *position >= first).take(SPARSE_CHANGES_MAX + 1));
             if visited + positions.len() > SPARSE_CHANGES_MAX {
@@ -245,9 +245,11 @@ impl Overlay {
     }
 
     /// Returns the keys in a range that have a change at or below `revision`, in order, each with its newest such change.
-    pub(crate) fn scan(&self, (start, end): KeyRange<'_>, revision: u64) -> OverlayScan<'_> {
-        let range = self.keys.range((start.map(Bytes::copy_from_slice), end.map(Bytes::copy_from_slice)));
-        OverlayScan { overlay: self, range, revision }
+    pub(crate) fn scan(&self, keys: KeyRange<'_>, revision: u64) -> OverlayScan<'_> {
+        Box::new(self.entries_in(keys).filter_map(move |entry| {
+            let link = self.link_at(*entry.value(), revision)?;
+            Some(OverlayChange { key: entry.key().clone(), revision: link.revision, row: &link.row })
+        }))
     }
 
     /// Returns the last key before `end` that has a change, at any revision.
@@ -260,6 +262,15 @@ impl Overlay {
         self.keys.iter().map(|entry| {
             (entry.key().clone(), self.links_of(*entry.value()).map(|link| (link.revision, &link.row)))
         })
+    }
+
+    fn entries_in(
+        &self,
+        (start, end): KeyRange<'_>,
+    ) -> impl Iterator<Item = Entry<'_, Bytes, Chain>> + use<'_> {
+        let within = (Bound::Unbounded, end.map(Bytes::copy_from_slice));
+        std::iter::successors(self.keys.lower_bound(start), Entry::next)
+            .take_while(move |entry| within.contains(entry.key()))
     }
 
     fn chain(&self, key: &[u8]) -> Option<Chain> {
@@ -287,28 +298,13 @@ impl Overlay {
 }
 
 /// An ascending scan over an overlay's keys at a revision.
-pub(crate) struct OverlayScan<'a> {
-    overlay: &'a Overlay,
-    range: Range<'a, Bytes, (Bound<Bytes>, Bound<Bytes>), Bytes, Chain>,
-    revision: u64,
-}
+pub(crate) type OverlayScan<'a> = Box<dyn Iterator<Item = OverlayChange<'a>> + 'a>;
 
 /// A key with one of its changes in an overlay.
 pub(crate) struct OverlayChange<'a> {
     pub(crate) key: Bytes,
     pub(crate) revision: u64,
     pub(crate) row: &'a OverlayRow,
-}
-
-impl<'a> Iterator for OverlayScan<'a> {
-    type Item = OverlayChange<'a>;
-
-    fn next(&mut self) -> Option<OverlayChange<'a>> {
-        self.range.find_map(|entry| {
-            let link = self.overlay.link_at(*entry.value(), self.revision)?;
-            Some(OverlayChange { key: entry.key().clone(), revision: link.revision, row: &link.row })
-        })
-    }
 }
 
 /// An arena that allocates small byte strings from larger chunks of memory.
