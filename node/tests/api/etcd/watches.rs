@@ -95,6 +95,27 @@ impl Watches {
     }
 }
 
+#[tokio::test]
+async fn watches_that_are_created_together_share_a_read_index() {
+    const WATCHES: i64 = 1_000;
+    let mut setup = Setup::default();
+    setup.watches.watchers_max = 1_000;
+    let server = start_with(setup).await;
+    server.put("/first", "0").await;
+    let mut watches = Watches::open(&server).await;
+    let before = server.taken();
+    let create = |id| Create { key: format!("k{id}"), ..Create::default() };
+    let requests =
+        (0..WATCHES).map(|id| WatchRequest { create: Some(create(id)), ..WatchRequest::default() });
+    watches.requests.send(requests.flat_map(|request| framed(&request)).collect()).unwrap();
+    for id in 0..WATCHES {
+        let created = watches.next().await;
+        assert_eq!((created.created, created.canceled, created.watch_id), (true, false, id));
+    }
+    let confirmed = server.taken() - before;
+    assert!((1..=20).contains(&confirmed), "{confirmed} requests to the engine");
+}
+
 /// A progress notification that overtakes events would silently make a client's cache stale.
 #[tokio::test]
 async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
