@@ -180,7 +180,7 @@ impl Multiplex {
         let mut next = Some(Step::ReadHistory(id));
         while let Some(step) = next {
             match step {
-                // The unfinished turn asks for this page again.
+                // The watch's turn is unfinished, so `next` requests this page again.
                 Step::ReadHistory(_) if pages == PAGES_AT_ONCE => {
                     self.turn.has_read_history = false;
                     break;
