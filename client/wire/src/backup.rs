@@ -66,14 +66,26 @@ pub struct Header {
     pub keys: u64,
 }
 
+/// The optional metadata in a backup's header frame. A reader that does not know a field ignores it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Extensions {
+    /// Whether a [`Trailer`] follows the end frame.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sha256_trailer: bool,
+    /// The IDs of the clusters that the backup's cluster was restored or recovered from, in hexadecimal digits, oldest
+    /// first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<String>,
+}
+
 /// The payload of the header frame.
 #[derive(Serialize, Deserialize)]
 struct HeaderFrame {
     #[serde(flatten)]
     header: Header,
-    /// Whether a [`Trailer`] follows the end frame.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    sha256_trailer: bool,
+    #[serde(flatten)]
+    extensions: Extensions,
 }
 
 /// The JSON output of `balsa backup` for a complete backup.
@@ -105,15 +117,13 @@ pub struct Writer {
 impl Writer {
     /// Starts a backup. Returns the writer and the first bytes to write: the magic, the format and the header frame.
     pub fn begin(header: &Header) -> (Writer, Vec<u8>) {
-        Writer::begin_frame(&HeaderFrame { header: header.clone(), sha256_trailer: false })
+        Writer::begin_with(header, Extensions::default())
     }
 
-    /// Starts a backup that announces a [`Trailer`], which the caller must write after the end frame.
-    pub fn begin_with_trailer(header: &Header) -> (Writer, Vec<u8>) {
-        Writer::begin_frame(&HeaderFrame { header: header.clone(), sha256_trailer: true })
-    }
-
-    fn begin_frame(header: &HeaderFrame) -> (Writer, Vec<u8>) {
+    /// Starts a backup with optional metadata. If that announces a [`Trailer`], the caller must write it after the end
+    /// frame.
+    pub fn begin_with(header: &Header, extensions: Extensions) -> (Writer, Vec<u8>) {
+        let header = &HeaderFrame { header: header.clone(), extensions };
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         let mut writer = Writer { checksum: xxh3_64(&bytes), totals: Totals::default() };
@@ -256,8 +266,13 @@ impl fmt::Display for BackupError {
 
 impl std::error::Error for BackupError {}
 
+/// Returns whether a file that begins with `start` is encrypted with age.
+pub fn is_encrypted(start: &[u8]) -> bool {
+    start.starts_with(b"age-encryption.org/")
+}
+
 /// Describes a file that failed with [`BackupError::NotABackup`], from its first bytes, for use in an error message.
-/// Recognizes compressed files, etcd snapshots and text, and returns `None` for anything else.
+/// Recognizes compressed and encrypted files, etcd snapshots and text, and returns `None` for anything else.
 pub fn mistaken(start: &[u8]) -> Option<String> {
     const TEXT_CHARS_MAX: usize = 60;
     const COMPRESSED: [(&[u8], &str); 5] = [
@@ -269,6 +284,9 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
     ];
     if let Some((_, program)) = COMPRESSED.into_iter().find(|(magic, _)| start.starts_with(magic)) {
         return Some(format!("it is compressed, and `{program} -dc` decompresses it"));
+    }
+    if is_encrypted(start) {
+        return Some("it is encrypted, and `age --decrypt --identity KEY` decrypts it".into());
     }
     // An etcd snapshot is a bbolt database, which has its magic number after the header of its first page.
     if start.get(16..20) == Some(b"\xED\xDA\x0C\xED") {
@@ -300,6 +318,7 @@ pub struct Reader {
     taken: u64,
     totals: Totals,
     has_header: bool,
+    extensions: Extensions,
     /// The trailer of the bytes parsed so far. `None` once the header has shown that the backup has no trailer.
     trailer: Option<Trailer>,
 }
@@ -324,6 +343,7 @@ impl Default for Reader {
             taken: 0,
             totals: Totals::default(),
             has_header: false,
+            extensions: Extensions::default(),
             trailer: Some(Trailer::default()),
         }
     }
@@ -365,6 +385,11 @@ impl Reader {
             }
         }
         Ok(header)
+    }
+
+    /// Returns the backup's optional metadata, which is empty until the header has been read.
+    pub fn extensions(&self) -> &Extensions {
+        &self.extensions
     }
 
     /// Returns the number of backup bytes that the reader has consumed so far.
@@ -458,9 +483,10 @@ impl Reader {
                 self.has_header = true;
                 let frame: HeaderFrame =
                     serde_json::from_slice(&payload).map_err(|_| self.damaged("cannot parse its header"))?;
-                if !frame.sha256_trailer {
+                if !frame.extensions.sha256_trailer {
                     self.trailer = None;
                 }
+                self.extensions = frame.extensions;
                 Ok(Piece::Header(frame.header))
             }
             KIND_CHUNK if self.has_header => {
@@ -519,7 +545,10 @@ mod tests {
     }
 
     fn backup_with_trailer(chunks: &[&[u8]]) -> Vec<u8> {
-        let bytes = write(Writer::begin_with_trailer(&header()), chunks);
+        let bytes = write(
+            Writer::begin_with(&header(), Extensions { sha256_trailer: true, ..Extensions::default() }),
+            chunks,
+        );
         let mut trailer = Trailer::default();
         trailer.update(&bytes);
         [bytes, trailer.finish()].concat()

@@ -9,9 +9,12 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 67] = [
+const KNOWN: [&str; 72] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
+    "BACKUP_INTERVAL_MS",
+    "BACKUP_KEY",
+    "BACKUP_TO",
     "CLIENT_THREADS",
     "CLUSTER_KEY",
     "CLUSTER_NAME",
@@ -62,6 +65,8 @@ const KNOWN: [&str; 67] = [
     "PLAIN_TOKENS",
     "QUOTA_BYTES",
     "REQUEST_TIMEOUT_MS",
+    "RESTORE_ALLOW_EMPTY",
+    "RESTORE_FROM",
     "ROLES",
     "SLOT",
     "SNAPSHOT_BYTES_PER_SECOND",

@@ -13,6 +13,7 @@
 //! - [`problem`]: error responses (RFC 9457) and their stable codes
 //! - [`repair`]: the JSON output of `balsa-node recover` and `balsa-node restore`
 //! - [`backup`]: the backup file format
+//! - [`backup_status`]: the state of scheduled backups
 //! - [`header`]: HTTP header names
 //! - [`address`], [`duration`], [`percent`], [`base64`], [`text`]: parsers and encodings
 //! - [`environment`]: detection of misspelled `BALSA_…` variables
@@ -24,6 +25,7 @@
 pub mod access;
 pub mod address;
 pub mod backup;
+pub mod backup_status;
 pub mod base64;
 pub mod cluster;
 pub mod duration;

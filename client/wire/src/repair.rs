@@ -81,6 +81,18 @@ pub struct RestoreReport {
     /// The number of keys that were imported without a lease, because the etcd snapshot lacks their lease.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub keys_with_missing_lease: u64,
+    /// The backup that was chosen from a destination, or decrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<RestoreSource>,
+}
+
+/// The backup that a restore took from a destination.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestoreSource {
+    /// The S3 URL or the path of the backup.
+    pub url: String,
+    /// The number of newer backups that were passed over because they are damaged.
+    pub skipped: u64,
 }
 
 fn is_zero(number: &u64) -> bool {

@@ -13,6 +13,9 @@ const MASK: &str = "***";
 /// The start of a PEM block's header line.
 const BEGIN: &str = "-----BEGIN ";
 const PRIVATE: &str = "PRIVATE KEY";
+/// The prefix of a private key for age, the format of encrypted backups.
+const AGE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
+const S3_SCHEME: &str = "s3://";
 const DASHES: &str = "-----";
 /// The minimum number of alphanumeric characters after a token ID that are masked as a secret. Truncated tokens are
 /// masked too.
@@ -42,7 +45,7 @@ pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
     }
 }
 
-/// Masks the tokens and private keys in a message. Users sometimes pass a secret where a path or an ID is expected, and
+/// Masks the tokens, private keys and S3 credentials in a message. Users sometimes pass a secret where a path or an ID is expected, and
 /// error messages quote those arguments.
 pub fn masked(message: &str) -> String {
     let parts = message.split(BEGIN).map(|part| match part.split_once(DASHES) {
@@ -51,7 +54,22 @@ pub fn masked(message: &str) -> String {
         }
         _ => part.to_owned(),
     });
-    without_tokens(&parts.collect::<Vec<_>>().join(BEGIN))
+    without_tokens(&without_s3_credentials(&parts.collect::<Vec<_>>().join(BEGIN)))
+}
+
+/// Masks the credentials in every URL of the form `s3://ID:SECRET@BUCKET`. A secret may contain slashes.
+fn without_s3_credentials(message: &str) -> String {
+    let words = message.split_inclusive(char::is_whitespace).map(|word| {
+        let parts =
+            word.split_once(S3_SCHEME).and_then(|(before, url)| Some((before, url.rsplit_once('@')?)));
+        match parts {
+            Some((before, (user, bucket))) if user.split('/').next().is_some_and(|id| id.contains(':')) => {
+                format!("{before}{S3_SCHEME}{MASK}@{bucket}")
+            }
+            _ => word.to_owned(),
+        }
+    });
+    words.collect()
 }
 
 fn without_tokens(message: &str) -> String {
@@ -64,8 +82,8 @@ fn without_tokens(message: &str) -> String {
     pieces.collect()
 }
 
-/// Returns the secret suffix of `word`: the last part of `balsa_ID_SECRET`, or the signature of a JWT. Returns an empty
-/// string if there is none.
+/// Returns the secret suffix of `word`: the last part of `balsa_ID_SECRET` or of an age key, or the signature of a JWT.
+/// Returns an empty string if there is none.
 fn secret_in(word: &str) -> &str {
     let own =
         word.split_once(TOKEN_PREFIX).and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {
@@ -73,7 +91,8 @@ fn secret_in(word: &str) -> &str {
                 && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
         });
     let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // a JWT starts with `eyJ`, which is `{"` in base64
-    own.map(|(_, secret)| secret).or_else(signed).unwrap_or_default()
+    let age_key = || Some(word.split_once(AGE_KEY_PREFIX)?.1);
+    own.map(|(_, secret)| secret).or_else(age_key).or_else(signed).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -112,6 +131,8 @@ mod tests {
                 "-----BEGIN EC PRIVATE KEY-----\nMIG, ".repeat(2),
                 "-----BEGIN EC PRIVATE KEY-----***".repeat(2),
             ),
+            ("is AGE-SECRET-KEY-1QQPZ: no".to_owned(), "is AGE-SECRET-KEY-***: no".to_owned()),
+            ("'s3://id:se/cret@b/x' s3://b/a:b@c".to_owned(), "'s3://***@b/x' s3://b/a:b@c".to_owned()),
             (format!("é{token}. é"), "ébalsa_k3f7m2xq9a_***. é".to_owned()),
             ("in 'eyJh.eyJz.c2-l_n': no".to_owned(), "in 'eyJh.eyJz.***': no".to_owned()),
             (format!("is {0}\n{0}: no", key("\nMIG\n")), format!("is {0}\n{0}: no", key("***"))),

@@ -1,0 +1,102 @@
+//! The state of scheduled backups, in the field `backups` of `GET /v1/cluster`.
+
+use crate::duration::spoken;
+use crate::verdict::{Finding, Tone};
+use serde::{Deserialize, Serialize};
+
+/// The code of the health finding about scheduled backups, and the name of the corresponding alert.
+pub const BACKUP_OLD: &str = "BalsaBackupOld";
+/// The number of intervals without a backup after which backups count as overdue. The alert uses the same threshold.
+pub const OVERDUE_INTERVALS: u64 = 3;
+
+/// The responding node's view of scheduled backups. A node without a backup destination does not send it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct BackupStatus {
+    /// The S3 URL or the directory that backups are written to.
+    pub destination: String,
+    /// The interval between backups, in milliseconds.
+    pub interval_ms: u64,
+    /// Whether backups are encrypted.
+    pub encrypted: bool,
+    /// The newest verified backup that the node has seen in the destination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest: Option<NewestBackup>,
+    /// The age of the newest verified backup or, without one, the time since the node started, in milliseconds.
+    pub age_ms: u64,
+    /// The reason why the node's last attempt to list the destination or to take a backup failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// The newest verified backup in a destination.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NewestBackup {
+    /// The name of the backup in its destination.
+    pub name: String,
+    /// The time at which the backup was started, as Unix time in milliseconds.
+    pub time_ms: u64,
+    /// The store revision that the backup captures.
+    pub revision: u64,
+    /// The size of the backup in its destination, in bytes.
+    pub bytes: u64,
+}
+
+impl BackupStatus {
+    /// Returns whether [`OVERDUE_INTERVALS`] have passed without a verified backup.
+    pub fn is_overdue(&self) -> bool {
+        self.age_ms > self.interval_ms.saturating_mul(OVERDUE_INTERVALS)
+    }
+
+    /// Returns a health finding if backups fail or are overdue.
+    pub fn finding(&self) -> Option<Finding> {
+        let problem = match &self.error {
+            Some(error) => format!("Scheduled backups have a problem: {}.", error.trim_end_matches('.')),
+            None if self.is_overdue() => format!("Scheduled backups to {} are overdue.", self.destination),
+            None => return None,
+        };
+        let newest = match self.newest {
+            Some(_) => format!("The newest backup is {} old.", spoken(self.age_ms)),
+            None => "This node knows of no backup.".to_owned(),
+        };
+        Some(Finding {
+            code: BACKUP_OLD.to_owned(),
+            tone: Tone::Warning,
+            slots: Vec::new(),
+            for_ms: None,
+            sentence: format!("{problem} {newest}"),
+            steps: Vec::new(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_is_reported_at_once_and_silence_after_three_intervals() {
+        let sentence = |status: &BackupStatus| status.finding().map(|finding| finding.sentence);
+        let mut status = BackupStatus {
+            destination: "/b".into(),
+            interval_ms: 1_000,
+            age_ms: 3_000,
+            ..BackupStatus::default()
+        };
+        assert_eq!(sentence(&status), None);
+        status.age_ms = 4_000;
+        assert_eq!(
+            sentence(&status).unwrap(),
+            "Scheduled backups to /b are overdue. This node knows of no backup."
+        );
+        (status.age_ms, status.newest, status.error) =
+            (2_000, Some(NewestBackup::default()), Some("full".into()));
+        assert_eq!(
+            sentence(&status).unwrap(),
+            "Scheduled backups have a problem: full. The newest backup is 2 s old."
+        );
+    }
+}

@@ -1,0 +1,149 @@
+//! Reading one backup from a destination, with decryption and verification on the way.
+
+use crate::{Error, ErrorKind, Keys, Location};
+use age::DecryptError;
+use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, is_encrypted, mistaken};
+use std::fmt;
+use std::io::{self, Cursor, Read};
+
+/// The number of bytes that identify the format of a file.
+const START_BYTES: u64 = 64;
+
+/// The plaintext of a backup. A read fails as soon as the backup turns out to be corrupt or truncated.
+pub struct Download {
+    location: Location,
+    input: Box<dyn Read>,
+    is_encrypted: bool,
+    /// The first bytes of the plaintext, for describing a file that is not a backup.
+    start: Vec<u8>,
+    reader: Reader,
+    header: Option<Header>,
+    failure: Option<Error>,
+}
+
+impl Download {
+    pub(crate) fn new(
+        location: Location,
+        input: Box<dyn Read>,
+        keys: Option<&Keys>,
+    ) -> Result<Download, Error> {
+        let (mut start, mut input) = peek(input).map_err(|error| read_error(&location, &error))?;
+        let is_encrypted = is_encrypted(&start);
+        if is_encrypted {
+            let missing = || {
+                Error::new(
+                    ErrorKind::Key,
+                    format!("{location} is encrypted, but no backup key is set (--backup-key)"),
+                )
+            };
+            let plaintext =
+                keys.ok_or_else(missing)?.decrypt(input).map_err(|error| header_error(&location, error))?;
+            (start, input) = peek(Box::new(plaintext)).map_err(|error| read_error(&location, &error))?;
+        }
+        Ok(Download {
+            location,
+            input,
+            is_encrypted,
+            start,
+            reader: Reader::default(),
+            header: None,
+            failure: None,
+        })
+    }
+
+    /// Returns the location of the backup.
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// Returns whether the backup is encrypted in its destination.
+    pub fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
+    /// Returns the error behind a failed read.
+    pub fn failure(&self) -> Option<&Error> {
+        self.failure.as_ref()
+    }
+
+    /// Reads the rest of the backup, and returns its header and the size of its plaintext.
+    pub fn verify(&mut self) -> Result<BackupAnswer, Error> {
+        io::copy(self, &mut io::sink()).map_err(|error| read_error(&self.location, &error))?;
+        let backup = self.header.clone().ok_or_else(|| self.format_error(&BackupError::NotABackup))?;
+        Ok(BackupAnswer { backup, bytes: self.reader.taken() })
+    }
+
+    fn read_and_check(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
+        let bytes = self.input.read(buffer).map_err(|error| read_error(&self.location, &error))?;
+        if bytes == 0 && !buffer.is_empty() {
+            self.reader.finish().map_err(|error| self.format_error(&error))?;
+        } else if let Some(header) =
+            self.reader.check(&buffer[..bytes]).map_err(|error| self.format_error(&error))?
+        {
+            self.header = Some(header);
+        }
+        Ok(bytes)
+    }
+
+    fn format_error(&self, error: &BackupError) -> Error {
+        let kind = if matches!(error, BackupError::NewerFormat { .. }) {
+            ErrorKind::Node
+        } else {
+            ErrorKind::Damaged
+        };
+        let hint = mistaken(&self.start).filter(|_| *error == BackupError::NotABackup);
+        Error::new(
+            kind,
+            format!("{}: {error}{}", self.location, hint.map(|hint| format!("; {hint}")).unwrap_or_default()),
+        )
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = match self.failure.clone() {
+            Some(error) => Err(error),
+            None => self.read_and_check(buffer),
+        };
+        Ok(read.inspect_err(|error| self.failure = Some(error.clone()))?)
+    }
+}
+
+impl fmt::Debug for Download {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Download").field("location", &self.location).finish_non_exhaustive()
+    }
+}
+
+/// Returns the first bytes of `input`, and a reader that still yields them.
+fn peek(mut input: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
+    let mut start = Vec::new();
+    input.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
+}
+
+/// Converts the error of a read. The storage wraps its own errors, so any other error comes from decryption.
+fn read_error(location: &Location, error: &io::Error) -> Error {
+    Error::inside(error).unwrap_or_else(|| {
+        let message = format!("{location}: the encrypted backup is damaged or cut off ({error})");
+        Error::new(ErrorKind::Damaged, message)
+    })
+}
+
+fn header_error(location: &Location, error: DecryptError) -> Error {
+    match error {
+        DecryptError::Io(error) => read_error(location, &error),
+        DecryptError::NoMatchingKeys => {
+            let message =
+                format!("{location} was encrypted with another backup key; add that key to the key file");
+            Error::new(ErrorKind::Key, message)
+        }
+        DecryptError::UnknownFormat => {
+            Error::new(ErrorKind::Node, format!("{location} is encrypted with an unknown version of age"))
+        }
+        _ => Error::new(
+            ErrorKind::Damaged,
+            format!("{location}: the header of the encrypted backup is damaged"),
+        ),
+    }
+}

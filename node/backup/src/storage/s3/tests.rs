@@ -1,0 +1,151 @@
+//! Tests against a scripted HTTP server. `tests/acceptance/backup-objects` uses a real store.
+
+use super::*;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::thread::JoinHandle;
+
+const KEY_ID: &str = "the-key-id";
+const SECRET: &str = "the-secret";
+
+fn variables(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
+    move |name| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
+}
+
+/// Starts a server that sends each of `responses` once, and returns the request heads that it has received.
+fn serve(responses: Vec<String>) -> (Prefix, JoinHandle<Vec<String>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}/\n", listener.local_addr().unwrap());
+    let server = std::thread::spawn(move || {
+        let respond = |response: String| {
+            let (mut connection, _) = listener.accept().unwrap();
+            let mut request = BufReader::new(&connection);
+            let head: Vec<String> =
+                request.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+            let length = head
+                .iter()
+                .find_map(|line| line.strip_prefix("content-length: "))
+                .map_or(0, |it| it.parse().unwrap());
+            io::copy(&mut request.take(length), &mut io::sink()).unwrap();
+            connection.write_all(response.as_bytes()).unwrap();
+            head.join("\n")
+        };
+        responses.into_iter().map(respond).collect()
+    });
+    let pairs =
+        [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET), ("AWS_ENDPOINT_URL", &endpoint)];
+    (Prefix::new("bucket", "orders", &variables(&pairs)).unwrap(), server)
+}
+
+fn response(status: u16, headers: &str, body: &str) -> String {
+    format!(
+        "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n{body}",
+        body.len()
+    )
+}
+
+fn rejection(status: u16, code: &str, message: &str) -> String {
+    response(status, "", &format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
+}
+
+fn document(name: &str, content: &str) -> String {
+    response(
+        200,
+        "",
+        &format!(r#"<{name} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{content}</{name}>"#),
+    )
+}
+
+#[test]
+fn missing_credentials_are_named() {
+    let error =
+        |pairs: &[(&str, &str)]| Prefix::new("bucket", "", &variables(pairs)).unwrap_err().to_string();
+    assert!(error(&[]).ends_with("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set"));
+    assert!(
+        error(&[("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", " ")])
+            .ends_with(": AWS_SECRET_ACCESS_KEY is not set")
+    );
+}
+
+#[test]
+fn the_endpoint_follows_from_the_variables() {
+    let url = |bucket, pairs: &[(&str, &str)]| {
+        environment::bucket(bucket, &variables(pairs)).map(|it| it.base_url().to_string())
+    };
+    assert_eq!(
+        url("b", &[("AWS_DEFAULT_REGION", "eu-west-1\n")]).unwrap(),
+        "https://b.s3.eu-west-1.amazonaws.com/"
+    );
+    assert_eq!(url("a.b", &[]).unwrap(), "https://s3.us-east-1.amazonaws.com/a.b/");
+    assert_eq!(
+        url("b", &[("AWS_ENDPOINT_URL", "store.example:9000")]).unwrap(),
+        "https://store.example:9000/b/"
+    );
+    assert!(url("b", &[("AWS_ENDPOINT_URL", "https://id:secret@store.example")]).is_err());
+    assert!(url("b", &[("AWS_REGION", "x.example/")]).is_err());
+}
+
+#[test]
+fn each_failure_is_one_sentence_without_credentials() {
+    let echo = format!("{KEY_ID} may not\nGET /?X-Amz-Credential=x");
+    for (response, kind, expected) in [
+        (rejection(404, "NoSuchBucket", ""), ErrorKind::NotFound, "the bucket bucket does not exist"),
+        (rejection(403, "SignatureDoesNotMatch", ""), ErrorKind::Credentials, "check AWS_SECRET_ACCESS_KEY"),
+        (rejection(403, "InvalidAccessKeyId", KEY_ID), ErrorKind::Credentials, "AWS_ACCESS_KEY_ID"),
+        (rejection(403, "AccessDenied", &echo), ErrorKind::Credentials, "AccessDenied (*** may not GET"),
+        (
+            response(301, "x-amz-bucket-region: eu-west-1\r\n", ""),
+            ErrorKind::Settings,
+            "eu-west-1; set AWS_REGION",
+        ),
+        (response(307, "location: http://127.0.0.1:1/\r\n", ""), ErrorKind::Storage, "307"),
+        (response(200, "", "<html></html>"), ErrorKind::Storage, "does not respond like an S3 store"),
+    ] {
+        let (storage, server) = serve(vec![response]);
+        let error = storage.list().unwrap_err();
+        let message = error.to_string();
+        assert!(error.kind() == kind && message.contains(expected), "{error:?}");
+        assert!(![KEY_ID, SECRET, "X-Amz-"].iter().any(|secret| message.contains(secret)), "{message}");
+        server.join().unwrap();
+    }
+}
+
+#[test]
+fn a_listing_is_retried_and_follows_its_pages() {
+    let page = |key: &str, more: &str| {
+        document(
+            "ListBucketResult",
+            &format!("<Contents><Key>orders/{key}</Key><Size>5</Size></Contents>{more}"),
+        )
+    };
+    let more = "<IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>";
+    let (storage, server) = serve(vec![page("a", more), rejection(503, "SlowDown", ""), page("b", "")]);
+    assert_eq!(storage.list().unwrap(), ["a", "b"].map(|name| Entry { name: name.into(), bytes: 5 }));
+    assert!(server.join().unwrap()[2].contains("continuation-token=next"));
+}
+
+#[test]
+fn an_upload_has_equal_parts_and_no_checksums_and_notices_a_late_error() {
+    let created = document("InitiateMultipartUploadResult", "<UploadId>u</UploadId>");
+    let stored = response(200, "etag: \"e\"\r\n", "");
+    let (storage, server) =
+        serve(vec![created, stored.clone(), stored, rejection(200, "InternalError", "try again")]);
+    let mut upload = storage.begin("name", &Capacity::default()).unwrap();
+    upload.write_all(&vec![0; PART_BYTES + 1]).unwrap();
+    assert!(upload.finish().unwrap_err().to_string().contains("InternalError"));
+    let heads = server.join().unwrap();
+    assert!(
+        heads[1].contains(&format!("content-length: {PART_BYTES}")) && heads[2].contains("partNumber=2"),
+        "{heads:?}"
+    );
+    assert!(!heads.iter().any(|head| head.contains("checksum") || head.contains("md5")), "{heads:?}");
+}
+
+#[test]
+fn a_broken_download_is_not_mistaken_for_a_damaged_backup() {
+    let (storage, server) = serve(vec!["HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nbalsa-bk".to_owned()]);
+    let error = storage.open("name").unwrap().read_to_end(&mut Vec::new()).unwrap_err();
+    let error = Error::inside(&error).unwrap();
+    assert!(error.kind() == ErrorKind::Unreachable && !error.to_string().contains(KEY_ID), "{error:?}");
+    server.join().unwrap();
+}
