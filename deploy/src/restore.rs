@@ -190,7 +190,7 @@ pub async fn execute(
     progress.say(&format!("restoring into {claim}"));
     let output =
         MaintenancePod::new(context, SLOT, &claim).run_on(&plan.command(), file, timeout, progress).await?;
-    let RestoreReport { answer: done, keys_with_missing_lease } = serde_json::from_str(&output)
+    let RestoreReport { answer: done, keys_with_missing_lease, .. } = serde_json::from_str(&output)
         .map_err(|error| Failure(format!("cannot parse the restore report ({error}): {output}")))?;
     let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;

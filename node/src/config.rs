@@ -9,6 +9,7 @@
 //! error that gives its name, its value and the allowed values. This module opens no socket and no data directory.
 
 use crate::roles;
+use balsa_backup::Location;
 use balsa_store::command::Role;
 use balsa_wire::access::PutRole;
 use balsa_wire::address::{PEER_PORT, host_and_port, with_port};
@@ -303,15 +304,31 @@ settings! {
         tick_ms: u64 = 10, "BALSA_TICK_MS", "MS";
     }
 
-    "Snapshot and backup options" {
+    "Backup and restore options" {
+        /// Destination of scheduled backups: s3://BUCKET/PREFIX/ or a directory. S3 takes its credentials, region and
+        /// endpoint from the usual AWS_… environment variables. Default: no scheduled backups
+        backup_to: Location, "BALSA_BACKUP_TO", "URL";
+        /// Interval between scheduled backups, in milliseconds, or with a unit, as in 15m [default: 3600000]
+        backup_interval_ms: u64 = 3_600_000, "BALSA_BACKUP_INTERVAL_MS", "MS";
+        /// File with the keys that encrypt scheduled backups; create one with `balsa-node new-backup-key`. The first key
+        /// encrypts, and all keys decrypt. The file is read again for each backup
+        backup_key: PathBuf, "BALSA_BACKUP_KEY", "FILE";
+        /// Rate limit for reading backups from the store, across all of them, in bytes per second [default: 83886080]
+        backup_bytes_per_second: u64 = 80 << 20, "BALSA_BACKUP_BYTES_PER_SECOND", "BYTES";
+        /// Destination whose newest backup a new cluster starts with, or a single backup. Has no effect on a node that
+        /// has data, or that finds an existing cluster
+        restore_from: Location, "BALSA_RESTORE_FROM", "URL";
+        /// Start an empty cluster if --restore-from holds no backups, instead of waiting for one [default: false]
+        restore_allow_empty: bool = false, "BALSA_RESTORE_ALLOW_EMPTY", "BOOL";
+    }
+
+    "Snapshot options" {
         /// Rate limit for sending snapshots to other members, across all transfers, in bytes per second
         /// [default: 67108864]
         snapshot_bytes_per_second: u64 = 64 << 20, "BALSA_SNAPSHOT_BYTES_PER_SECOND", "BYTES";
         /// Time after which a snapshot transfer is cancelled if the receiving member does not respond, in milliseconds
         /// [default: 60000]
         snapshot_patience_ms: u64 = 60_000, "BALSA_SNAPSHOT_PATIENCE_MS", "MS";
-        /// Rate limit for sending backups to clients, across all downloads, in bytes per second [default: 83886080]
-        backup_bytes_per_second: u64 = 80 << 20, "BALSA_BACKUP_BYTES_PER_SECOND", "BYTES";
     }
 
     "Startup, shutdown and upgrade options" {

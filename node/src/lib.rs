@@ -47,6 +47,8 @@ mod parts;
 
 pub mod repair;
 
+mod scheduled_backups;
+
 pub mod server;
 
 pub mod dev;

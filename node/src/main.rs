@@ -65,6 +65,9 @@ enum Command {
     ClearAside(ClearArgs),
     /// Generate a cluster key and print it. Give the same key file to every node with --cluster-key
     NewKey,
+    /// Generate a key for encrypting scheduled backups and print it. Give it to every node with --backup-key, and keep a
+    /// copy outside the cluster
+    NewBackupKey,
     /// Print the CA certificates that clients need for HTTPS, derived from the cluster key
     Ca {
         /// File with the cluster key
@@ -97,6 +100,9 @@ fn main() -> ExitCode {
         Command::SetAside(args) => set_aside(&args),
         Command::ClearAside(args) => clear_aside(&args),
         Command::NewKey => new_key().map(|key| print!("{key}")).map_err(Into::into),
+        Command::NewBackupKey => {
+            std::io::stdout().write_all(balsa_backup::new_key().as_bytes()).map_err(Into::into)
+        }
         Command::Ca { cluster_key } => ca(&cluster_key).map(|certificates| print!("{certificates}")),
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
         Command::Dev(args) => run(1, async { dev::run(args, terminated_or_hung_up()).await }),
@@ -223,10 +229,17 @@ fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
 /// Arguments of `restore`.
 #[derive(Args)]
 struct RestoreArgs {
-    /// Backup file written by `balsa backup`, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.6), or `-` for
-    /// standard input. The whole file is verified before it is restored. From etcd, keys keep their revisions and leases;
-    /// users, roles and history are not imported
+    /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.6), `-` for standard input, or the
+    /// destination of scheduled backups (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. The
+    /// whole file is verified before it is restored. From etcd, keys keep their revisions and leases; users, roles and
+    /// history are not imported
     file: PathBuf,
+    /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
+    #[arg(long, value_name = "TIME", value_parser = balsa_backup::time::parse)]
+    at: Option<u64>,
+    /// File with the keys that decrypt scheduled backups
+    #[arg(long, env = "BALSA_BACKUP_KEY", value_name = "FILE", value_parser = config::parser::<PathBuf>("backup_key"))]
+    backup_key: Option<PathBuf>,
     #[command(flatten)]
     repair: RepairArgs,
     /// Slot that the restored node will be started with
@@ -260,8 +273,8 @@ struct RestoreArgs {
     /// signed with the cluster key remain valid
     #[arg(long)]
     without_tokens: bool,
-    /// For an etcd snapshot: whether the new cluster requires authentication. Must be given if etcd required it
-    /// [default: disabled]
+    /// Whether the new cluster requires authentication. A backup keeps its own roles, unless `required` deletes that of
+    /// anonymous clients. For an etcd snapshot, the default is `disabled`, and a choice is needed if etcd required it
     #[arg(long, value_name = "MODE")]
     auth: Option<Authentication>,
     /// For an etcd snapshot: the maximum key length that the nodes will be started with, in bytes [default: 4096]
@@ -288,6 +301,7 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         peer_advertise: Some(args.peer_advertise),
         key_bytes_max: args.key_bytes_max,
         value_bytes_max: args.value_bytes_max,
+        backup_key: args.backup_key,
         ..Settings::default()
     };
     let mut config = Config::from_settings(settings);
@@ -295,7 +309,7 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let options = RestoreOptions { tokens, authentication: args.auth };
     let report =
         config.complete().and_then(|()| config.validate_size_limits()).map_err(Into::into).and_then(|()| {
-            let restored = repair::restore(&config, &args.file, options, args.repair.yes)?;
+            let restored = repair::restore_from(&config, &args.file, args.at, options, args.repair.yes)?;
             if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
                 // The JSON report has no fields for what the import leaves out.
                 etcd.to_string().lines().for_each(print_message);

@@ -6,6 +6,7 @@
 //! metrics are exported too. The etcd port exports some of the same metrics under etcd's names (`etcd_names`).
 
 use crate::routes::Route;
+use balsa_backup::ErrorKind;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
 use balsa_peer::HandshakeRejection;
 use etcd_methods::EtcdMethods;
@@ -117,6 +118,9 @@ single_series! {
     watch_events: IntCounter = counter "balsa_watch_events_total" "Events sent to watchers.";
     backups_in_progress: IntGauge = gauge "balsa_backups_in_progress" "Backups being sent.";
     backup_sent_bytes: IntCounter = counter "balsa_backup_sent_bytes_total" "Bytes of backups sent.";
+    backup_interval_seconds: IntGauge = gauge "balsa_backup_interval_seconds" "The interval between scheduled backups; 0 if they are disabled.";
+    backup_newest_seconds: IntGauge = gauge "balsa_backup_newest_timestamp_seconds" "Start time of the newest verified backup in the destination, in seconds since the Unix epoch; 0 if this node knows of none.";
+    backup_newest_bytes: IntGauge = gauge "balsa_backup_newest_size_bytes" "Size of the newest verified backup in the destination.";
     etcd_received_bytes: IntCounter = counter "balsa_etcd_received_bytes_total" "Bytes of request bodies received by the etcd API.";
     etcd_sent_bytes: IntCounter = counter "balsa_etcd_sent_bytes_total" "Bytes of response messages sent by the etcd API.";
     peer_sent_bytes: IntCounter = counter "balsa_peer_sent_bytes_total" "Bytes sent to peers.";
@@ -196,6 +200,8 @@ pub struct Metrics {
     pub backups_sent: IntCounter,
     /// Backups that were interrupted.
     pub backups_failed: IntCounter,
+    /// Whether scheduled backups currently fail, for each cause in [`ErrorKind::ALL`].
+    pub backup_errors: [IntGauge; ErrorKind::ALL.len()],
 
     /// Snapshots being sent to peers.
     pub snapshots_out: IntGauge,
@@ -360,6 +366,11 @@ impl Metrics {
         )?;
         let backups =
             r.counters("balsa_backups_total", "Backups, by event: sent completely, or failed.", &["event"])?;
+        let backup_errors = r.gauges(
+            "balsa_backup_error",
+            "1 if this node's last attempt at a scheduled backup failed for this reason, otherwise 0.",
+            &["reason"],
+        )?;
         let build = r.gauges("balsa_build_info", "Always 1; the version is in the label.", &["version"])?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         let start: Gauge = r.add(Gauge::new(
@@ -388,6 +399,7 @@ impl Metrics {
             snapshot_received_bytes: snapshot_bytes.with_label_values(&["in"]),
             backups_sent: backups.with_label_values(&["sent"]),
             backups_failed: backups.with_label_values(&["failed"]),
+            backup_errors: ErrorKind::ALL.map(|kind| backup_errors.with_label_values(&[kind.label()])),
             fsync_seconds: r.histogram(
                 "balsa_log_fsync_duration_seconds",
                 "Duration of each fdatasync of the log, in seconds.",

@@ -45,6 +45,7 @@ impl Config {
             feature_level: self.feature_level,
             kubernetes: self.kubernetes(),
             tls: None,
+            restore: None,
         }
     }
 

@@ -135,7 +135,7 @@ impl RecentActivity {
             self.happened(now_ms, "This node was removed from the cluster.".to_owned());
         }
         if counts.backups > old.backups {
-            self.happened(now_ms, format!("A backup of revision {} was downloaded.", counts.revision));
+            self.happened(now_ms, format!("A backup of revision {} was taken.", counts.revision));
         }
     }
 

@@ -31,6 +31,8 @@ use crate::data_dir::{DataDirLock, LockError, incarnation, last_flush};
 use crate::kubernetes;
 use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReason};
 use crate::recent;
+use crate::repair::BootstrapRestore;
+use crate::scheduled_backups;
 use crate::shell::{self, Arrival, Wiring};
 use balsa_engine::Event;
 use balsa_engine::boot::{self, BootConfig, BootError};
@@ -162,7 +164,8 @@ async fn lock_and_become_member(
     if let Some(key) = &listeners.key {
         key.keep(&folder)?;
     }
-    let settings = MembershipSettings { tls: listeners.tls(), ..config.membership() };
+    let restore = BootstrapRestore::from_config(config, listeners.key.is_some());
+    let settings = MembershipSettings { tls: listeners.tls(), restore, ..config.membership() };
     let waiting = WaitReason::default();
     let callers = listeners.inbound.callers();
     let mut waits = waiting.subscribe();
@@ -314,6 +317,10 @@ async fn start(
             folder.clone(),
             accounts.clone(),
         ));
+    }
+    if let Some(location) = &config.backup_to {
+        let scheduler = scheduled_backups::start(config, location, listeners.service.clone());
+        background.spawn(scheduler.map_err(ServeError::refused)?);
     }
     if let Some(api) = settings.kubernetes.clone() {
         background.spawn(kubernetes::follow(api, handle));

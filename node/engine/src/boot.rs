@@ -126,6 +126,18 @@ pub fn create(
     Ok(())
 }
 
+/// Creates an empty log that continues after `start`, for a store that already holds the state at that index.
+pub fn create_after(
+    folder: &DiskDir,
+    config: LogConfig,
+    identity: LogIdentity,
+    start: &SnapshotMeta,
+) -> Result<(), BootError> {
+    let hard_state = HardState { term: start.term, vote: None };
+    Log::create(log_folder(folder), config, identity, log_start(start), hard_state, &[])?;
+    Ok(())
+}
+
 /// Recovers a node from a data directory that [`create`] initialized.
 pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Result<Booted, BootError> {
     let (mut log, mut recovered) = Log::open(log_folder(folder), config.log.clone(), identity(config))?;

@@ -45,6 +45,10 @@ pub struct Directory {
     /// The IDs of removed members, oldest first. Holds at most [`REMOVED_MAX`], and never a current member.
     #[prost(fixed64, repeated, tag = "2")]
     pub removed: Vec<u64>,
+    /// The IDs of the clusters that this one was restored or recovered from, oldest first. Only scheduled backups use
+    /// them. A build that does not know this field ignores it, and drops it when it changes the membership.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub ancestors: Vec<u64>,
 }
 
 impl Directory {

@@ -624,6 +624,7 @@ impl<T: Tickets> Engine<T> {
     pub fn status(&self) -> Status {
         Status {
             cluster: Some(self.config.cluster),
+            ancestors: self.directory.ancestors.iter().copied().map(status::ClusterId).collect(),
             node: Some(self.config.id),
             slot: self.config.slot,
             phase: match self.stopping {

@@ -105,6 +105,8 @@ pub struct MemberStatus {
 pub struct Status {
     /// The cluster's ID, or `None` before this node has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
+    /// The clusters that this one was restored or recovered from, oldest first.
+    pub ancestors: Vec<ClusterId>,
     /// This node's ID, or `None` before it has bootstrapped or joined a cluster.
     pub node: Option<NodeId>,
     /// This node's member slot: a stable number that its replacement takes over.
@@ -148,6 +150,7 @@ impl Default for Status {
     fn default() -> Status {
         Status {
             cluster: None,
+            ancestors: Vec::new(),
             node: None,
             slot: 0,
             phase: Phase::Founding,

@@ -7,9 +7,11 @@ use super::{Config, ConfigError};
 use crate::data_dir::{identity, repair_work};
 use crate::roles;
 use crate::service::{Limits, TXN_BYTES_MAX};
+use balsa_backup::Location;
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_wire::address::{host_and_port, of_endpoint, without_tls};
 use std::fmt;
+use std::ops::RangeInclusive;
 use tracing_subscriber::filter::LevelFilter;
 
 /// Maximum number of initial members. A larger cluster must start smaller and add members.
@@ -20,6 +22,8 @@ const ETCD_REQUEST_BYTES_MAX: usize = 3584 << 10;
 const _: () = assert!(ETCD_REQUEST_BYTES_MAX < TXN_BYTES_MAX);
 /// The upper limit of `etcd_txn_ops_max`. Later log entries wait while a transaction is applied.
 const ETCD_TXN_OPS_MAX: u64 = 10_000;
+/// The range of `backup_interval_ms`.
+const BACKUP_INTERVALS_MS: RangeInclusive<u64> = 1_000..=31 * 24 * 3_600_000;
 
 impl Config {
     /// Validates all settings, and returns the first error.
@@ -31,7 +35,23 @@ impl Config {
         let levels = (balsa_store::FIRST_LEVEL.into(), balsa_store::FEATURE_LEVEL.into());
         between("feature_level", self.feature_level.into(), levels.0, levels.1)?;
         self.validate_sizes()?;
+        self.validate_backups()?;
         self.validate_etcd_limits()
+    }
+
+    fn validate_backups(&self) -> Result<(), ConfigError> {
+        let interval = self.backup_interval_ms;
+        require(BACKUP_INTERVALS_MS.contains(&interval), "backup_interval_ms", interval, || {
+            "it must be between one second and 31 days; add a unit, as in 30s, 15m or 24h".into()
+        })?;
+        let Some(Location::Local(directory)) = &self.backup_to else { return Ok(()) };
+        let absolute = |path| std::path::absolute(path).unwrap_or_default();
+        require(
+            !absolute(directory).starts_with(absolute(&self.data)),
+            "backup_to",
+            directory.display(),
+            || "it must be outside the data directory, or the backups are lost with the data".into(),
+        )
     }
 
     fn validate_etcd_limits(&self) -> Result<(), ConfigError> {

@@ -5,6 +5,7 @@
 //! value such as `16M` is rejected with an error that gives both interpretations.
 
 use super::{InitialPeers, LogFormat, Roles};
+use balsa_backup::Location;
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
 use balsa_wire::duration::parse_ms;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
@@ -121,6 +122,15 @@ impl Value for PathBuf {
             (Some(rest), Some(home)) => Ok(home.join(rest.trim_start_matches('/'))),
             (None, _) if !path.starts_with('~') && !path.contains('$') => Ok(path.into()),
             _ => Err("`~` or `$` was not expanded by a shell; write the whole path".into()),
+        }
+    }
+}
+
+impl Value for Location {
+    fn read(setting: &str, text: &OsStr) -> Result<Location, String> {
+        match text.to_str().map(bare).filter(|text| Location::is_url(text)) {
+            Some(url) => url.parse().map_err(|error: balsa_backup::Error| error.to_string()),
+            None => PathBuf::read(setting, text).map(Location::Local),
         }
     }
 }

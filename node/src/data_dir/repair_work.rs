@@ -1,7 +1,8 @@
 //! Marker files and temporary files of an unfinished [repair](crate::repair).
 
 use super::random_id;
-use balsa_log::{Disk, DiskDir, RealDisk};
+use balsa_engine::boot;
+use balsa_log::{Disk, DiskDir, Log, RealDisk, durable_file};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -12,6 +13,8 @@ pub(crate) const RECOVERY: &str = "recovering.json";
 pub(crate) const RESTORE: &str = "restoring.json";
 /// Name of the temporary copy of a backup that `balsa-node restore` reads from a pipe.
 pub(crate) const INCOMING: &str = "incoming.backup";
+/// Name of the file that marks the store as the work of a restore at bootstrap, for as long as there is no log.
+const INITIAL_RESTORE: &str = "restoring-at-bootstrap";
 /// Prefix of the name of a [`ScratchDir`].
 const SCRATCH: &str = "sorting-";
 
@@ -42,6 +45,26 @@ pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
     ScratchDir::sweep(&folder.path)?;
     let left = folder.path.join(INCOMING);
     if folder.disk.exists(&left)? { folder.disk.remove(&left) } else { Ok(()) }
+}
+
+/// Records that a restore at bootstrap is about to create the store.
+pub(crate) fn begin_initial_restore(folder: &DiskDir) -> io::Result<()> {
+    durable_file::write(folder, INITIAL_RESTORE, b"")
+}
+
+/// Ends a restore at bootstrap, if one has begun. Creating the log commits the restore. Without a log, no cluster has used
+/// the restored store, so it is deleted.
+pub(crate) fn end_initial_restore(folder: &DiskDir) -> io::Result<()> {
+    let (disk, marker, state) = (&folder.disk, folder.path.join(INITIAL_RESTORE), folder.path.join("state"));
+    if !disk.exists(&marker)? {
+        return Ok(());
+    }
+    if !Log::exists(&boot::log_folder(folder)).map_err(io::Error::other)? && disk.exists(&state)? {
+        disk.remove_dir_all(&state)?;
+        disk.sync_dir(&folder.path)?;
+    }
+    disk.remove(&marker)?;
+    disk.sync_dir(&folder.path)
 }
 
 /// A temporary directory in which a restore sorts the keys of an etcd snapshot. It is inside the data directory, because the

@@ -20,6 +20,7 @@ use balsa_store::command::Permission;
 use balsa_tls::{ClientTls, PeerTls};
 use balsa_wire::access::{Anonymous, Peers, Security};
 use balsa_wire::address::host_and_port;
+use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{
     AddMember, ClusterAnswer, MemberAddress, MembershipAnswer, StoreState, TransferLeadership,
 };
@@ -42,7 +43,9 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let cluster = describe(&status, store);
     let standing = context.service.recent.load().standing(&status, recent::now_ms());
     let diagnostics = diagnostics(&status);
-    let (verdict, findings) = verdict::assess(&cluster, &standing, &diagnostics, &context.service.place);
+    let (verdict, mut findings) = verdict::assess(&cluster, &standing, &diagnostics, &context.service.place);
+    let backups = context.service.scheduled_backups.load().as_ref().map(|report| report.at(recent::now_ms()));
+    findings.extend(backups.as_ref().and_then(BackupStatus::finding));
     let outlook = Outlook {
         name: context.service.cluster_name.clone(),
         verdict,
@@ -51,7 +54,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         keys: view.stats().live_keys,
         oldest_revision: view.compacted_revision(),
     };
-    Ok(Json(ClusterResponse { cluster, security: security(&context, &view), outlook, diagnostics })
+    Ok(Json(ClusterResponse { cluster, security: security(&context, &view), outlook, diagnostics, backups })
         .into_response())
 }
 
@@ -76,6 +79,8 @@ struct ClusterResponse {
     #[serde(flatten)]
     outlook: Outlook,
     diagnostics: Diagnostics,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backups: Option<BackupStatus>,
 }
 
 fn security(context: &RequestContext, view: &View) -> Security {

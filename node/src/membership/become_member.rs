@@ -41,6 +41,7 @@ pub async fn become_member(
         return Err(under_repair("restore"));
     }
     repair_work::sweep(folder)?;
+    repair_work::end_initial_restore(folder)?;
     let identity = match identity {
         Some(known) if known.removed => Some(set_aside(folder, &known, random_id())?),
         None if has_log => return Err(MemberError::IdentityMissing),
@@ -91,7 +92,9 @@ impl BlankNode<'_> {
             let what = format!("a peer that is a member: slot {slot} is not an initial member, so it joins");
             return self.join_by_peers(what, calls).await;
         }
-        match run_bootstrap(&mut self, slot, calls).await? {
+        let outcome = run_bootstrap(&mut self, slot, calls).await?;
+        repair_work::end_initial_restore(self.folder)?;
+        match outcome {
             BootstrapOutcome::Started(member) => Ok(member),
             BootstrapOutcome::ClusterExists(running) => {
                 tracing::warn!(cluster = %running.cluster, "a cluster already exists; joining it as a new member");

@@ -7,6 +7,7 @@ use super::member::{MemberError, MembershipSettings};
 use crate::data_dir::identity::{self, Identity, IdentityError};
 use balsa_engine::boot;
 use balsa_log::{DiskDir, LogIdentity};
+use balsa_raft::ready::SnapshotMeta;
 
 /// A node that has no Raft log yet, and so must bootstrap or join a cluster.
 pub(super) struct BlankNode<'a> {
@@ -65,5 +66,13 @@ impl BlankNode<'_> {
         boot::create(self.folder, self.settings.log.clone(), names, entries)?;
         identity::save(self.folder, &Identity { begun: true, ..identity.clone() })?;
         Ok(())
+    }
+
+    /// Creates the Raft log after the restored state at `start`, after which the node may vote as `identity`.
+    pub(super) fn begin_after(&self, identity: &Identity, start: &SnapshotMeta) -> Result<(), MemberError> {
+        let names =
+            LogIdentity { cluster: identity.cluster.map_or(0, |cluster| cluster.0), node: identity.node.0 };
+        boot::create_after(self.folder, self.settings.log.clone(), names, start)?;
+        Ok(identity::save(self.folder, &Identity { begun: true, ..identity.clone() })?)
     }
 }

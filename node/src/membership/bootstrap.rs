@@ -27,6 +27,7 @@ use balsa_store::FIRST_LEVEL;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::command::{self, Command, Operation, PutRole, SetFeatureLevel};
 use balsa_wire::cluster::ACCESS_LEVEL;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -281,15 +282,9 @@ pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> E
 pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
     let membership = Raft::bootstrap_entry(&first.membership);
     let entry = |operation| command::encode(&Command::of(operation));
-    let closing = || {
-        [
-            entry(Operation::SetFeatureLevel(SetFeatureLevel { level: ACCESS_LEVEL })),
-            entry(Operation::PutRole(PutRole { name: ANONYMOUS.to_owned(), role: None })),
-        ]
-    };
     let nothing =
         || [0; 2].map(|_| entry(Operation::SetFeatureLevel(SetFeatureLevel { level: FIRST_LEVEL })));
-    let more = has_key.then(|| if first.closed { closing() } else { nothing() });
+    let more = has_key.then(|| if first.closed { enabling_authentication() } else { nothing() });
     let more = more.into_iter().flatten().zip(1..).map(|(data, behind)| Entry {
         index: Index(membership.index.0 + behind),
         term: membership.term,
@@ -301,9 +296,27 @@ pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
     entries
 }
 
+/// Returns the encoded commands that enable authentication, by deleting the role of anonymous callers.
+pub fn enabling_authentication() -> [Bytes; 2] {
+    [
+        Operation::SetFeatureLevel(SetFeatureLevel { level: ACCESS_LEVEL }),
+        Operation::PutRole(PutRole { name: ANONYMOUS.to_owned(), role: None }),
+    ]
+    .map(|operation| command::encode(&Command::of(operation)))
+}
+
 /// Builds the initial Raft membership, in which all initial members are voters.
 pub fn first_membership(founders: &[InitialMember], client_addresses: &BTreeMap<u32, String>) -> Membership {
-    let mut directory = Directory::default();
+    membership_with_ancestors(founders, client_addresses, Vec::new())
+}
+
+/// Builds the initial Raft membership of a cluster that was restored from a backup.
+pub(super) fn membership_with_ancestors(
+    founders: &[InitialMember],
+    client_addresses: &BTreeMap<u32, String>,
+    ancestors: Vec<u64>,
+) -> Membership {
+    let mut directory = Directory { ancestors, ..Directory::default() };
     for founder in founders {
         directory.put(Member {
             id: founder.node,

@@ -6,6 +6,7 @@ use super::bootstrap::{
 };
 use super::bootstrap_mark::BootstrapMark;
 use super::control::{CONTROL_TIMEOUT, ControlCall, RunningCluster, ask, encode, hello, parse_request};
+use super::initial_restore;
 use super::member::{Member, MemberError, MembershipSettings, member_of};
 use crate::data_dir::identity::{Identity, random_id};
 use balsa_engine::status::ClusterId;
@@ -97,8 +98,15 @@ async fn propose(
         agreed = agreeing => agreed,
         running = blank.find_running_cluster() => Err(running),
     };
-    let clients = match agreed {
-        Ok(clients) => clients,
+    let prepared = async {
+        let clients = agreed?;
+        let Some(source) = &blank.settings.restore else { return Ok((clients, None)) };
+        let restored = initial_restore::run(blank, source).await?;
+        // A restore can take long, and a peer may have lost its disk or found an existing cluster meanwhile.
+        Ok((ask_to_agree(blank, slot, &proposal).await?, restored))
+    };
+    let (clients, restored) = match prepared.await {
+        Ok(prepared) => prepared,
         Err(running) => return Ok(BootstrapOutcome::ClusterExists(running)),
     };
     let cluster = proposal.cluster.unwrap_or(ClusterId(0));
@@ -107,10 +115,16 @@ async fn propose(
     {
         return Ok(BootstrapOutcome::AlreadyBootstrapped(what));
     }
-    let membership = bootstrap::first_membership(&proposal.founders, &clients);
-    blank.begin(&proposal, Some(&InitialState { membership, closed: blank.settings.closed }))?;
     tracing::info!(%cluster, founders = clients.len(), "all initial members agreed; starting the cluster");
     let member = member_of(&proposal, blank.settings)?;
+    if let Some(restored) = restored {
+        blank.begin_after(&proposal, &initial_restore::log_start(restored, &proposal.founders, &clients))?;
+        // `Begin` must not carry the client addresses. The other members would create the first entries of an empty
+        // cluster from them, and could elect a leader without the restored data.
+        return Ok(BootstrapOutcome::Started(member));
+    }
+    let membership = bootstrap::first_membership(&proposal.founders, &clients);
+    blank.begin(&proposal, Some(&InitialState { membership, closed: blank.settings.closed }))?;
     Ok(BootstrapOutcome::Started(Member { clients, ..member }))
 }
 
@@ -200,7 +214,11 @@ async fn wait_for_proposal(
         let ControlAction { reply, record, begin } = bootstrap::answer(&asked, &question);
         if let Some(record) = record {
             blank.record(record)?;
-            waiting.wait_for("the other initial members to agree".to_string());
+            waiting.wait_for(match &blank.settings.restore {
+                None => "the other initial members to agree".to_string(),
+                Some(_) => "the other initial members to agree, and the lowest slot to restore the backup; its status shows \
+                            any error".to_string(),
+            });
         }
         let begun = blank.identity.clone().filter(|_| begin);
         if let Some(own) = &begun {

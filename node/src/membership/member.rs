@@ -1,13 +1,16 @@
 //! The settings, result and error types for becoming a cluster member.
 
+use super::WaitReason;
 use crate::data_dir::identity::{Identity, IdentityError};
 use crate::kubernetes::Api;
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::status::ClusterId;
 use balsa_log::LogConfig;
-use balsa_raft::NodeId;
+use balsa_raft::{Index, NodeId, Term};
 use balsa_tls::PeerTls;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The settings that control how a node bootstraps or joins a cluster.
@@ -35,6 +38,29 @@ pub struct MembershipSettings {
     pub kubernetes: Option<Api>,
     /// The mutual TLS credentials for peer connections, or `None` without a cluster key.
     pub tls: Option<PeerTls>,
+    /// The source of the data that a new cluster starts with, or `None` if a new cluster starts empty.
+    pub restore: Option<Arc<dyn InitialRestore>>,
+}
+
+/// The source of the data that a new cluster starts with.
+pub trait InitialRestore: Debug + Send + Sync {
+    /// Describes the source for the node's status.
+    fn location(&self) -> String;
+
+    /// Creates the node's store from a backup, and blocks until that is durable. Returns `None` if the cluster is to start
+    /// empty. The error is a sentence for the operator.
+    fn restore(&self, waiting: &WaitReason) -> Result<Option<RestoredState>, String>;
+}
+
+/// The position of a store that was restored from a backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestoredState {
+    /// The store's applied index.
+    pub index: Index,
+    /// The term in which the new cluster starts.
+    pub term: Term,
+    /// The IDs of the new cluster's ancestors, oldest first.
+    pub ancestors: Vec<u64>,
 }
 
 /// This node as a cluster member. Its identity is stored and its log exists.
@@ -51,8 +77,8 @@ pub struct Member {
     /// The member slots and peer addresses of initial members that may still need the `Begin` request. Empty except on
     /// the node that proposed the bootstrap.
     pub to_begin: Vec<(u32, String)>,
-    /// The initial members' client addresses by member slot. Empty unless this process has just bootstrapped the
-    /// cluster.
+    /// The initial members' client addresses by member slot. Empty unless this process has just bootstrapped an
+    /// empty cluster.
     pub clients: BTreeMap<u32, String>,
 }
 

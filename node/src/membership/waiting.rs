@@ -3,7 +3,7 @@
 use tokio::sync::watch;
 
 /// A human-readable description of what a starting node is waiting for, shown in its log and status.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct WaitReason(watch::Sender<Option<String>>);
 
 impl WaitReason {
@@ -13,7 +13,7 @@ impl WaitReason {
     }
 
     /// Sets the description of what the node is waiting for, and logs it if it has changed.
-    pub(super) fn wait_for(&self, what: String) {
+    pub(crate) fn wait_for(&self, what: String) {
         self.0.send_if_modified(|current| {
             let changed = current.as_ref() != Some(&what);
             if changed {

@@ -2,6 +2,8 @@
 
 use super::RepairError;
 use super::progress::Progress;
+use super::successor::ancestors;
+use balsa_backup::Download;
 use balsa_store::{FEATURE_LEVEL, SnapshotSink, StoreError};
 use balsa_wire::backup::{BackupError, Header, Piece, Reader, mistaken};
 use bytes::Bytes;
@@ -14,34 +16,73 @@ const READ_BYTES: usize = 1 << 20;
 /// The number of bytes that identify the format of a file.
 const START_BYTES: u64 = 64;
 
-/// Verifies the backup at `path` while streaming all of it into `sink`. Returns its header and its size in bytes.
-pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<(Header, u64), RepairError> {
-    let unreadable = |error| RepairError::BackupFile { path: path.display().to_string(), error };
-    let mut file = File::open(path).map_err(unreadable)?;
+/// A backup that has been read and verified completely.
+#[derive(Debug)]
+pub(crate) struct Verified {
+    pub(crate) header: Header,
+    /// The size of the backup, in bytes.
+    pub(super) bytes: u64,
+    /// The ancestors of a cluster that is restored from the backup, oldest first.
+    pub(super) ancestors: Vec<u64>,
+}
+
+/// Verifies the backup at `path` while streaming all of it into `sink`.
+pub(super) fn read_into(path: &Path, sink: &mut SnapshotSink) -> Result<Verified, RepairError> {
+    let name = path.display().to_string();
+    let unreadable = |error| RepairError::BackupFile { path: name.clone(), error };
+    let file = File::open(path).map_err(unreadable)?;
     let mut progress = Progress::of(file.metadata().map_err(unreadable)?.len());
+    read(file, &name, sink, |bytes| progress.show(bytes)).map_err(|error| match error {
+        RepairError::Backup(error) => explained(error, path),
+        error => error,
+    })
+}
+
+/// Verifies a backup from a destination while streaming all of it into `sink`.
+pub(crate) fn download_into(
+    download: &mut Download,
+    sink: &mut SnapshotSink,
+) -> Result<Verified, RepairError> {
+    let name = download.location().to_string();
+    read(download, &name, sink, |_| {})
+}
+
+fn read(
+    mut input: impl Read,
+    name: &str,
+    sink: &mut SnapshotSink,
+    mut on_progress: impl FnMut(u64),
+) -> Result<Verified, RepairError> {
+    let unreadable = |error| RepairError::BackupFile { path: name.to_owned(), error };
     let mut buffer = vec![0; READ_BYTES];
     let mut reader = Reader::default();
     let mut header = None;
     loop {
-        let mut input = match file.read(&mut buffer).map_err(unreadable)? {
+        let mut received = match input.read(&mut buffer).map_err(unreadable)? {
             0 => break,
             bytes => &buffer[..bytes],
         };
-        while let Some(piece) = reader.take(&mut input).map_err(|error| explained(error, path))? {
+        while let Some(piece) = reader.take(&mut received)? {
             match piece {
                 Piece::Header(is_of) => header = Some(check_feature_level(is_of)?),
                 Piece::Chunk(chunk) => sink.add_chunk(&Bytes::from(chunk)).map_err(RepairError::Contents)?,
                 Piece::End(_) => {}
             }
         }
-        progress.show(reader.taken());
+        on_progress(reader.taken());
     }
-    reader.finish().map_err(|error| explained(error, path))?;
-    match (header, sink.arrived().map_err(RepairError::Contents)?) {
-        (Some(header), Some(arrived)) if is_of(&header, arrived) => Ok((header, reader.taken())),
-        (_, Some(_)) => Err(RepairError::Refused("the backup's header does not match its contents".into())),
-        (_, None) => Err(RepairError::Refused("the backup's state is incomplete".into())),
-    }
+    reader.finish()?;
+    let header = match (header, sink.arrived().map_err(RepairError::Contents)?) {
+        (Some(header), Some(arrived)) if is_of(&header, arrived) => header,
+        (_, Some(_)) => {
+            return Err(RepairError::Refused("the backup's header does not match its contents".into()));
+        }
+        (_, None) => return Err(RepairError::Refused("the backup's state is incomplete".into())),
+    };
+    let id = |text: &String| u64::from_str_radix(text, 16).ok();
+    let older = reader.extensions().ancestors.iter().filter_map(id).collect();
+    let ancestors = id(&header.cluster).map(|parent| ancestors(older, parent)).unwrap_or_default();
+    Ok(Verified { header, bytes: reader.taken(), ancestors })
 }
 
 /// Converts a backup error. If the file is not a backup at all, adds a guess of what kind of file it is.

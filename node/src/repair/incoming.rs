@@ -43,7 +43,7 @@ impl Incoming {
 
     /// Copies a backup from `input` to the temporary file. Stops at the backup's end marker instead of at end of file,
     /// because the sender may keep the pipe open. Fails if the backup is corrupt or truncated, or if `check` fails.
-    fn take(
+    pub(super) fn take(
         input: &mut impl Read,
         name: &str,
         config: &Config,

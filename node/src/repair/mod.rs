@@ -3,9 +3,14 @@
 //! An operator or the kubectl plugin runs these commands, because they rest on facts that no node can know, such as
 //! that the quorum is lost permanently. Each command is a dry run unless it is confirmed with `--yes`. Each can be
 //! interrupted at any point and run again.
+//!
+//! The exception is `at_bootstrap`, the restore that a node runs by itself if `restore_from` is set.
 
+mod at_bootstrap;
+mod authentication;
 mod backup_file;
 mod clear_aside;
+mod download;
 mod etcd_file;
 mod incoming;
 mod progress;
@@ -14,7 +19,10 @@ mod restore;
 mod set_aside;
 mod successor;
 
+pub(crate) use at_bootstrap::BootstrapRestore;
+pub(crate) use backup_file::download_into;
 pub use clear_aside::clear_aside;
+pub use download::restore_from;
 pub use etcd_file::EtcdReport;
 pub use recover::{Recovery, recover};
 pub use restore::{Restoration, RestoreOptions, Tokens, restore};
@@ -55,6 +63,9 @@ pub enum RepairError {
     /// The file is not a backup, or is corrupt.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// A backup cannot be taken from its destination.
+    #[error(transparent)]
+    Destination(#[from] balsa_backup::Error),
     /// The etcd snapshot is corrupt or cannot be imported.
     #[error(transparent)]
     EtcdSnapshot(#[from] balsa_etcd_snapshot::Error),

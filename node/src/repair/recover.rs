@@ -19,14 +19,14 @@
 //! ```
 //! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
 
-use super::successor::{RepairDir, RevisionJump, Successor};
+use super::successor::{RepairDir, RevisionJump, Successor, ancestors};
 use super::{RepairError, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::identity::{self, hex_id};
 use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
 use balsa_engine::boot::{self, BootError};
-use balsa_engine::directory::{Directory, Member};
+use balsa_engine::directory::Directory;
 use balsa_engine::status::ClusterId;
 use balsa_log::{DiskDir, Log, LogIdentity, RealDisk, Recovered};
 use balsa_raft::membership::Membership;
@@ -181,11 +181,11 @@ pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Re
         return Err(RepairError::Begun(Box::new(work.left_of(begun))));
     }
     if begun.is_none() {
-        let (found, member) = work.look()?;
+        let (found, successor) = work.look()?;
         if !confirmed {
             return Ok(found);
         }
-        work.begin(&found, member, new_cluster)?;
+        work.begin(&found, successor, new_cluster)?;
     }
     while let Some(begun) = work.begun()? {
         if work.take_step(&begun)? == RecoveryStep::End {
@@ -202,8 +202,8 @@ impl RecoveryJob<'_> {
         self.0.begun()
     }
 
-    /// Inspects the data directory without changing it. Returns the dry-run report and this node's membership record.
-    fn look(&self) -> Result<(Recovery, Member), RepairError> {
+    /// Inspects the data directory without changing it. Returns the dry-run report and the new cluster's node.
+    fn look(&self) -> Result<(Recovery, Successor), RepairError> {
         if unfinished_command(&self.0.folder)?.is_some() {
             return Err(RepairError::Restoring);
         }
@@ -254,12 +254,16 @@ impl RecoveryJob<'_> {
             others: others.map(|other| (other.slot, other.peer_address.clone())).collect(),
             new: None,
         };
-        Ok((found, member))
+        let ancestors = ancestors(directory.ancestors, old_cluster.0);
+        Ok((found, Successor::mint(member.slot, member.peer_address, member.client_address, ancestors)))
     }
 
-    fn begin(&self, found: &Recovery, member: Member, new_cluster: Option<u64>) -> Result<(), RepairError> {
-        let Member { peer_address, client_address, .. } = member;
-        let mut successor = Successor::mint(found.slot, peer_address, client_address);
+    fn begin(
+        &self,
+        found: &Recovery,
+        mut successor: Successor,
+        new_cluster: Option<u64>,
+    ) -> Result<(), RepairError> {
         successor.new_cluster = new_cluster.unwrap_or(successor.new_cluster);
         self.0.record(&RecoveryRecord {
             old_cluster: found.old_cluster.0,
@@ -287,7 +291,7 @@ impl RecoveryJob<'_> {
         let step = next_step(self.completed(begun)?);
         match (step, begun.leap) {
             (RecoveryStep::ApplyLog, _) | (_, None) => self.apply_log(begun)?,
-            (RecoveryStep::RevisionJump, Some(leap)) => begun.successor.leap(&self.0, leap)?,
+            (RecoveryStep::RevisionJump, Some(leap)) => leap.apply(&mut self.0.open_store()?)?,
             (RecoveryStep::MoveLog, _) => self.move_log(begun)?,
             (RecoveryStep::MakeLog, Some(leap)) => begun.successor.make_log(&self.0, leap)?,
             (RecoveryStep::Rename, _) => begun.successor.name(&self.0)?,

@@ -16,10 +16,11 @@
 //!
 //! An etcd snapshot takes the same steps. It differs only in how it is verified and converted to the store's rows ([`Source`]).
 
+use super::backup_file::Verified;
 use super::etcd_file::{EtcdFile, EtcdReport};
 use super::incoming::Incoming;
 use super::successor::{RepairDir, RevisionJump, Successor};
-use super::{RepairError, backup_file, now_ms};
+use super::{RepairError, authentication, backup_file, now_ms};
 use crate::config::Config;
 use crate::data_dir::repair_work::{RESTORE, ScratchDir, unfinished_command};
 use crate::data_dir::{DataDirLock, cluster_key, identity};
@@ -29,7 +30,7 @@ use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::{NodeId, Term};
 use balsa_store::{SnapshotSink, StagedSnapshot, Store, Succession};
 use balsa_wire::backup::Header;
-use balsa_wire::repair::{RestorationAnswer, RestoreReport};
+use balsa_wire::repair::{RestorationAnswer, RestoreReport, RestoreSource};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
@@ -37,7 +38,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The term that a restored cluster starts in. A backup has no log, so there is no earlier term to exceed.
-const FIRST_TERM: Term = Term(1);
+pub(super) const FIRST_TERM: Term = Term(1);
 
 /// The contents of `restoring.json`, which describes a restore in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,7 +49,7 @@ struct RestoreRecord {
     leap: RevisionJump,
     #[serde(default)]
     tokens: Tokens,
-    /// The choice about authentication, if the source is an etcd snapshot.
+    /// The choice about authentication, if one was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     authentication: Option<Authentication>,
 }
@@ -58,7 +59,8 @@ struct RestoreRecord {
 pub struct RestoreOptions {
     /// Whether to keep the access tokens in a backup.
     pub tokens: Tokens,
-    /// Whether a cluster from an etcd snapshot requires authentication. Must be set if etcd required it.
+    /// Whether the cluster requires authentication. Must be set for the snapshot of an etcd that required it. A backup can
+    /// only be made stricter.
     pub authentication: Option<Authentication>,
 }
 
@@ -76,6 +78,8 @@ pub enum Tokens {
 /// The report of a restore or of its dry run: the backup's contents, and the new cluster if one was created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restoration {
+    /// The backup that was chosen from a destination, or decrypted.
+    pub source: Option<RestoreSource>,
     /// The backup's header.
     pub backup: Header,
     /// The backup's size in bytes.
@@ -104,13 +108,19 @@ impl Restoration {
         };
         let keys_with_missing_lease =
             self.etcd.as_ref().map_or(0, |etcd| etcd.totals.keys_with_missing_lease);
-        RestoreReport { answer, keys_with_missing_lease }
+        RestoreReport { answer, keys_with_missing_lease, source: self.source.clone() }
     }
 }
 
 impl fmt::Display for Restoration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Restoration { backup, bytes, token_owners, etcd, new_revision, new } = self;
+        let Restoration { source, backup, bytes, token_owners, etcd, new_revision, new } = self;
+        if let Some(RestoreSource { url, skipped }) = source {
+            writeln!(f, "source        {url}")?;
+            if *skipped > 0 {
+                writeln!(f, "skipped       newer backups that are damaged: {skipped}")?;
+            }
+        }
         if let Some(etcd) = etcd {
             write!(f, "{etcd}")?;
         } else {
@@ -190,7 +200,7 @@ pub fn restore(
 }
 
 /// Restores a backup from a regular file, which is read twice: once to verify it and once to install it.
-fn restore_file(
+pub(super) fn restore_file(
     config: &Config,
     file: &Path,
     options: RestoreOptions,
@@ -199,26 +209,28 @@ fn restore_file(
     // Opening an etcd snapshot creates a missing data directory temporarily.
     let has_directory = config.data.exists();
     let (source, tokens) = (Source::open(config, file, options.authentication)?, options.tokens);
-    let (backup, bytes, token_owners, etcd) = match &source {
-        Source::Backup(file) => {
+    let (Verified { header: backup, bytes, ancestors }, token_owners, etcd) = match &source {
+        Source::Backup(file, _) => {
             let mut sink = SnapshotSink::checking();
-            let (backup, bytes) = backup_file::read_into(file, &mut sink)?;
+            let verified = backup_file::read_into(file, &mut sink)?;
             let token_owners = match tokens {
                 Tokens::Kept => truncate_names(sink.token_owners()),
                 Tokens::Dropped => Vec::new(),
             };
-            (backup, bytes, token_owners, None)
+            (verified, token_owners, None)
         }
         Source::Etcd(etcd) => {
-            (etcd.header(), etcd.report.summary.checksum.bytes, Vec::new(), Some(etcd.report.clone()))
+            let verified = Verified {
+                header: etcd.header(),
+                bytes: etcd.report.summary.checksum.bytes,
+                ancestors: Vec::new(),
+            };
+            (verified, Vec::new(), Some(etcd.report.clone()))
         }
     };
-    let Some(to) = Succession::of(backup.index, backup.revision, now_ms()) else {
-        return Err(RepairError::Refused(
-            "the backup's revision is too high to start a new cluster above it".into(),
-        ));
-    };
-    let found = Restoration { backup, bytes, token_owners, etcd, new_revision: to.revision, new: None };
+    let to = succession(&backup)?;
+    let found =
+        Restoration { source: None, backup, bytes, token_owners, etcd, new_revision: to.revision, new: None };
     if !confirmed && !has_directory {
         return Ok(found);
     }
@@ -231,7 +243,7 @@ fn restore_file(
             if !confirmed {
                 return Ok(found);
             }
-            work.begin(&found.backup, to, tokens)?;
+            work.begin(&found.backup, ancestors, to, tokens)?;
         }
         Some(begun) if begun.backup != found.backup => {
             return Err(RepairError::Refused(format!(
@@ -267,6 +279,13 @@ fn restore_file(
     Err(RepairError::Refused(format!("{RESTORE} disappeared during the restore")))
 }
 
+/// Returns the log index and the revision at which a cluster that is restored from `backup` starts.
+pub(super) fn succession(backup: &Header) -> Result<Succession, RepairError> {
+    Succession::of(backup.index, backup.revision, now_ms()).ok_or_else(|| {
+        RepairError::Refused("the backup's revision is too high to start a new cluster above it".into())
+    })
+}
+
 /// Fails unless the data directory is empty or contains an interrupted restore.
 pub(super) fn check_restore_target(config: &Config) -> Result<(), RepairError> {
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
@@ -294,8 +313,8 @@ fn require_blank(dir: &RepairDir<'_>) -> Result<(), RepairError> {
 
 /// The file that a restore takes its state from.
 enum Source<'a> {
-    /// A Balsa backup, which is verified whenever it is read.
-    Backup(&'a Path),
+    /// A Balsa backup, which is verified whenever it is read, and the user's choice about authentication.
+    Backup(&'a Path, Option<Authentication>),
     /// An etcd snapshot, which has been verified and sorted.
     Etcd(Box<EtcdFile>),
 }
@@ -315,16 +334,16 @@ impl<'a> Source<'a> {
             })?)));
         }
         match chosen {
-            None => Ok(Source::Backup(path)),
-            Some(_) => Err(RepairError::Refused(
-                "--auth is only for etcd snapshots, and this file is not one. A Balsa backup contains its own roles".into(),
+            None | Some(Authentication::Required) => Ok(Source::Backup(path, chosen)),
+            Some(Authentication::Disabled) => Err(RepairError::Refused(
+                "--auth disabled is only for etcd snapshots, and this file is not one. A Balsa backup contains its own roles".into(),
             )),
         }
     }
 
     fn authentication(&self) -> Option<Authentication> {
         match self {
-            Source::Backup(_) => None,
+            Source::Backup(_, chosen) => *chosen,
             Source::Etcd(etcd) => Some(etcd.report.authentication),
         }
     }
@@ -332,7 +351,7 @@ impl<'a> Source<'a> {
     /// Writes the source's state to the disk of `store`, ready to be installed.
     fn stage(&self, store: &Store, begun: &RestoreRecord) -> Result<StagedSnapshot, RepairError> {
         let file = match self {
-            Source::Backup(file) => file,
+            Source::Backup(file, _) => file,
             Source::Etcd(etcd) => return etcd.stage(store),
         };
         let sink = store.begin_install()?;
@@ -340,8 +359,7 @@ impl<'a> Source<'a> {
             Tokens::Kept => sink,
             Tokens::Dropped => sink.without_tokens(),
         };
-        let (backup, _) = backup_file::read_into(file, &mut sink)?;
-        if backup != begun.backup {
+        if backup_file::read_into(file, &mut sink)?.header != begun.backup {
             return Err(RepairError::Refused("the backup was changed while it was being restored".into()));
         }
         Ok(sink.stage()?)
@@ -364,10 +382,20 @@ struct RestoreJob<'a> {
 }
 
 impl RestoreJob<'_> {
-    fn begin(&self, backup: &Header, to: Succession, tokens: Tokens) -> Result<(), RepairError> {
+    fn begin(
+        &self,
+        backup: &Header,
+        ancestors: Vec<u64>,
+        to: Succession,
+        tokens: Tokens,
+    ) -> Result<(), RepairError> {
         let config = self.dir.config;
-        let successor =
-            Successor::mint(config.bootstrap_slot(), config.peer_address(), config.client_address());
+        let successor = Successor::mint(
+            config.bootstrap_slot(),
+            config.peer_address(),
+            config.client_address(),
+            ancestors,
+        );
         let leap = RevisionJump::new(to, FIRST_TERM);
         let authentication = self.source.authentication();
         self.dir.record(&RestoreRecord { backup: backup.clone(), successor, leap, tokens, authentication })
@@ -388,7 +416,7 @@ impl RestoreJob<'_> {
         let step = next_step(self.completed(begun)?);
         match step {
             RestoreStep::Install => self.install(begun)?,
-            RestoreStep::RevisionJump => begun.successor.leap(&self.dir, begun.leap)?,
+            RestoreStep::RevisionJump => self.jump(begun)?,
             RestoreStep::MakeLog => begun.successor.make_log(&self.dir, begun.leap)?,
             RestoreStep::Name => begun.successor.name(&self.dir)?,
             RestoreStep::End => self.dir.forget()?,
@@ -404,6 +432,15 @@ impl RestoreJob<'_> {
         let mut store = self.dir.open_store()?;
         let staged = self.source.stage(&store, begun)?;
         Ok(store.install_snapshot(staged)?)
+    }
+
+    /// Enables authentication if the user chose it, and advances the store. One flush makes both durable.
+    fn jump(&self, begun: &RestoreRecord) -> Result<(), RepairError> {
+        let mut store = self.dir.open_store()?;
+        if let Source::Backup(_, Some(Authentication::Required)) = self.source {
+            authentication::enable(&mut store)?;
+        }
+        begun.leap.apply(&mut store)
     }
 }
 

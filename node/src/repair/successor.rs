@@ -14,11 +14,20 @@ use balsa_engine::status::ClusterId;
 use balsa_log::{DiskDir, Log, LogIdentity, durable_file};
 use balsa_raft::membership::Membership;
 use balsa_raft::ready::SnapshotMeta;
-use balsa_raft::{HardState, Index, NodeId, Term};
+use balsa_raft::{Index, NodeId, Term};
 use balsa_store::{DiskRows, Store, StoreError, Succession};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+
+/// The maximum number of ancestors that a cluster remembers. Retention keeps far fewer backups.
+const ANCESTORS_MAX: usize = 256;
+
+/// Returns the ancestors of a cluster that succeeds the cluster `parent`, whose own ancestors are `older`.
+pub(super) fn ancestors(mut older: Vec<u64>, parent: u64) -> Vec<u64> {
+    older.push(parent);
+    older.split_off(older.len().saturating_sub(ANCESTORS_MAX))
+}
 
 /// The IDs and addresses of the new cluster's only node. They are recorded before the first step of a repair, so that a
 /// resumed repair uses the same IDs.
@@ -31,6 +40,9 @@ pub(super) struct Successor {
     pub(super) slot: u32,
     pub(super) peer_address: String,
     pub(super) client_address: String,
+    /// The IDs of the new cluster's ancestors, oldest first.
+    #[serde(default)]
+    pub(super) ancestors: Vec<u64>,
 }
 
 /// The log index, revision and term that the new cluster starts at. The index and revision are far above the old
@@ -46,12 +58,29 @@ impl RevisionJump {
     pub(super) fn new(to: Succession, term: Term) -> RevisionJump {
         RevisionJump { applied_index: to.applied_index, revision: to.revision, term: term.0 }
     }
+
+    /// Durably advances the store to the new cluster's starting log index and revision.
+    pub(super) fn apply(self, store: &mut Store) -> Result<(), RepairError> {
+        Ok(store.succeed(Succession { applied_index: self.applied_index, revision: self.revision })?)
+    }
 }
 
 impl Successor {
     /// Generates a random cluster ID and node ID for the new cluster.
-    pub(super) fn mint(slot: u32, peer_address: String, client_address: String) -> Successor {
-        Successor { new_cluster: random_id(), new_node: random_id(), slot, peer_address, client_address }
+    pub(super) fn mint(
+        slot: u32,
+        peer_address: String,
+        client_address: String,
+        ancestors: Vec<u64>,
+    ) -> Successor {
+        Successor {
+            new_cluster: random_id(),
+            new_node: random_id(),
+            slot,
+            peer_address,
+            client_address,
+            ancestors,
+        }
     }
 
     /// Returns the new cluster ID and node ID.
@@ -64,15 +93,9 @@ impl Successor {
         Ok(dir.open_store()?.applied_index() == leap.applied_index)
     }
 
-    /// Durably advances the store to the new cluster's starting log index and revision (`leap`).
-    pub(super) fn leap(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
-        let to = Succession { applied_index: leap.applied_index, revision: leap.revision };
-        Ok(dir.open_store()?.succeed(to)?)
-    }
-
     /// Creates an empty log that starts at the new cluster's starting index (`leap`), with this node as the only voter.
     pub(super) fn make_log(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
-        let mut directory = Directory::default();
+        let mut directory = Directory { ancestors: self.ancestors.clone(), ..Directory::default() };
         directory.put(Member {
             id: self.new_node,
             slot: self.slot,
@@ -82,12 +105,13 @@ impl Successor {
         });
         let voters = [NodeId(self.new_node)].into();
         let membership = Membership { voters, context: directory.to_context(), ..Membership::default() };
-        let term = Term(leap.term);
-        let start = SnapshotMeta { index: Index(leap.applied_index), term, membership: Arc::new(membership) };
+        let start = SnapshotMeta {
+            index: Index(leap.applied_index),
+            term: Term(leap.term),
+            membership: Arc::new(membership),
+        };
         let names = LogIdentity { cluster: self.new_cluster, node: self.new_node };
-        let log = boot::log_folder(&dir.folder);
-        let hard_state = HardState { term, vote: None };
-        Log::create(log, dir.config.log(), names, balsa_engine::log_start(&start), hard_state, &[])?;
+        boot::create_after(&dir.folder, dir.config.log(), names, &start)?;
         Ok(())
     }
 

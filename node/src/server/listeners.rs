@@ -63,6 +63,7 @@ pub(super) struct Listeners {
     pub(super) reader: Arc<ArcSwap<Reader>>,
     /// Notifies watches and waiting requests each time the store publishes a new state.
     pub(super) published: Arc<Signal>,
+    pub(super) service: Arc<Service>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) engine_health: EngineHealth,
     /// The channel for errors that must stop the node.
@@ -161,7 +162,7 @@ impl Listeners {
                 etcd::serve(listener, service.clone(), port_offset, spawn.clone(), resolves(stopped.clone()));
             client_runtime.spawn(serving)
         });
-        let serving = http::serve(client_listener, service, spawn, resolves(stopped));
+        let serving = http::serve(client_listener, service.clone(), spawn, resolves(stopped));
         let clients = client_runtime.spawn(serving);
 
         let inbox = EngineInbox::new(inputs.clone(), control);
@@ -190,6 +191,7 @@ impl Listeners {
             status,
             reader,
             published,
+            service,
             metrics,
             engine_health,
             fatal,

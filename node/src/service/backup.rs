@@ -8,12 +8,14 @@
 
 use super::context::RequestContext;
 use super::error::Error;
+use super::state::Service;
 use crate::metrics::Metrics;
 use crate::pace::Pace;
+use balsa_engine::status::Status;
 use balsa_store::SnapshotSource;
 use balsa_store::access::ALL;
 use balsa_store::command::Permission;
-use balsa_wire::backup::{Header, Trailer, Writer};
+use balsa_wire::backup::{Extensions, Header, Trailer, Writer};
 use bytes::Bytes;
 use futures_util::Stream;
 use std::pin::Pin;
@@ -53,23 +55,43 @@ impl RequestContext {
             Arc::clone(&service.backups.permits).try_acquire_owned().map_err(|_| Error::TooManyBackups)?;
         self.confirm_read().await?;
         self.view_for(Permission::Read, ALL)?;
-        let flushed = tokio::time::timeout(FLUSH_TIMEOUT, service.handle.begin_backup()).await;
+        service.stream_backup(ending, Some(permit)).await
+    }
+}
+
+impl Service {
+    /// Starts a scheduled backup. It needs no permit, so it never keeps a client from taking a backup.
+    pub(crate) async fn start_scheduled_backup(&self) -> Result<(Header, BackupStream), Error> {
+        self.handle.confirm_read(Instant::now() + self.limits.request_timeout).await?;
+        self.stream_backup(BackupEnding::EndFrame, None).await
+    }
+
+    async fn stream_backup(
+        &self,
+        ending: BackupEnding,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<(Header, BackupStream), Error> {
+        let flushed = tokio::time::timeout(FLUSH_TIMEOUT, self.handle.begin_backup()).await;
         let source = flushed.map_err(|_| Error::BackupTimeout)??;
-        let header = describe(self, &source);
+        let status = self.handle.status();
+        let header = describe(&status, &source);
+        let mut extensions = Extensions::default();
+        extensions.sha256_trailer = ending == BackupEnding::Trailer;
+        extensions.ancestors = status.ancestors.iter().map(ToString::to_string).collect();
         let reader = BackupReader {
             source,
             ending,
-            pace: Arc::clone(&service.backups.pace),
-            metrics: Arc::clone(&service.metrics),
+            pace: Arc::clone(&self.backups.pace),
+            metrics: Arc::clone(&self.metrics),
             _permit: permit,
         };
-        let stream = reader.start(&header)?;
+        let stream = reader.start(&header, extensions)?;
         Ok((header, stream))
     }
 }
 
-fn describe(context: &RequestContext, source: &SnapshotSource) -> Header {
-    let (status, position) = (context.status(), source.position());
+fn describe(status: &Status, source: &SnapshotSource) -> Header {
+    let position = source.position();
     Header {
         cluster: status.cluster.map_or_else(String::new, |id| id.to_string()),
         node: status.node.map_or_else(String::new, |id| id.to_string()),
@@ -128,17 +150,14 @@ struct BackupReader {
     ending: BackupEnding,
     pace: Arc<Pace>,
     metrics: Arc<Metrics>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl BackupReader {
     /// Starts the backup thread, and returns a stream of the data that it reads.
-    fn start(self, header: &Header) -> Result<BackupStream, Error> {
+    fn start(self, header: &Header, extensions: Extensions) -> Result<BackupStream, Error> {
         let (parts, received) = mpsc::channel(QUEUE_PARTS);
-        let (writer, first) = match self.ending {
-            BackupEnding::EndFrame => Writer::begin(header),
-            BackupEnding::Trailer => Writer::begin_with_trailer(header),
-        };
+        let (writer, first) = Writer::begin_with(header, extensions);
         let (revision, keys) = (header.revision, header.keys);
         self.metrics.backups_in_progress.inc();
         let metrics = Arc::clone(&self.metrics);
@@ -232,6 +251,20 @@ impl BackupStream {
         self.is_complete
     }
 
+    /// Returns the next bytes of the backup, for a caller outside the async runtime.
+    pub(crate) fn blocking_next(&mut self) -> Option<Result<Bytes, IncompleteBackup>> {
+        if self.is_complete {
+            return None;
+        }
+        let part = self.received.blocking_recv();
+        Some(self.unwrap_part(part))
+    }
+
+    fn unwrap_part(&mut self, part: Option<Part>) -> Result<Bytes, IncompleteBackup> {
+        self.is_complete = matches!(part, Some(Part::Last(_)));
+        part.map(|(Part::More(bytes) | Part::Last(bytes))| bytes).ok_or(IncompleteBackup)
+    }
+
     /// Returns a stream whose backup thread failed after it had sent `bytes`.
     #[cfg(test)]
     pub(crate) fn interrupted_after(bytes: Bytes) -> BackupStream {
@@ -248,14 +281,7 @@ impl Stream for BackupStream {
         if self.is_complete {
             return Poll::Ready(None);
         }
-        self.received.poll_recv(cx).map(|part| match part {
-            Some(Part::More(bytes)) => Some(Ok(bytes)),
-            Some(Part::Last(bytes)) => {
-                self.is_complete = true;
-                Some(Ok(bytes))
-            }
-            None => Some(Err(IncompleteBackup)),
-        })
+        self.received.poll_recv(cx).map(|part| Some(self.unwrap_part(part)))
     }
 }
 

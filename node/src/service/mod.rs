@@ -61,5 +61,6 @@ pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, Listener
 pub(crate) use locks::{Disconnect, LockWaiter, release_as_node};
 pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
+pub(crate) use state::BackupReport;
 pub(crate) use trace::{RequestSummary, RequestTrace, SERVER_TIMING};
 pub(crate) use value_size::{TXN_BYTES_MAX, TooLarge, unescaped_len};

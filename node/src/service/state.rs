@@ -18,9 +18,10 @@ use crate::pace::Pace;
 use crate::recent::Recent;
 use crate::shell::Handle;
 use crate::watch::Hub;
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
+use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::verdict::Place;
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
@@ -60,6 +61,24 @@ impl Backups {
             permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
             pace: Arc::new(Pace::new(bytes_per_second)),
         }
+    }
+}
+
+/// The state of scheduled backups, as the scheduler last published it.
+#[derive(Debug)]
+pub(crate) struct BackupReport {
+    pub(crate) status: BackupStatus,
+    /// The time at which the scheduler started, as Unix time in milliseconds.
+    pub(crate) started_ms: u64,
+}
+
+impl BackupReport {
+    /// Returns the status with its age at `now_ms`. The age keeps growing even if the scheduler hangs.
+    pub(crate) fn at(&self, now_ms: u64) -> BackupStatus {
+        let mut status = self.status.clone();
+        status.age_ms =
+            now_ms.saturating_sub(status.newest.as_ref().map_or(self.started_ms, |newest| newest.time_ms));
+        status
     }
 }
 
@@ -144,6 +163,8 @@ pub struct Service {
     /// A semaphore with one permit for each long read.
     pub(super) long_reads: Arc<Semaphore>,
     pub(super) backups: Backups,
+    /// The state of scheduled backups, if they are enabled.
+    pub(crate) scheduled_backups: ArcSwapOption<BackupReport>,
     pub(super) leader: LeaderMonitor,
     responses: ResponseBudget,
     audit: AuditLog,
@@ -171,6 +192,7 @@ impl Service {
             watcher_reads: Permits::new(WATCHER_READS_MAX),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             backups: Backups::new(limits.backup_bytes_per_second),
+            scheduled_backups: ArcSwapOption::empty(),
             responses: ResponseBudget::new(limits.response_bytes),
             leader: LeaderMonitor::default(),
             audit: AuditLog::new(),

@@ -73,8 +73,8 @@ fn member(home: &Path) {
 /// Records the start of a recovery in the data directory of `config`, without running any step.
 fn begun(config: &Config) -> RecoveryJob<'_> {
     let work = RecoveryJob(RepairDir { config, folder: folder(&config.data), file: RECOVERY });
-    let (found, member) = work.look().unwrap();
-    work.begin(&found, member, None).unwrap();
+    let (found, successor) = work.look().unwrap();
+    work.begin(&found, successor, None).unwrap();
     work
 }
 

@@ -233,8 +233,13 @@ fn resumes_after_any_step_with_the_same_snapshot_and_choice() {
         let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
         let source = Source::open(config, &setup.file, REQUIRED.authentication).unwrap();
         let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, source };
-        work.begin(&backup, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
-            .unwrap();
+        work.begin(
+            &backup,
+            Vec::new(),
+            Succession::of(backup.index, backup.revision, now_ms()).unwrap(),
+            Tokens::Kept,
+        )
+        .unwrap();
         let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
         for _ in 0..steps {
             work.take_step(&begun).unwrap();

@@ -127,11 +127,16 @@ fn resumes_after_any_step_with_the_same_identity() {
         std::fs::create_dir(&config.data).unwrap();
         let work = RestoreJob {
             dir: RepairDir { config: &config, folder, file: RESTORE },
-            source: Source::Backup(&file),
+            source: Source::Backup(&file, None),
         };
         let backup = restore(&config, &file, RestoreOptions::default(), false).unwrap().backup;
-        work.begin(&backup, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
-            .unwrap();
+        work.begin(
+            &backup,
+            Vec::new(),
+            Succession::of(backup.index, backup.revision, now_ms()).unwrap(),
+            Tokens::Kept,
+        )
+        .unwrap();
         for step in &steps[..cut] {
             let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
             assert_eq!(work.take_step(&begun).unwrap(), *step);
@@ -158,12 +163,17 @@ fn an_interrupted_restore_rejects_a_different_backup() {
     std::fs::create_dir(&config.data).unwrap();
     let work = RestoreJob {
         dir: RepairDir { config: &config, folder, file: RESTORE },
-        source: Source::Backup(&file),
+        source: Source::Backup(&file, None),
     };
     let backup = restore(&config, &file, RestoreOptions::default(), false).unwrap().backup;
     let other = Header { node: "b".into(), ..backup.clone() };
-    work.begin(&other, Succession::of(backup.index, backup.revision, now_ms()).unwrap(), Tokens::Kept)
-        .unwrap();
+    work.begin(
+        &other,
+        Vec::new(),
+        Succession::of(backup.index, backup.revision, now_ms()).unwrap(),
+        Tokens::Kept,
+    )
+    .unwrap();
     let error = restore(&config, &file, RestoreOptions::default(), true).unwrap_err().to_string();
     assert!(error.contains("another backup"), "{error}");
 }

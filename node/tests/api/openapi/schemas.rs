@@ -59,6 +59,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<cluster::ClusterAnswer>(&mut all);
     derive::<verdict::Outlook>(&mut all);
     derive::<verdict::Diagnostics>(&mut all);
+    derive::<balsa_wire::backup_status::BackupStatus>(&mut all);
     derive::<recent::SamplesAnswer>(&mut all);
     derive::<cluster::AddMember>(&mut all);
     derive::<cluster::TransferLeadership>(&mut all);
@@ -87,6 +88,7 @@ pub(super) fn all() -> Map<String, Value> {
     for (name, member, of) in [
         ("ClusterAnswer", "security", "Security"),
         ("ClusterAnswer", "diagnostics", "Diagnostics"),
+        ("ClusterAnswer", "backups", "BackupStatus"),
         ("Problem", "needs", "Needs"),
     ] {
         all[name]["properties"][member] = reference("schemas", of);

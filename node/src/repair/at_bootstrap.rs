@@ -1,0 +1,122 @@
+//! The restore that `restore_from` asks for: it fills the store of the node that bootstraps a new cluster.
+//!
+//! The backup streams directly into the store. Unlike the `restore` command, this restore is never resumed: an interrupted
+//! one is deleted, and the next attempt starts again with the newest backup.
+
+use super::backup_file::download_into;
+use super::restore::{FIRST_TERM, succession};
+use super::{RepairError, authentication};
+use crate::config::Config;
+use crate::data_dir::repair_work;
+use crate::membership::{InitialRestore, RestoredState, WaitReason};
+use balsa_backup::{Download, ErrorKind, Keys, Location, ReadOptions, Source};
+use balsa_log::{DiskDir, RealDisk};
+use balsa_raft::Index;
+use balsa_store::access::ANONYMOUS;
+use balsa_store::{DiskRows, Store, StoreError};
+use std::sync::Arc;
+
+/// Restores the newest undamaged backup from the `restore_from` setting.
+#[derive(Debug)]
+pub(crate) struct BootstrapRestore {
+    config: Config,
+    location: Location,
+    has_cluster_key: bool,
+}
+
+impl BootstrapRestore {
+    /// Returns the restore that `config` asks for, if any.
+    pub(crate) fn from_config(config: &Config, has_cluster_key: bool) -> Option<Arc<dyn InitialRestore>> {
+        let location = config.restore_from.clone()?;
+        Some(Arc::new(BootstrapRestore { config: config.clone(), location, has_cluster_key }))
+    }
+
+    fn restore_newest(&self, waiting: &WaitReason) -> Result<RestoredState, RepairError> {
+        let keys = self.config.backup_key.as_deref().map(Keys::read).transpose()?;
+        Source::open(&self.location)?.read_newest_good(
+            ReadOptions { keys: keys.as_ref(), require_encryption: keys.is_some(), at_ms: None },
+            |error| tracing::warn!(%error, "trying an older backup; the writes after it are lost"),
+            |download| {
+                waiting.wait_for(format!("the restore of {} to finish", download.location()));
+                self.install(download)
+            },
+        )
+    }
+
+    fn install(&self, download: &mut Download) -> Result<RestoredState, RepairError> {
+        let mut store = self.create_store()?;
+        let mut sink = store.begin_install()?;
+        let verified = download_into(download, &mut sink)?;
+        let (header, accepted) = (&verified.header, self.config.feature_level);
+        if header.feature_level > accepted {
+            let needed = header.feature_level;
+            return Err(RepairError::Refused(format!(
+                "the backup needs feature_level {needed}, but it is set to {accepted}"
+            )));
+        }
+        store.install_snapshot(sink.stage()?)?;
+        self.secure(&mut store)?;
+        let to = succession(header)?;
+        store.succeed(to)?;
+        let backup = download.location().to_string();
+        tracing::info!(backup, keys = header.keys, revision = header.revision, "restored a backup");
+        Ok(RestoredState { index: Index(to.applied_index), term: FIRST_TERM, ancestors: verified.ancestors })
+    }
+
+    /// Creates an empty store, in place of any that an earlier attempt has left.
+    fn create_store(&self) -> Result<Store, RepairError> {
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: self.config.data.clone() };
+        repair_work::end_initial_restore(&folder)?;
+        let state = folder.path.join("state");
+        if state.try_exists()? {
+            return Err(RepairError::Refused(format!(
+                "{} holds data, which a restore never replaces",
+                state.display()
+            )));
+        }
+        repair_work::begin_initial_restore(&folder)?;
+        let rows = DiskRows::open(&state).map_err(StoreError::from)?;
+        Ok(Store::open(Arc::new(rows), self.config.store())?)
+    }
+
+    /// Makes sure that the restored cluster admits no anonymous client that an empty cluster with the same settings would
+    /// reject. The leader applies a declared role only once it runs, which would be too late.
+    fn secure(&self, store: &mut Store) -> Result<(), RepairError> {
+        let is_declared = self.config.roles.iter().any(|roles| roles.0.contains_key(ANONYMOUS));
+        let is_enabled = authentication::is_enabled(store);
+        if is_enabled && !self.has_cluster_key {
+            let why =
+                "the backup requires authentication, so every node needs a cluster key; set cluster_key";
+            return Err(RepairError::Refused(why.into()));
+        }
+        if self.has_cluster_key && (is_declared || self.config.cluster_key.is_some() && !is_enabled) {
+            authentication::enable(store)?;
+        }
+        Ok(())
+    }
+}
+
+impl InitialRestore for BootstrapRestore {
+    fn location(&self) -> String {
+        self.location.to_string()
+    }
+
+    fn restore(&self, waiting: &WaitReason) -> Result<Option<RestoredState>, String> {
+        match self.restore_newest(waiting) {
+            Ok(restored) => Ok(Some(restored)),
+            Err(RepairError::Destination(error)) if error.kind() == ErrorKind::Empty => {
+                if !self.config.restore_allow_empty {
+                    let setting = if self.config.kubernetes_stateful_set.is_some() {
+                        "restore.allowEmpty"
+                    } else {
+                        "restore_allow_empty"
+                    };
+                    return Err(format!("{error}; to start an empty cluster instead, set {setting} to true"));
+                }
+                tracing::warn!("starting an empty cluster, because {error}");
+                Ok(None)
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}

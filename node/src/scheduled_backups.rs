@@ -1,0 +1,194 @@
+//! The thread that takes scheduled backups.
+//!
+//! Every node polls the destination, and [`Schedule`] tells from its listing when a backup is due. The nodes then take
+//! turns, followers first, and the first one's claim makes the others wait. Nothing goes through the Raft log. The thread
+//! has a low priority and shares no lock with requests, so a slow destination delays only the next backup.
+
+mod attempt;
+mod report;
+
+use crate::config::Config;
+use crate::recent::now_ms;
+use crate::service::Service;
+use attempt::Attempt;
+use balsa_backup::{Capacity, Catalog, Destination, Error, Keys, Lineage, Location, Schedule};
+use balsa_engine::status::{MemberStatus, Phase, Status};
+use report::Reporter;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+/// The number of times that a node lists the destination in each backup interval.
+const POLLS_PER_INTERVAL: u32 = 10;
+/// The longest time between two listings. Stores charge for each.
+const POLL_MAX: Duration = Duration::from_secs(60);
+/// The longest time that one node's turn lasts, in which it must write its claim.
+const TURN_MAX: Duration = Duration::from_secs(5);
+/// The interval at which a starting node checks whether it has caught up.
+const STARTUP_POLL: Duration = Duration::from_millis(100);
+
+/// Starts the thread, and returns a future that never resolves. Dropping the future stops the thread. Nothing waits for
+/// the thread, because it may be blocked on the destination.
+pub(crate) fn start(
+    config: &Config,
+    location: &Location,
+    service: Arc<Service>,
+) -> io::Result<impl Future<Output = ()> + use<>> {
+    let (running, stop) = mpsc::channel();
+    let scheduler = Scheduler {
+        reporter: Reporter::new(config, location, Arc::clone(&service)),
+        config: config.clone(),
+        location: location.clone(),
+        service,
+        runtime: tokio::runtime::Handle::current(),
+        stop,
+        due_since: None,
+        retry: None,
+    };
+    std::thread::Builder::new().name("balsa-schedule".into()).spawn(move || scheduler.run())?;
+    Ok(async move {
+        let _running = running;
+        std::future::pending().await
+    })
+}
+
+struct Scheduler {
+    config: Config,
+    location: Location,
+    service: Arc<Service>,
+    runtime: tokio::runtime::Handle,
+    reporter: Reporter,
+    /// A channel that disconnects when the node stops.
+    stop: Receiver<Infallible>,
+    /// The time at which this node found a backup to be due, if it still is.
+    due_since: Option<Instant>,
+    /// Set if this node's last attempt failed.
+    retry: Option<Retry>,
+}
+
+/// The exponential backoff after a failed attempt.
+#[derive(Clone, Copy)]
+struct Retry {
+    at: Instant,
+    delay: Duration,
+}
+
+impl Scheduler {
+    fn run(mut self) {
+        balsa_background::lower_thread_priority();
+        loop {
+            let pause = self.poll().unwrap_or_else(|error| {
+                self.due_since = None;
+                self.reporter.set_destination_error(Some(error));
+                self.poll_interval()
+            });
+            if self.stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+    }
+
+    /// Lists the destination, and takes a backup if it is this node's turn. Returns the time until the next poll.
+    fn poll(&mut self) -> Result<Duration, Error> {
+        let status = self.service.handle.status();
+        let Some(schedule) = self.schedule(&status) else { return Ok(STARTUP_POLL) };
+        let destination = Destination::create(&self.location)?;
+        let catalog = destination.catalog()?;
+        let now_ms = now_ms();
+        self.reporter.set_newest(schedule.newest(&catalog, now_ms).copied());
+        let keys = self.config.backup_key.as_deref().map(Keys::read).transpose()?;
+        let is_active =
+            |node| status.members.iter().any(|member| member.id.0 == node && member.active != Some(false));
+        let due_ms = schedule.due_ms(&catalog, now_ms, is_active)?;
+        self.reporter.set_destination_error(None);
+        if due_ms > now_ms || status.leader.is_none() {
+            self.due_since = None;
+            return Ok(self.pause(&catalog, now_ms, due_ms));
+        }
+        let turn = *self.due_since.get_or_insert_with(Instant::now) + self.turn_length() * rank(&status);
+        let wait =
+            self.retry.map_or(turn, |retry| retry.at.max(turn)).saturating_duration_since(Instant::now());
+        if !wait.is_zero() {
+            return Ok(wait.min(self.poll_interval()));
+        }
+        let attempt = Attempt {
+            service: &self.service,
+            runtime: &self.runtime,
+            stop: &self.stop,
+            destination: &destination,
+            schedule: &schedule,
+            keys: keys.as_ref(),
+            capacity: self.capacity(&status),
+            time_ms: now_ms,
+        };
+        let outcome = attempt.run(&catalog);
+        let delay = self.retry.map_or(self.turn_length(), |retry| 2 * retry.delay).min(self.interval());
+        self.retry = outcome.is_err().then(|| Retry { at: Instant::now() + delay, delay });
+        self.due_since = None;
+        self.reporter.set_attempt(now_ms, outcome.err());
+        Ok(Duration::ZERO)
+    }
+
+    /// Returns the scheduling parameters, or `None` while the node may not know its cluster's ancestors yet, or is leaving.
+    fn schedule(&self, status: &Status) -> Option<Schedule> {
+        let cluster = status.cluster.filter(|_| status.caught_up && status.phase == Phase::Running)?;
+        Some(Schedule {
+            location: self.location.clone(),
+            interval_ms: self.config.backup_interval_ms,
+            is_encrypted: self.config.backup_key.is_some(),
+            lineage: Lineage {
+                cluster: cluster.0,
+                ancestors: status.ancestors.iter().map(|id| id.0).collect(),
+            },
+            node: status.node?.0,
+            started_ms: self.reporter.started_ms(),
+        })
+    }
+
+    /// Returns the time until the next poll of a node that cannot take a backup now. It is short while another node is
+    /// taking one, so that this node soon reports the result or takes over.
+    fn pause(&self, catalog: &Catalog, now_ms: u64, due_ms: u64) -> Duration {
+        let is_claimed =
+            catalog.claims.iter().any(|claim| claim.time_ms + self.config.backup_interval_ms > now_ms);
+        let longest = if is_claimed { self.turn_length() } else { self.poll_interval() };
+        match due_ms.saturating_sub(now_ms) {
+            0 => self.turn_length(),
+            ms => Duration::from_millis(ms).min(longest),
+        }
+    }
+
+    fn capacity(&self, status: &Status) -> Capacity {
+        Capacity {
+            expected_bytes: status.store_bytes.unwrap_or_default(),
+            data: self.config.data.clone(),
+            // At the headroom, the cluster rejects writes. A backup must fail well before that.
+            reserved_bytes: self.config.disk_headroom_bytes.saturating_mul(2),
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.config.backup_interval_ms)
+    }
+
+    fn poll_interval(&self) -> Duration {
+        (self.interval() / POLLS_PER_INTERVAL).min(POLL_MAX)
+    }
+
+    fn turn_length(&self) -> Duration {
+        self.poll_interval().min(TURN_MAX)
+    }
+}
+
+/// Returns the number of members whose turn comes before this node's. Followers come before the leader, and members that
+/// may lack the disk space for a flush come last.
+fn rank(status: &Status) -> u32 {
+    let order = |member: &MemberStatus| {
+        (member.is_low_on_disk, Some(member.id) == status.leader, !member.voter, member.slot)
+    };
+    let own = status.members.iter().find(|member| Some(member.id) == status.node).map(order);
+    let is_before =
+        |member: &&MemberStatus| member.active != Some(false) && own.is_none_or(|own| order(member) < own);
+    status.members.iter().filter(is_before).map(|_| 1).sum()
+}

@@ -1,0 +1,81 @@
+//! Publishing the state of scheduled backups to the status, the metrics and the log.
+
+use crate::config::Config;
+use crate::recent::now_ms;
+use crate::service::{BackupReport, Service};
+use balsa_backup::{Backup, Error, ErrorKind, Location};
+use balsa_wire::backup_status::{BackupStatus, NewestBackup};
+use std::sync::Arc;
+
+/// The state of scheduled backups. Every change is published at once.
+pub(super) struct Reporter {
+    service: Arc<Service>,
+    status: BackupStatus,
+    started_ms: u64,
+    /// The reason why the destination cannot be listed or must not be used.
+    destination_error: Option<Error>,
+    /// The start time and the error of this node's last attempt, until there is a newer backup.
+    failed_attempt: Option<(u64, Error)>,
+}
+
+impl Reporter {
+    pub(super) fn new(config: &Config, location: &Location, service: Arc<Service>) -> Reporter {
+        let mut status = BackupStatus::default();
+        status.destination = location.to_string();
+        status.interval_ms = config.backup_interval_ms;
+        status.encrypted = config.backup_key.is_some();
+        let mut reporter =
+            Reporter { service, status, started_ms: now_ms(), destination_error: None, failed_attempt: None };
+        reporter.publish();
+        reporter
+    }
+
+    /// Returns the time at which the node started to schedule backups, as Unix time in milliseconds.
+    pub(super) fn started_ms(&self) -> u64 {
+        self.started_ms
+    }
+
+    pub(super) fn set_newest(&mut self, backup: Option<Backup>) {
+        self.failed_attempt
+            .take_if(|(time_ms, _)| backup.is_some_and(|backup| backup.name.time_ms > *time_ms));
+        self.status.newest = backup.map(|backup| {
+            let mut newest = NewestBackup::default();
+            newest.name = backup.name.to_string();
+            newest.time_ms = backup.name.time_ms;
+            newest.revision = backup.name.revision;
+            newest.bytes = backup.bytes;
+            newest
+        });
+        self.publish();
+    }
+
+    pub(super) fn set_destination_error(&mut self, error: Option<Error>) {
+        self.destination_error = error;
+        self.publish();
+    }
+
+    /// Records the outcome of the attempt that this node started at `time_ms`.
+    pub(super) fn set_attempt(&mut self, time_ms: u64, error: Option<Error>) {
+        self.failed_attempt = error.map(|error| (time_ms, error));
+        self.publish();
+    }
+
+    fn publish(&mut self) {
+        let error = self.destination_error.as_ref().or(self.failed_attempt.as_ref().map(|(_, error)| error));
+        let message = error.map(ToString::to_string);
+        if let Some(error) = message.as_ref().filter(|_| message != self.status.error) {
+            tracing::warn!(error, "scheduled backups have a problem");
+        }
+        self.status.error = message;
+        let (metrics, newest) = (&self.service.metrics, self.status.newest.as_ref());
+        let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+        metrics.backup_interval_seconds.set(gauge(self.status.interval_ms.div_ceil(1_000)));
+        metrics.backup_newest_seconds.set(gauge(newest.map_or(0, |newest| newest.time_ms / 1_000)));
+        metrics.backup_newest_bytes.set(gauge(newest.map_or(0, |newest| newest.bytes)));
+        for (kind, gauge) in ErrorKind::ALL.into_iter().zip(&metrics.backup_errors) {
+            gauge.set(i64::from(error.is_some_and(|error| error.kind() == kind)));
+        }
+        let report = BackupReport { status: self.status.clone(), started_ms: self.started_ms };
+        self.service.scheduled_backups.store(Some(Arc::new(report)));
+    }
+}
