@@ -10,7 +10,10 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 /// Generates a backup key, and returns the contents of its file.
-#[expect(deprecated, reason = "the age tool reads post-quantum keys only since version 1.3, which many systems lack")]
+#[expect(
+    deprecated,
+    reason = "the age tool reads post-quantum keys only since version 1.3, which many systems lack"
+)]
 pub fn new_key() -> String {
     let identity = x25519::Identity::generate();
     format!("# public key: {}\n{}\n", identity.to_public(), identity.to_string().expose_secret())

@@ -31,6 +31,10 @@ impl BootstrapRestore {
         Some(Arc::new(BootstrapRestore { config: config.clone(), location, has_cluster_key }))
     }
 
+    fn folder(&self) -> DiskDir {
+        DiskDir { disk: Arc::new(RealDisk), path: self.config.data.clone() }
+    }
+
     fn restore_newest(&self, waiting: &WaitReason) -> Result<RestoredState, RepairError> {
         let keys = self.config.backup_key.as_deref().map(Keys::read).transpose()?;
         Source::open(&self.location)?.read_newest_good(
@@ -65,7 +69,7 @@ impl BootstrapRestore {
 
     /// Creates an empty store, in place of any that an earlier attempt has left.
     fn create_store(&self) -> Result<Store, RepairError> {
-        let folder = DiskDir { disk: Arc::new(RealDisk), path: self.config.data.clone() };
+        let folder = self.folder();
         repair_work::end_initial_restore(&folder)?;
         let state = folder.path.join("state");
         if state.try_exists()? {
@@ -102,7 +106,13 @@ impl InitialRestore for BootstrapRestore {
     }
 
     fn restore(&self, waiting: &WaitReason) -> Result<Option<RestoredState>, String> {
-        match self.restore_newest(waiting) {
+        let restored = self.restore_newest(waiting);
+        if restored.is_err() {
+            // An empty cluster must not find the store of a failed attempt.
+            repair_work::end_initial_restore(&self.folder())
+                .map_err(|error| RepairError::from(error).to_string())?;
+        }
+        match restored {
             Ok(restored) => Ok(Some(restored)),
             Err(RepairError::Destination(error)) if error.kind() == ErrorKind::Empty => {
                 if !self.config.restore_allow_empty {

@@ -18,6 +18,7 @@ mod power;
 mod recipes;
 mod recover;
 mod requirements;
+mod scheduled_backups;
 mod snapshots;
 mod storage;
 mod watch;
