@@ -16,6 +16,7 @@ pub mod members;
 pub mod ports;
 pub mod process;
 pub mod proxy;
+pub mod seaweed;
 
 pub mod leader_stop;
 pub mod nemesis;
