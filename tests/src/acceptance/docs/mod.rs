@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The documentation pages with commands to run.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 11] = [
     "README.md",
     "docs/getting-started/tour.md",
     "docs/using/http-api.md",
@@ -21,6 +21,7 @@ const PAGES: [&str; 10] = [
     "docs/using/client-examples.md",
     "docs/operating/machines.md",
     "docs/operating/backup.md",
+    "docs/operating/scheduled-backups.md",
     "docs/operating/security.md",
     "docs/getting-started/migrate-from-etcd.md",
     "docs/getting-started/migrate-from-consul.md",
