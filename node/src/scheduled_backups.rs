@@ -45,7 +45,9 @@ pub(crate) fn start(
         runtime: tokio::runtime::Handle::current(),
         stop,
         due_since: None,
-        retry: None,
+        reachable_since_ms: None,
+        not_before: Instant::now(),
+        backoff: None,
     };
     std::thread::Builder::new().name("balsa-schedule".into()).spawn(move || scheduler.run())?;
     Ok(async move {
@@ -64,15 +66,12 @@ struct Scheduler {
     stop: Receiver<Infallible>,
     /// The time at which this node found a backup to be due, if it still is.
     due_since: Option<Instant>,
-    /// Set if this node's last attempt failed.
-    retry: Option<Retry>,
-}
-
-/// The exponential backoff after a failed attempt.
-#[derive(Clone, Copy)]
-struct Retry {
-    at: Instant,
-    delay: Duration,
+    /// The time since which listing the destination has worked, as Unix time in milliseconds.
+    reachable_since_ms: Option<u64>,
+    /// The earliest time for this node's next attempt.
+    not_before: Instant,
+    /// The delay after this node's last attempt, if that failed. It doubles with each failure.
+    backoff: Option<Duration>,
 }
 
 impl Scheduler {
@@ -94,8 +93,10 @@ impl Scheduler {
     fn poll(&mut self) -> Result<Duration, Error> {
         let status = self.service.handle.status();
         let Some(schedule) = self.schedule(&status) else { return Ok(STARTUP_POLL) };
+        self.reachable_since_ms = None;
         let destination = Destination::create(&self.location)?;
         let catalog = destination.catalog()?;
+        self.reachable_since_ms = Some(schedule.reachable_since_ms);
         let now_ms = now_ms();
         self.reporter.set_newest(schedule.newest(&catalog, now_ms).copied());
         let keys = self.config.backup_key.as_deref().map(Keys::read).transpose()?;
@@ -103,13 +104,17 @@ impl Scheduler {
             |node| status.members.iter().any(|member| member.id.0 == node && member.active != Some(false));
         let due_ms = schedule.due_ms(&catalog, now_ms, is_active)?;
         self.reporter.set_destination_error(None);
+        // This node may have been killed during a backup, and may not get another turn for a long time.
+        for claim in schedule.interrupted(&catalog, now_ms) {
+            // If this fails, it is tried again after the next backup, and reported then.
+            let _ = destination.discard(claim);
+        }
         if due_ms > now_ms || status.leader.is_none() {
             self.due_since = None;
             return Ok(self.pause(&catalog, now_ms, due_ms));
         }
         let turn = *self.due_since.get_or_insert_with(Instant::now) + self.turn_length() * rank(&status);
-        let wait =
-            self.retry.map_or(turn, |retry| retry.at.max(turn)).saturating_duration_since(Instant::now());
+        let wait = turn.max(self.not_before).saturating_duration_since(Instant::now());
         if !wait.is_zero() {
             return Ok(wait.min(self.poll_interval()));
         }
@@ -123,11 +128,14 @@ impl Scheduler {
             capacity: self.capacity(&status),
             time_ms: now_ms,
         };
+        let started = Instant::now();
         let outcome = attempt.run(&catalog);
-        let delay = self.retry.map_or(self.turn_length(), |retry| 2 * retry.delay).min(self.interval());
-        self.retry = outcome.is_err().then(|| Retry { at: Instant::now() + delay, delay });
+        let delay = self.backoff.map_or(self.turn_length(), |delay| 2 * delay).min(self.interval());
+        self.backoff = outcome.is_err().then_some(delay);
+        // After a success, wait a whole interval even if the store's listing does not show the new backup yet.
+        self.not_before = self.backoff.map_or(started + self.interval(), |delay| Instant::now() + delay);
         self.due_since = None;
-        self.reporter.set_attempt(now_ms, outcome.err());
+        self.reporter.set_attempt(now_ms, outcome);
         Ok(Duration::ZERO)
     }
 
@@ -144,6 +152,7 @@ impl Scheduler {
             },
             node: status.node?.0,
             started_ms: self.reporter.started_ms(),
+            reachable_since_ms: self.reachable_since_ms.unwrap_or_else(now_ms),
         })
     }
 

@@ -54,6 +54,11 @@ impl Catalog {
         catalog.others.sort();
         catalog
     }
+
+    /// Returns whether the backup that `claim` announces is complete.
+    pub fn has_backup_for(&self, claim: &ClaimName) -> bool {
+        self.backups.iter().any(|backup| claim.is_for(&backup.name))
+    }
 }
 
 /// Returns whether people would give this name to a backup or to a compressed copy of one.

@@ -134,8 +134,9 @@ fn header_error(location: &Location, error: DecryptError) -> Error {
     match error {
         DecryptError::Io(error) => read_error(location, &error),
         DecryptError::NoMatchingKeys => {
-            let message =
-                format!("{location} was encrypted with another backup key; add that key to the key file");
+            let message = format!(
+                "{location} was encrypted with another backup key, or its header is damaged; add that key to the key file"
+            );
             Error::new(ErrorKind::Key, message)
         }
         DecryptError::UnknownFormat => {

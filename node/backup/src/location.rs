@@ -60,7 +60,7 @@ impl Location {
     }
 }
 
-/// Returns the prefix that all keys in the folder `key` have.
+/// Returns `key` as a prefix that ends with a slash, or is empty.
 pub(crate) fn prefix(key: &str) -> String {
     if key.is_empty() || key.ends_with('/') { key.to_owned() } else { format!("{key}/") }
 }

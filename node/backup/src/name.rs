@@ -50,8 +50,7 @@ impl ClaimName {
         (name.to_string() == text).then_some(name)
     }
 
-    /// Returns whether this is the claim of `backup`.
-    pub fn is_for(&self, backup: &BackupName) -> bool {
+    pub(crate) fn is_for(&self, backup: &BackupName) -> bool {
         self.time_ms == backup.time_ms && self.cluster == backup.cluster
     }
 }

@@ -23,12 +23,15 @@ pub struct Schedule {
     pub node: u64,
     /// The time at which the node started, as Unix time in milliseconds.
     pub started_ms: u64,
+    /// The time since which the node has been able to list the destination, as Unix time in milliseconds.
+    pub reachable_since_ms: u64,
 }
 
 impl Schedule {
-    /// Returns the newest verified backup of this cluster's data.
+    /// Returns the newest verified backup of this cluster. An ancestor's backup does not count: it may be one that the
+    /// restore passed over.
     pub fn newest<'a>(&self, catalog: &'a Catalog, now_ms: u64) -> Option<&'a Backup> {
-        self.usable(catalog, now_ms).find(|backup| !self.is_from_running_ancestor(backup))
+        self.usable(catalog, now_ms).find(|backup| backup.name.cluster == self.lineage.cluster)
     }
 
     /// Returns the time at which the next backup is due. `is_active` tells whether the node with an ID is a responsive
@@ -45,18 +48,7 @@ impl Schedule {
             Some(newest) if newest.name.cluster == self.lineage.cluster => {
                 newest.name.time_ms + self.interval_ms
             }
-            Some(newest) => {
-                let due_ms = newest.name.time_ms + TAKEOVER_INTERVALS * self.interval_ms;
-                if due_ms > now_ms && self.is_from_running_ancestor(newest) {
-                    let (ancestor, location) = (newest.name.cluster, &self.location);
-                    let message = format!(
-                        "cluster {ancestor:016x}, from which this cluster was restored, still writes its backups to \
-                         {location}; stop it, or choose another destination"
-                    );
-                    return Err(Error::new(ErrorKind::Conflict, message));
-                }
-                due_ms
-            }
+            Some(newest) => self.takeover_ms(newest, now_ms)?,
         };
         let in_progress = catalog.claims.iter().filter(|claim| {
             claim.cluster == self.lineage.cluster
@@ -82,6 +74,17 @@ impl Schedule {
                     || claim.time_ms + CLAIM_AGE_MAX_MS < now_ms)
         };
         catalog.claims.iter().filter(is_abandoned).copied().collect()
+    }
+
+    /// Returns this node's own claims that can be discarded at once: those without a complete backup, and those that a newer
+    /// backup has superseded. The caller must not have a backup in progress.
+    pub fn interrupted(&self, catalog: &Catalog, now_ms: u64) -> Vec<ClaimName> {
+        let newest_ms = self.newest(catalog, now_ms).map_or(0, |newest| newest.name.time_ms);
+        let own = catalog
+            .claims
+            .iter()
+            .filter(|claim| claim.cluster == self.lineage.cluster && claim.node == self.node);
+        own.filter(|claim| claim.time_ms < newest_ms || !catalog.has_backup_for(claim)).copied().collect()
     }
 
     /// Fails if the destination holds a backup of a cluster outside this lineage.
@@ -112,8 +115,24 @@ impl Schedule {
         time_ms <= now_ms + self.interval_ms
     }
 
-    fn is_from_running_ancestor(&self, backup: &Backup) -> bool {
-        backup.name.cluster != self.lineage.cluster && backup.name.time_ms > self.started_ms
+    /// Returns the time at which this cluster takes over the destination, whose newest backup is an ancestor's. Fails while
+    /// the ancestor is known to be running.
+    fn takeover_ms(&self, newest: &Backup, now_ms: u64) -> Result<u64, Error> {
+        let silence_ms = TAKEOVER_INTERVALS * self.interval_ms;
+        if newest.name.time_ms <= self.started_ms {
+            return Ok(newest.name.time_ms + silence_ms);
+        }
+        // An outage of the destination silences a running ancestor too, so it does not count.
+        let due_ms = newest.name.time_ms.max(self.reachable_since_ms) + silence_ms;
+        if due_ms <= now_ms {
+            return Ok(due_ms);
+        }
+        let message = format!(
+            "cluster {:016x}, from which this cluster was restored, still writes its backups to {}; stop it, or choose \
+             another destination",
+            newest.name.cluster, self.location
+        );
+        Err(Error::new(ErrorKind::Conflict, message))
     }
 }
 
@@ -152,12 +171,24 @@ mod tests {
     }
 
     #[test]
+    fn a_restarted_node_keeps_its_unverified_backup_until_there_is_a_newer_one() {
+        let (pending, newer) = (backup(OWN, 900), backup(OWN, 950));
+        let restarted = Schedule { node: OTHER_NODE, ..schedule() };
+        let interrupted =
+            |backups: &[BackupName]| restarted.interrupted(&catalog(backups, &[pending]), NOW).len();
+        assert_eq!([interrupted(&[]), interrupted(&[pending]), interrupted(&[pending, newer])], [1, 0, 1]);
+        assert_eq!(schedule().interrupted(&catalog(&[], &[pending]), NOW), []);
+    }
+
+    #[test]
     fn a_restored_cluster_takes_over_only_from_a_silent_ancestor() {
         let (before_start, after_start) = (backup(ANCESTOR, 400), backup(ANCESTOR, 900));
         assert_eq!(schedule().due_ms(&catalog(&[before_start], &[]), 550, |_| true), Ok(600));
         let both = catalog(&[before_start, after_start], &[]);
         assert!(schedule().due_ms(&both, NOW, |_| true).unwrap_err().to_string().contains("still writes"));
-        assert_eq!(schedule().newest(&both, NOW).unwrap().name, before_start);
+        assert_eq!(schedule().newest(&both, NOW), None);
         assert_eq!(schedule().due_ms(&both, 1_100, |_| true), Ok(1_100));
+        let after_outage = Schedule { reachable_since_ms: 2_000, ..schedule() };
+        assert!(after_outage.due_ms(&both, 2_100, |_| true).is_err());
     }
 }

@@ -27,8 +27,12 @@ impl Source {
     pub fn open(location: &Location) -> Result<Source, Error> {
         if let Some((parent, name)) = location.split() {
             let destination = Destination::open(&parent)?;
-            if destination.contains(&name)? {
-                return Ok(Source { destination, file: Some(name) });
+            match destination.contains(&name) {
+                Ok(true) => return Ok(Source { destination, file: Some(name) }),
+                Ok(false) => {}
+                // The credentials may allow listing only below `NAME/`.
+                Err(error) if error.kind() == ErrorKind::Credentials && !looks_like_backup(&name) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(Source { destination: Destination::open(location)?, file: None })
@@ -80,14 +84,14 @@ impl Source {
         }
         if !download.is_encrypted() && options.require_encryption {
             let message = format!(
-                "{location} is not encrypted, although a backup key is set; if you trust it, restore it by hand"
+                "{location} is not encrypted, although a backup key is set; if you trust it, restore it without the key"
             );
             return Err(Error::new(ErrorKind::Key, message));
         }
         Ok(download)
     }
 
-    /// Returns the names of the newest backup and of the older ones, newest first.
+    /// Returns the names of the newest backup and of the same cluster's older ones, newest first.
     fn candidates(&self, at_ms: Option<u64>) -> Result<(String, Vec<String>), Error> {
         let location = self.destination.location();
         if let Some(file) = &self.file {
@@ -117,7 +121,9 @@ impl Source {
             );
             return Err(Error::new(ErrorKind::Conflict, message));
         }
-        Ok((newest.name.to_string(), backups[1..].iter().map(|backup| backup.name.to_string()).collect()))
+        // The names do not tell whether an older cluster is an ancestor or unrelated.
+        let older = backups[1..].iter().filter(|backup| backup.name.cluster == newest.name.cluster);
+        Ok((newest.name.to_string(), older.map(|backup| backup.name.to_string()).collect()))
     }
 
     /// Lists the backups, and fails if there are none. The error is [`ErrorKind::Empty`] only if nothing suggests that

@@ -18,7 +18,15 @@ pub(crate) fn lineage() -> Lineage {
 
 pub(crate) fn schedule() -> Schedule {
     let location = Location::Local("backups".into());
-    Schedule { location, interval_ms: 100, is_encrypted: false, lineage: lineage(), node: 7, started_ms: 500 }
+    Schedule {
+        location,
+        interval_ms: 100,
+        is_encrypted: false,
+        lineage: lineage(),
+        node: 7,
+        started_ms: 500,
+        reachable_since_ms: 500,
+    }
 }
 
 /// Returns the name of a backup whose revision equals its time.
@@ -179,6 +187,15 @@ fn damaged_backups_are_skipped() {
         edit(&good, damages[1]);
         assert_eq!(restore(home.path(), options).unwrap_err().kind(), ErrorKind::Damaged);
     }
+}
+
+#[test]
+fn the_fallback_stays_within_one_cluster() {
+    let home = tempfile::tempdir().unwrap();
+    let destination = open(home.path());
+    write(&destination, UNRELATED, 1, None);
+    edit(&home.path().join(write(&destination, OWN, 2, None).to_string()), Vec::clear);
+    assert_eq!(restore(home.path(), ReadOptions::default()).unwrap_err().kind(), ErrorKind::Damaged);
 }
 
 #[test]

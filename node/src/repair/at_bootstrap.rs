@@ -1,4 +1,4 @@
-//! The restore that `restore_from` asks for: it fills the store of the node that bootstraps a new cluster.
+//! Restore at bootstrap (`restore_from`), which fills the store of the node that bootstraps a new cluster.
 //!
 //! The backup streams directly into the store. Unlike the `restore` command, this restore is never resumed: an interrupted
 //! one is deleted, and the next attempt starts again with the newest backup.
@@ -83,8 +83,8 @@ impl BootstrapRestore {
         Ok(Store::open(Arc::new(rows), self.config.store())?)
     }
 
-    /// Makes sure that the restored cluster admits no anonymous client that an empty cluster with the same settings would
-    /// reject. The leader applies a declared role only once it runs, which would be too late.
+    /// Enables authentication if the settings call for it and the backup has none. If the settings declare the anonymous
+    /// role, the backup's own is deleted, because the leader applies a declared role only once it is running.
     fn secure(&self, store: &mut Store) -> Result<(), RepairError> {
         let is_declared = self.config.roles.iter().any(|roles| roles.0.contains_key(ANONYMOUS));
         let is_enabled = authentication::is_enabled(store);

@@ -33,7 +33,7 @@ impl Attempt<'_> {
         let mut claim = self.destination.claim(ClaimName { time_ms: self.time_ms, cluster, node })?;
         // Unfinished uploads may take the space that this one needs. A complete backup stays until there is a newer one.
         for abandoned in self.abandoned(catalog) {
-            if !catalog.backups.iter().any(|backup| abandoned.is_for(&backup.name)) {
+            if !catalog.has_backup_for(&abandoned) {
                 // If this fails, it is tried again below, and reported then.
                 let _ = self.destination.discard(abandoned);
             }

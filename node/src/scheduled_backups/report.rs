@@ -55,8 +55,8 @@ impl Reporter {
     }
 
     /// Records the outcome of the attempt that this node started at `time_ms`.
-    pub(super) fn set_attempt(&mut self, time_ms: u64, error: Option<Error>) {
-        self.failed_attempt = error.map(|error| (time_ms, error));
+    pub(super) fn set_attempt(&mut self, time_ms: u64, outcome: Result<(), Error>) {
+        self.failed_attempt = outcome.err().map(|error| (time_ms, error));
         self.publish();
     }
 

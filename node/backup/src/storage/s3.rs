@@ -24,6 +24,7 @@ const PART_BYTES: usize = 8 << 20;
 const PARTS: u64 = 5_000;
 /// The maximum number of objects in a listing.
 const OBJECTS_MAX: usize = 100_000;
+const S3_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 #[derive(Debug)]
 pub(super) struct Prefix {
@@ -48,7 +49,8 @@ impl Prefix {
             action.with_continuation_token(token);
         }
         let text = self.client.text(&Request::new("list", prefix, &action))?;
-        ListObjectsV2::parse_response(&text).map_err(|_| self.client.invalid_response())
+        ListObjectsV2::parse_response(&with_s3_namespace(&text, "ListBucketResult"))
+            .map_err(|_| self.client.invalid_response())
     }
 }
 
@@ -58,12 +60,12 @@ impl Storage for Prefix {
         while objects <= OBJECTS_MAX {
             let page = self.list_page(&self.prefix, token.as_deref())?;
             objects += (page.contents.len() + page.common_prefixes.len()).max(1);
-            entries.extend(page.contents.iter().filter_map(|object| {
-                Some(Entry {
-                    name: object.key.strip_prefix(&self.prefix)?.to_owned(),
-                    bytes: object.size.unwrap_or(1),
-                })
-            }));
+            for object in &page.contents {
+                // Skipping a key that the store has encoded in an unexpected way could make a destination look empty.
+                let name =
+                    object.key.strip_prefix(&self.prefix).ok_or_else(|| self.client.invalid_response())?;
+                entries.push(Entry { name: name.to_owned(), bytes: object.size.unwrap_or(1) });
+            }
             token = page.next_continuation_token;
             if token.is_none() {
                 return Ok(entries);
@@ -107,7 +109,8 @@ impl Storage for Prefix {
         let action = self.client.bucket().create_multipart_upload(self.client.credentials(), &key);
         let text = self.client.text(&Request::new("write to", &self.prefix, &action).body(Bytes::new()))?;
         let created =
-            CreateMultipartUpload::parse_response(&text).map_err(|_| self.client.invalid_response())?;
+            CreateMultipartUpload::parse_response(&with_s3_namespace(&text, "InitiateMultipartUploadResult"))
+                .map_err(|_| self.client.invalid_response())?;
         let part_bytes =
             usize::try_from(capacity.expected_bytes / PARTS).unwrap_or(usize::MAX).max(PART_BYTES);
         let id = created.upload_id().to_owned();
@@ -132,6 +135,14 @@ impl Storage for Prefix {
         let action = self.client.bucket().delete_object(self.client.credentials(), &key);
         ignore_not_found(self.client.send(&Request::new("delete", &key, &action)).map(drop))
     }
+}
+
+/// Puts the element `root` into Amazon's XML namespace. `rusty-s3` requires that, but some stores use another one or none.
+fn with_s3_namespace(xml: &str, root: &str) -> String {
+    let parts = xml.split_once(&format!("<{root}")).and_then(|(_, rest)| rest.split_once('>'));
+    let Some((attributes, content)) = parts else { return xml.to_owned() };
+    let others: Vec<&str> = attributes.split_whitespace().filter(|it| !it.starts_with("xmlns=")).collect();
+    format!(r#"<{root} xmlns="{S3_NAMESPACE}" {}>{content}"#, others.join(" "))
 }
 
 fn ignore_not_found(result: Result<(), Error>) -> Result<(), Error> {

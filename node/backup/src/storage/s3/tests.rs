@@ -125,6 +125,17 @@ fn a_listing_is_retried_and_follows_its_pages() {
 }
 
 #[test]
+fn responses_in_another_namespace_or_in_none_are_understood() {
+    let listing = "<?xml version='1.0'?><ListBucketResult xmlns='http://doc.s3.amazonaws.com/2006-03-01'><Name>b</Name>\
+                   <Contents><Key>orders/a</Key><Generation>1</Generation><Size>5</Size></Contents></ListBucketResult>";
+    let created = "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>";
+    let (storage, server) = serve(vec![response(200, "", listing), response(200, "", created)]);
+    assert_eq!(storage.list().unwrap(), [Entry { name: "a".into(), bytes: 5 }]);
+    assert_eq!(storage.begin("name", &Capacity::default()).unwrap().id(), "u");
+    server.join().unwrap();
+}
+
+#[test]
 fn an_upload_has_equal_parts_and_no_checksums_and_notices_a_late_error() {
     let created = document("InitiateMultipartUploadResult", "<UploadId>u</UploadId>");
     let stored = response(200, "etag: \"e\"\r\n", "");
