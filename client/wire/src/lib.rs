@@ -17,6 +17,7 @@
 //! - [`header`]: HTTP header names
 //! - [`address`], [`duration`], [`percent`], [`base64`], [`text`]: parsers and encodings
 //! - [`environment`]: detection of misspelled `BALSA_…` variables
+//! - [`setting`]: cleaning of setting values
 //! - [`secrets`]: reading tokens from files, and masking secrets in messages
 //!
 //! Clients ignore unknown fields and error codes, so that an old client works with a new node. The node rejects unknown
@@ -39,6 +40,7 @@ pub mod problem;
 pub mod recent;
 pub mod repair;
 pub mod secrets;
+pub mod setting;
 pub mod text;
 pub mod txn;
 pub mod verdict;

@@ -4,9 +4,10 @@
 //! or the environment variable, and its value may be a string or a number, regardless of the setting's type. `null` and
 //! an empty string mean unset. Unknown and duplicate fields are errors, because they would silently have no effect.
 
-use super::value::{Value, bare};
+use super::value::Value;
 use super::{ConfigError, Settings};
 use balsa_wire::environment::similar;
+use balsa_wire::setting::bare;
 use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;

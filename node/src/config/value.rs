@@ -8,6 +8,7 @@ use super::{InitialPeers, LogFormat, Roles};
 use balsa_backup::Location;
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
 use balsa_wire::duration::parse_ms;
+use balsa_wire::setting::{self, bare, given};
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, ValueEnum};
 use std::ffi::OsStr;
@@ -64,22 +65,6 @@ pub fn without_empty_variables(command: Command) -> Command {
     })
 }
 
-/// Strips whitespace and quotes around a setting's value.
-pub(super) fn bare(text: &str) -> &str {
-    let text = text.trim();
-    let quoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
-    quoted.map_or(text, str::trim)
-}
-
-/// Strips surrounding whitespace and quotes, and fails if the rest is empty or not UTF-8.
-fn given(text: &OsStr) -> Result<&str, String> {
-    match text.to_str().map(bare) {
-        Some("") => Err("it is empty; leave it out, or give it a value".into()),
-        Some(text) => Ok(text),
-        None => Err("it is not UTF-8".into()),
-    }
-}
-
 impl Value for String {
     fn read(_: &str, text: &OsStr) -> Result<String, String> {
         given(text).map(str::to_owned)
@@ -109,20 +94,8 @@ impl Value for LogFormat {
 }
 
 impl Value for PathBuf {
-    /// Parses a path and expands `~`. A path that exists is used literally, however odd it looks, because it may hold a
-    /// member's data.
     fn read(_: &str, text: &OsStr) -> Result<PathBuf, String> {
-        let literal = PathBuf::from(text);
-        if literal.exists() || text.to_str().is_none() {
-            return Ok(literal);
-        }
-        let path = given(text)?;
-        let in_home = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/'));
-        match (in_home, std::env::home_dir()) {
-            (Some(rest), Some(home)) => Ok(home.join(rest.trim_start_matches('/'))),
-            (None, _) if !path.starts_with('~') && !path.contains('$') => Ok(path.into()),
-            _ => Err("`~` or `$` was not expanded by a shell; write the whole path".into()),
-        }
+        setting::path(text)
     }
 }
 
