@@ -1,6 +1,8 @@
 //! Handling of secrets: the token format, reading tokens and PEM files, and masking secrets in messages.
 
+use crate::setting::bare;
 use crate::text::{BYTE_ORDER_MARK, decoded};
+use std::sync::LazyLock;
 
 /// The prefix of every token, which lets people and secret scanners recognize one. A token has the form
 /// `balsa_ID_SECRET`.
@@ -20,6 +22,13 @@ const DASHES: &str = "-----";
 /// The minimum number of alphanumeric characters after a token ID that are masked as a secret. Truncated tokens are
 /// masked too.
 const SECRET_LENGTH_MIN: usize = 16;
+
+/// The S3 secrets in the environment of this process. They have no recognizable form, so they are masked by value. Short
+/// ones are left out, because they would match ordinary words.
+static S3_SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let values = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].into_iter().flat_map(std::env::var);
+    values.map(|value| bare(&value).to_owned()).filter(|value| value.len() >= SECRET_LENGTH_MIN).collect()
+});
 
 /// Returns the ID part of a token, or `None` if the text does not have the form `balsa_ID_SECRET`.
 pub fn id_of(token: &str) -> Option<&str> {
@@ -48,6 +57,7 @@ pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
 /// Masks the tokens, private keys and S3 credentials in a message. Users sometimes pass a secret where a path or an ID is expected, and
 /// error messages quote those arguments.
 pub fn masked(message: &str) -> String {
+    let message = S3_SECRETS.iter().fold(message.to_owned(), |message, secret| message.replace(secret, MASK));
     let parts = message.split(BEGIN).map(|part| match part.split_once(DASHES) {
         Some((kind, rest)) if kind.ends_with(PRIVATE) => {
             format!("{kind}{DASHES}{MASK}{}", rest.find(DASHES).map_or("", |end| &rest[end..]))

@@ -8,6 +8,7 @@ use super::{InitialPeers, LogFormat, Roles};
 use balsa_backup::Location;
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
 use balsa_wire::duration::parse_ms;
+use balsa_wire::secrets::masked;
 use balsa_wire::setting::{self, bare, given};
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, ValueEnum};
@@ -103,6 +104,10 @@ impl Value for Location {
     fn read(setting: &str, text: &OsStr) -> Result<Location, String> {
         match text.to_str().map(bare).filter(|text| Location::is_url(text)) {
             Some(url) => url.parse().map_err(|error: balsa_backup::Error| error.to_string()),
+            // The status and the log show a location, so a key that was put into the wrong setting must not become one.
+            None if text.to_str().is_some_and(|text| masked(text) != text) => {
+                Err("it contains a secret; expected s3://BUCKET/PREFIX/ or a path".into())
+            }
             None => PathBuf::read(setting, text).map(Location::Local),
         }
     }
