@@ -206,7 +206,7 @@ fn parse_cluster(text: &str) -> Result<u64, String> {
 }
 
 fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>) -> anyhow::Result<()> {
-    let config = Config::from_settings(Settings { data: Some(args.data), ..Settings::default() });
+    let config = Config::from_settings(Settings { data: Some(args.data.clone()), ..Settings::default() });
     let recovery = repair::recover(&config, args.yes, new_cluster);
     let report = match recovery {
         recovery if !json => recovery.map(|recovery| recovery.to_string()).map_err(Into::into),
@@ -219,7 +219,7 @@ fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>) -> anyhow::Re
         Err(error @ RepairError::Nothing(_)) => to_json(&RecoveryLook::Nothing { why: error.to_string() }),
         Err(error) => Err(error.into()),
     };
-    print_report(report, args.report.as_deref())
+    args.print_report(report)
 }
 
 fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
@@ -295,7 +295,7 @@ struct RestoreArgs {
 
 fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let settings = Settings {
-        data: Some(args.repair.data),
+        data: Some(args.repair.data.clone()),
         slot: Some(args.slot),
         advertise: Some(args.advertise),
         peer_advertise: Some(args.peer_advertise),
@@ -316,7 +316,7 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
             }
             if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
         });
-    print_report(report, args.repair.report.as_deref())
+    args.repair.print_report(report)
 }
 
 fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
@@ -328,7 +328,7 @@ fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
             format!("the data would be moved to {}; nothing was done, add --yes to do it", kept.display())
         }
     });
-    print_report(said, args.report.as_deref())
+    args.print_report(said)
 }
 
 /// Arguments of `clear-aside`.
@@ -390,16 +390,27 @@ fn admin_token(args: &AdminTokenArgs) -> anyhow::Result<String> {
     Ok(jwt::admin_token(&keys, &args.name)?)
 }
 
-/// Prints the result of a repair command. If a report file is given, also writes the result or the error to it.
-fn print_report(said: anyhow::Result<String>, report: Option<&Path>) -> anyhow::Result<()> {
-    if let Some(report) = report {
-        let text = said.as_ref().map_or_else(ToString::to_string, Clone::clone);
-        std::fs::write(report, &text).map_err(|error| {
-            anyhow!("cannot write the report to {}: {error}; it would have been: {text}", report.display())
-        })?;
+impl RepairArgs {
+    /// Prints the result of a repair command. If a report file is given, also writes the result or the error to it.
+    fn print_report(&self, result: anyhow::Result<String>) -> anyhow::Result<()> {
+        if let Some(report) = &self.report {
+            let text = result.as_ref().map_or_else(|error| masked(&error.to_string()), Clone::clone);
+            std::fs::write(report, &text).map_err(|error| {
+                anyhow!(
+                    "cannot write the report to {}: {error}; it would have been: {text}",
+                    report.display()
+                )
+            })?;
+        }
+        match writeln!(std::io::stdout(), "{}", result?) {
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}
+            Err(error) if self.yes => {
+                print_message(format_args!("done, but the output is incomplete: {error}"))
+            }
+            written => written.map_err(|error| anyhow!("the output is incomplete: {error}"))?,
+        }
+        Ok(())
     }
-    println!("{}", said?);
-    Ok(())
 }
 
 fn run(threads: usize, future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {

@@ -6,8 +6,9 @@ use super::backup_file::{explained, read_start};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::repair_work::INCOMING;
+use balsa_backup::{Download, Keys, Location};
 use balsa_etcd_snapshot::{is_snapshot, verify};
-use balsa_wire::backup::Reader;
+use balsa_wire::backup::{Reader, is_encrypted};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -29,16 +30,36 @@ impl Incoming {
     /// again in place.
     pub(super) fn of(file: &Path, config: &Config, check: Check) -> Result<Option<Incoming>, RepairError> {
         if file.as_os_str() == "-" {
-            return Incoming::take(&mut io::stdin().lock(), "standard input", config, check).map(Some);
+            return Incoming::from_pipe(io::stdin().lock(), "standard input", config, check).map(Some);
         }
         let name = file.display().to_string();
         let opened = std::fs::metadata(file).and_then(|found| {
             if found.is_file() || found.is_dir() { Ok(None) } else { File::open(file).map(Some) }
         });
         match opened.map_err(|error| RepairError::BackupFile { path: name.clone(), error })? {
-            Some(mut pipe) => Incoming::take(&mut pipe, &name, config, check).map(Some),
+            Some(pipe) => Incoming::from_pipe(pipe, &name, config, check).map(Some),
             None => Ok(None),
         }
+    }
+
+    /// Spools a pipe, and decrypts it if it is encrypted and a backup key is set.
+    fn from_pipe(
+        mut pipe: impl Read + 'static,
+        name: &str,
+        config: &Config,
+        check: Check,
+    ) -> Result<Incoming, RepairError> {
+        let Some(key) = &config.backup_key else { return Incoming::take(&mut pipe, name, config, check) };
+        let start =
+            read_start(&mut pipe).map_err(|error| RepairError::BackupFile { path: name.into(), error })?;
+        let needs_key = is_encrypted(&start);
+        let mut input: Box<dyn Read> = Box::new(io::Cursor::new(start).chain(pipe));
+        if !needs_key {
+            return Incoming::take(&mut input, name, config, check);
+        }
+        let mut download = Download::new(Location::Local(name.into()), input, Some(&Keys::read(key)?))?;
+        Incoming::take(&mut download, name, config, check)
+            .map_err(|error| download.failure().cloned().map_or(error, RepairError::from))
     }
 
     /// Copies a backup from `input` to the temporary file. Stops at the backup's end marker instead of at end of file,
