@@ -1,8 +1,9 @@
 // End-to-end tests of the console, in a real browser against real clusters.
 import assert from 'node:assert/strict';
-import { readFileSync, statfsSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { chromium } from 'playwright-core';
 import { Cluster, proxy, until } from './cluster.mjs';
@@ -63,6 +64,30 @@ test('user data is never rendered as HTML', async () => {
     assert.equal(await page.locator('main img, main script').count(), 0, hash);
     await close(page);
   }
+});
+
+test('scheduled backups show their age, their destination and their error, as text', async () => {
+  const plain = await open(cluster.url(0));
+  await plain.waitForSelector('.raft');
+  assert.equal(await plain.locator('[aria-label=Backups]').count(), 0);
+  await close(plain);
+
+  const folder = mkdtempSync(join(tmpdir(), 'balsa-backups-')), destination = join(folder, '<img src=x onerror=alert(1)>' + 'x'.repeat(60));
+  writeFileSync(destination, ''); // a file in place of the directory
+  const scheduled = await Cluster.start(1, ['--backup-to', destination, '--backup-interval-ms', '2s']);
+  const page = await open(scheduled.url(0), { viewport: { width: 320, height: 800 } });
+  const finding = page.locator('.todo:has-text("Scheduled backups have a problem")');
+  assert.ok((await finding.textContent()).includes(`cannot create the directory ${destination}`));
+  assert.equal(await finding.locator('ol').count(), 0);
+  assert.deepEqual(await page.locator('.backups dd').allTextContents(), ['none known', 'every 2 s, not encrypted', destination]);
+  assert.equal(await page.locator('main img').count(), 0);
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), 'long paths wrap');
+  rmSync(destination);
+  await finding.waitFor({ state: 'detached' });
+  await until('a backup', async () => /^\d+ s old, \d+ bytes, revision 0$/.test(await page.textContent('.backups dd')));
+  await close(page);
+  await scheduled.stop();
+  rmSync(folder, { recursive: true });
 });
 
 test('a lock whose name has dot segments is released', async () => {

@@ -5,7 +5,8 @@ import { Command, ask, clock, count, page, size, span, useTicking, visible } fro
 /** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, disk_low: boolean }} Member */
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
 /** @typedef {{ code: string, tone: string, sentence: string, steps: { text: string, run: string }[] }} Finding */
-/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[] }} Seen */
+/** @typedef {{ destination: string, interval_ms: number, encrypted: boolean, newest?: { revision: number, bytes: number }, age_ms: number }} BackupStatus */
+/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[], backups?: BackupStatus }} Seen */
 /** @typedef {{ now_ms: number, at_ms: number[], events: { at_ms: number, text: string }[] } & Record<string, any[]>} Samples */
 
 const TONES = /** @type {Record<string, string>} */ ({ good: '', warning: 'warn', bad: 'bad' });
@@ -78,7 +79,15 @@ function Charts({ samples }) {
 /** @param {{ finding: Finding }} props */
 const ToDo = ({ finding }) => html`<section class=${'todo ' + TONES[finding.tone]} aria-label="What to do"><h2>${visible(finding.sentence.split(/(?<=\.) /)[0])}</h2>
   <p>${visible(finding.sentence.split(/(?<=\.) /).slice(1).join(' '))}</p>
-  <ol>${finding.steps.map((step, index) => html`<li><b>${index + 1}</b><div>${visible(step.text)}<${Command} run=${step.run} /></div></li>`)}</ol></section>`;
+  ${finding.steps.length > 0 && html`<ol>${finding.steps.map((step, index) => html`<li><b>${index + 1}</b><div>${visible(step.text)}<${Command} run=${step.run} /></div></li>`)}</ol>`}</section>`;
+
+/** Shows the newest scheduled backup and the destination. A failure is shown as a finding. @param {{ backups: BackupStatus }} props */
+const Backups = ({ backups: { newest, age_ms, destination, interval_ms, encrypted } }) => html`<section class="section" aria-label="Backups"><div class="row"><h2>Backups</h2></div>
+  <dl class="facts backups">${[
+    ['Newest', newest ? `${span(age_ms)} old, ${size(newest.bytes)}, revision ${count(newest.revision)}` : 'none known'],
+    ['Schedule', `every ${span(interval_ms)}, ${encrypted ? 'encrypted' : 'not encrypted'}`],
+    ['Destination', destination],
+  ].map(([name, value]) => html`<div><dt>${name}</dt><dd>${visible(value)}</dd></div>`)}</dl></section>`;
 
 /** @param {{ onName: (name: string) => void }} props */
 export function Cluster({ onName }) {
@@ -109,6 +118,7 @@ export function Cluster({ onName }) {
       <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', cluster.keys], ['Revision', cluster.store.revision]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${count(Number(value))}</dd></div>`)}</dl></div>
     ${cluster.members.length > 0 && html`<${Raft} seen=${cluster} isOld=${isLost} />`}
     ${!isLost && cluster.findings.map(finding => html`<${ToDo} finding=${finding} />`)}
+    ${!isLost && cluster.backups && html`<${Backups} backups=${cluster.backups} />`}
     ${isNew ? html`<section class="todo calm" aria-label="First steps"><h2>Write the first key</h2><p>Run one of these commands on any machine that can reach a node, or use the Keys view.</p>
         <${Command} run=${`curl -X PUT ${new URL('../v1/kv/hello', location.href)} -H 'Content-Type: application/json' -d '{"value":"world"}'`} /><${Command} run="balsa put hello world" /></section>`
       : samples && samples.at_ms.length > 1 && html`<section class="section"><div class="row"><h2>Load and latency</h2><span class="soft">of slot ${cluster.slot}, which serves this page</span></div><${Charts} samples=${samples} /></section>`}
