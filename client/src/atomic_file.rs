@@ -6,7 +6,7 @@
 
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
-use std::os::fd::AsFd as _;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -92,7 +92,28 @@ impl AtomicFile {
         std::fs::rename(partial, &self.destination)?;
         self.finished = true;
         let directory = self.destination.parent().filter(|directory| !directory.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+        match File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all()) {
+            // A write-only directory cannot be opened, and some network file systems cannot sync a directory.
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) =>
+            {
+                Ok(())
+            }
+            synced => synced,
+        }
+    }
+
+    /// Returns the path of the temporary file, or `None` when writing directly to a device or a pipe.
+    #[cfg(feature = "cli")]
+    pub(crate) fn partial(&self) -> Option<&Path> {
+        self.partial.as_deref()
+    }
+
+    /// Discards everything that was written to the temporary file.
+    #[cfg(feature = "cli")]
+    pub(crate) fn truncate(&mut self) -> io::Result<()> {
+        (self.written, self.buffered) = (0, 0);
+        self.file.set_len(0)
     }
 
     /// Writes the buffered chunk to the file.
@@ -183,11 +204,13 @@ impl Drop for AtomicFile {
 
 /// Returns whether `path` refers to standard output: `-`, `/dev/stdout`, or any other name of the same file.
 pub fn is_stdout(path: &Path) -> bool {
-    let open = || File::from(io::stdout().as_fd().try_clone_to_owned()?).metadata();
-    let (named, open) = (path.metadata(), open());
-    let is_same = named
-        .is_ok_and(|named| open.is_ok_and(|open| (named.dev(), named.ino()) == (open.dev(), open.ino())));
-    path.as_os_str() == "-" || is_same
+    path.as_os_str() == "-" || path.metadata().is_ok_and(|named| is_open_as(&named, io::stdout()))
+}
+
+/// Returns whether `stream` refers to the file or pipe that `file` describes.
+pub(crate) fn is_open_as(file: &Metadata, stream: impl AsFd) -> bool {
+    let open = stream.as_fd().try_clone_to_owned().and_then(|stream| File::from(stream).metadata());
+    open.is_ok_and(|open| (file.dev(), file.ino()) == (open.dev(), open.ino()))
 }
 
 #[cfg(test)]
@@ -265,6 +288,37 @@ mod tests {
             assert_eq!(AtomicFile::create(&destination).unwrap_err().kind(), io::ErrorKind::IsADirectory);
         }
         std::fs::remove_dir_all(&directory).unwrap();
+    }
+
+    #[cfg(feature = "cli")]
+    #[test]
+    fn truncating_discards_written_and_buffered_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let destination = directory.path().join("file");
+        let mut file = AtomicFile::create(&destination).unwrap();
+        file.write_all(&vec![7; CHUNK_BYTES + 1]).unwrap();
+        file.truncate().unwrap();
+        file.write_all(b"short").unwrap();
+        file.finish().unwrap();
+        assert_eq!(std::fs::read(&destination).unwrap(), b"short");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_write_only_directory_takes_a_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let set_mode = |mode| std::fs::set_permissions(&directory, Permissions::from_mode(mode)).unwrap();
+        let destination = directory.path().join("file");
+        set_mode(0o333);
+        let writer = std::thread::spawn(move || {
+            // Permissions do not apply to root. The call affects only this thread, and fails for other users.
+            let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65_534));
+            // A private temporary directory may be out of reach for that user.
+            AtomicFile::create(&destination).map_or(Ok(()), AtomicFile::finish)
+        });
+        let finished = writer.join().unwrap();
+        set_mode(0o700);
+        finished.unwrap();
     }
 
     /// Tests that a special file is written to directly instead of being replaced. Uses a pipe rather than a device,

@@ -1,57 +1,111 @@
-//! `balsa backup`: takes a backup or verifies one. The backup file is renamed into place only once it is complete.
+//! `balsa backup`: takes a backup, or inspects existing ones.
+//!
+//! The command often runs unattended. Exit code 0 therefore means that the output holds exactly one complete backup, and
+//! every failure prints its cause.
 
+mod inspect;
+mod target;
+
+pub(super) use inspect::inspect;
+pub(super) use target::is_mixed_with_stderr;
+
+use super::args::BackupArgs;
 use super::error::CliError;
-use super::input;
-use super::output::Output;
-use crate::backup::verify_from;
-use crate::{AtomicFile, Client, VerifyError, is_stdout};
-use balsa_wire::backup::{BackupAnswer, BackupError, mistaken};
-use std::io::{self, Read as _, Write};
-use std::path::Path;
+use super::output::{Output, backup_text};
+use crate::{Backup, Cause, Client, ReadError, is_stdout};
+use balsa_backup::Location;
+use balsa_wire::backup::BackupAnswer;
+use balsa_wire::duration::spoken;
+use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
+use target::Target;
 
 /// The interval between progress updates on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// How many leading bytes are inspected to identify the format of a file that is not a backup.
-const START_BYTES: u64 = 64;
+/// The number of times that a backup to a file is started before a broken connection becomes an error.
+const ATTEMPTS_MAX: u32 = 3;
+/// The shortest total wait for a reader after which a node cancels a backup.
+const SLOW_OUTPUT: Duration = Duration::from_secs(30);
 
-/// Writes a backup to `path`, or to standard output if `path` is `-`.
-pub(super) async fn run(client: &Client, output: &Output, path: &Path) -> Result<(), CliError> {
-    let failed = |error: io::Error| CliError::Failed(format!("{}: {error}", path.display()));
-    if is_stdout(path) {
-        let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::BrokenPipe => CliError::OutputClosed,
-            _ => failed(error),
-        };
-        let whole = receive(client, &mut io::stdout().lock(), &failed, output).await?;
-        output.to_stderr(&super::output::backup_text(&whole)); // standard output carries the backup itself
+/// Rejects arguments that cannot produce the backup that the user expects, before any node is contacted.
+pub(super) fn check(args: &BackupArgs) -> Result<(), CliError> {
+    if !args.takes_backup() {
         return Ok(());
     }
-    let mut file = AtomicFile::create_private(path).map_err(failed)?;
-    let whole = receive(client, &mut file, &failed, output).await?;
-    file.finish().map_err(failed)?;
-    output.backup(&whole);
+    if args.file.to_str().is_some_and(Location::is_url) && !args.file.exists() {
+        let why = "cannot write a backup to a URL; let the nodes upload backups with `balsa-node serve --backup-to URL`, or \
+                   pipe one to an upload tool, as in `balsa backup - | aws s3 cp - URL`";
+        return Err(CliError::Usage(why.to_owned()));
+    }
+    if args.backup_key.is_some() {
+        let why = "--backup-key only decrypts, for --verify; to encrypt this backup, use \
+                   `balsa backup - | age --encrypt --identity KEY`";
+        return Err(CliError::Usage(why.to_owned()));
+    }
+    if is_stdout(&args.file) { target::check_stdout() } else { Ok(()) }
+}
+
+/// Takes a backup. If the node fails while a file is being written, starts again, possibly on another node.
+pub(super) async fn take(client: &Client, output: &Output, args: &BackupArgs) -> Result<(), CliError> {
+    let mut target = Target::open(&args.file, output)?;
+    let shows_progress = output.stderr_is_terminal() && !args.quiet;
+    let mut attempts = 1;
+    let summary = loop {
+        let backup = client.backup().await.map_err(CliError::Backup)?;
+        match receive(backup, &mut target, Progress::new(shows_progress)).await {
+            Err(CliError::Backup(ReadError { cause: cause @ Cause::NoAnswer { .. } }))
+                if attempts < ATTEMPTS_MAX && target.can_restart() =>
+            {
+                if !args.quiet {
+                    output.note(&format!("starting the backup again: {cause}"));
+                }
+                target.restart()?;
+                attempts += 1;
+            }
+            received => break received?,
+        }
+    };
+    let is_stdout = target.is_stdout();
+    target.finish()?;
+    if !args.quiet && !is_stdout {
+        output.backup_taken(&summary);
+    } else if !args.quiet && output.has_notes() {
+        output.to_stderr(&backup_text(&summary));
+    }
     Ok(())
 }
 
 async fn receive(
-    client: &Client,
-    into: &mut dyn Write,
-    failed: &dyn Fn(io::Error) -> CliError,
-    output: &Output,
+    mut backup: Backup,
+    target: &mut Target,
+    mut progress: Progress,
 ) -> Result<BackupAnswer, CliError> {
-    let mut backup = client.backup().await.map_err(CliError::Backup)?;
-    let mut progress = Progress::new(output);
-    while let Some(bytes) = backup.next().await.map_err(CliError::Backup)? {
-        into.write_all(&bytes).map_err(failed)?;
+    let mut blocked = Duration::ZERO;
+    while let Some(bytes) = backup.next().await.map_err(|error| stream_error(error, blocked))? {
+        let started = Instant::now();
+        target.write(&bytes)?;
+        blocked += started.elapsed();
         progress.show(backup.arrived_bytes());
     }
-    into.flush().map_err(failed)?;
-    progress.end();
     Ok(BackupAnswer { backup: backup.header().clone(), bytes: backup.arrived_bytes() })
 }
 
-/// A progress indicator for a backup, shown only if standard error is a terminal.
+/// Converts the error of a backup stream. A node cancels a backup by breaking the connection, without a reason, so the
+/// message names the output as a possible cause if writing to it has `blocked` for long.
+fn stream_error(error: ReadError, blocked: Duration) -> CliError {
+    match error.cause {
+        Cause::NoAnswer { endpoint, error } if blocked >= SLOW_OUTPUT => {
+            let error = format!(
+                "{error}; writing the output took {}, and a node cancels a backup that is read at less than 256 KiB/s for a minute",
+                spoken(blocked.as_millis() as u64)
+            );
+            CliError::Backup(ReadError { cause: Cause::NoAnswer { endpoint, error } })
+        }
+        _ => CliError::Backup(error),
+    }
+}
+
+/// A progress indicator on standard error, which is erased on drop.
 struct Progress {
     is_shown: bool,
     started: Instant,
@@ -59,9 +113,9 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(output: &Output) -> Progress {
+    fn new(is_shown: bool) -> Progress {
         let now = Instant::now();
-        Progress { is_shown: output.stderr_is_terminal(), started: now, next: now + PROGRESS_INTERVAL }
+        Progress { is_shown, started: now, next: now + PROGRESS_INTERVAL }
     }
 
     fn show(&mut self, bytes: u64) {
@@ -73,28 +127,27 @@ impl Progress {
             let _ = write!(io::stderr(), "\r{mib} MiB in {seconds:.0} s");
         }
     }
+}
 
-    fn end(&self) {
+impl Drop for Progress {
+    fn drop(&mut self) {
         if self.is_shown {
             let _ = write!(io::stderr(), "\r\x1b[K");
         }
     }
 }
 
-/// Verifies a whole backup file without contacting a node. The path `-` means standard input.
-pub(super) fn verify(path: &Path, output: &Output) -> Result<(), CliError> {
-    let name = path.display();
-    let unreadable = |error: io::Error| CliError::Usage(format!("cannot read {name}: {error}"));
-    let (mut file, mut start) = (input::open(path).map_err(unreadable)?, Vec::new());
-    file.by_ref().take(START_BYTES).read_to_end(&mut start).map_err(unreadable)?;
-    let whole = verify_from(start.as_slice().chain(file)).map_err(|error| match error {
-        VerifyError::Unreadable(error) => unreadable(error),
-        VerifyError::Bad(error) => {
-            let what = mistaken(&start).filter(|_| error == BackupError::NotABackup);
-            let what = what.map_or_else(String::new, |what| format!("; {what}"));
-            CliError::Failed(format!("{name}: {error}{what}"))
-        }
-    })?;
-    output.backup(&whole);
-    Ok(())
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broken_connection_is_blamed_on_the_output_only_after_a_long_wait() {
+        let message = |seconds| {
+            let cause = Cause::NoAnswer { endpoint: "a:1".into(), error: "it broke".into() };
+            stream_error(ReadError { cause }, Duration::from_secs(seconds)).to_string()
+        };
+        assert_eq!(message(1), "the backup failed: no answer from a:1: it broke");
+        assert!(message(70).contains("it broke; writing the output took 70 s, and a node cancels"));
+    }
 }

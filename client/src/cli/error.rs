@@ -44,7 +44,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// A backup failed. The exit code is 1 regardless of the cause.
-    #[error(transparent)]
+    #[error("the backup failed: {}", .0.cause)]
     Backup(ReadError),
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -133,6 +133,15 @@ impl CliError {
 impl From<failover::Failure> for CliError {
     fn from(failure: failover::Failure) -> CliError {
         CliError::Failed(failure.0)
+    }
+}
+
+impl From<balsa_backup::Error> for CliError {
+    fn from(error: balsa_backup::Error) -> CliError {
+        match error.kind() {
+            balsa_backup::ErrorKind::Settings => CliError::Usage(error.to_string()),
+            _ => CliError::Failed(error.to_string()),
+        }
     }
 }
 

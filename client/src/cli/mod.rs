@@ -64,7 +64,10 @@ const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the command, prints its result and returns the exit code.
 pub async fn run(args: Args) -> ExitCode {
-    let output = Output::new(args.output);
+    let mut output = Output::new(args.output);
+    if matches!(&args.command, Command::Backup(args) if backup::is_mixed_with_stderr(args)) {
+        output.suppress_notes();
+    }
     let (is_interactive, endpoints) = (args.command.is_interactive(), args.endpoints.clone());
     let is_status = matches!(args.command, Command::Status(_));
     let done = with_slow_notice(&output, is_interactive, &endpoints, run_command(args, &output)).await;
@@ -136,6 +139,9 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         building.exactly_once(ExactlyOnce::IdempotencyKey).build()
     });
     let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
+    if let Command::Backup(args) = &command {
+        backup::check(args)?;
+    }
     if command.needs_one_cluster() {
         one_cluster::check(&client()?).await?;
     }
@@ -181,8 +187,8 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
             cluster::members(&client()?, output, command.unwrap_or(MembersCommand::List)).await?;
         }
         Command::Transfer { to, slot } => cluster::transfer(&client()?, output, to, slot).await?,
-        Command::Backup(args) if args.verify => backup::verify(&args.file, output)?,
-        Command::Backup(args) => backup::run(&client()?, output, &args.file).await?,
+        Command::Backup(args) if args.takes_backup() => backup::take(&client()?, output, &args).await?,
+        Command::Backup(args) => backup::inspect(output, args).await?,
 
         Command::Load(args) => load::run(&endpoints, &client()?, args, output).await?,
         Command::FailoverTest(args) => {

@@ -28,6 +28,8 @@ pub(super) struct Output {
     is_terminal: bool,
     /// Whether to use colours: `is_terminal` is set and `NO_COLOR` is not.
     colours: bool,
+    /// Whether notes are printed. Errors always are.
+    has_notes: bool,
     /// The first error from writing to standard output, other than a broken pipe.
     failure: Arc<OnceLock<OutputFailure>>,
 }
@@ -45,7 +47,23 @@ impl Output {
     pub(super) fn new(format: Format) -> Output {
         let wanted = std::env::var_os("NO_COLOR").is_none_or(|said| said.is_empty());
         let is_terminal = format == Format::Text && io::stdout().is_terminal();
-        Output { format, is_terminal, colours: wanted && is_terminal, failure: Arc::default() }
+        Output {
+            format,
+            is_terminal,
+            colours: wanted && is_terminal,
+            has_notes: true,
+            failure: Arc::default(),
+        }
+    }
+
+    /// Stops printing notes, because standard error leads into data that they would corrupt.
+    pub(super) fn suppress_notes(&mut self) {
+        self.has_notes = false;
+    }
+
+    /// Returns whether anything other than an error may be written to standard error.
+    pub(super) fn has_notes(&self) -> bool {
+        self.has_notes
     }
 
     /// Returns whether the format is text and standard output is a terminal.
@@ -132,6 +150,7 @@ impl Output {
     /// Prints an informational message to standard error.
     pub(super) fn note(&self, text: &str) {
         match self.format {
+            _ if !self.has_notes => {}
             Format::Text => self.to_stderr(&format!("balsa: {text}")),
             Format::Json => self.to_stderr(&json(&serde_json::json!({ "note": text }))),
         }
@@ -261,9 +280,14 @@ impl Output {
         self.print_receipt(answer, || deleted_text(answer.deleted, answer.revision));
     }
 
-    /// Prints the cluster's state and member table. `keys` describes which cluster keys the members have loaded.
-    /// Returns `false` if the output could not be written.
-    pub(super) fn status(&self, NodeStatus { state, raw }: &NodeStatus, keys: Option<String>) -> bool {
+    /// Prints the cluster's state and member table. `keys` describes which cluster keys the members have loaded, and
+    /// `backups` has the lines about scheduled backups. Returns `false` if the output could not be written.
+    pub(super) fn status(
+        &self,
+        NodeStatus { state, raw }: &NodeStatus,
+        keys: Option<String>,
+        backups: &[String],
+    ) -> bool {
         self.print(raw, || {
             let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "none".to_owned());
             let mut lines = format!(
@@ -282,8 +306,11 @@ impl Output {
             if let (Some(keys), Ok(Security { anonymous, .. })) = (keys, Security::deserialize(&raw["security"])) {
                 lines += &format!("keys      {keys}; without a name: {}\n", name(&anonymous));
             }
+            for line in backups {
+                lines += &format!("backups   {}\n", self.escaped(line));
+            }
             if let Some(waiting) = &state.waiting_for {
-                lines += &format!("waits for {waiting}\n");
+                lines += &format!("waits for {}\n", self.escaped(waiting));
             }
             if let Some(why) = &state.storage_full {
                 lines += &format!("full      writes that need space are refused: {why}\n");
@@ -312,8 +339,8 @@ impl Output {
         });
     }
 
-    pub(super) fn backup(&self, raw: &BackupAnswer) {
-        self.print(raw, || backup_text(raw));
+    pub(super) fn backup_taken(&self, raw: &BackupAnswer) {
+        self.print_receipt(raw, || backup_text(raw));
     }
 
     pub(super) fn report(&self, report: &Report) {

@@ -1,5 +1,7 @@
 //! `balsa status`: queries all nodes concurrently, and prints a health summary followed by the details.
 
+mod backups;
+
 use super::args::{Format, StatusArgs};
 use super::error::CliError;
 use super::one_cluster;
@@ -8,12 +10,14 @@ use crate::Client;
 use crate::client::NodeStatus;
 use crate::error::Cause;
 use crate::transport::{BufferedResponse, Retry, parse, plain};
+use backups::Backups;
 use balsa_wire::access::Security;
 use balsa_wire::address;
 use balsa_wire::cluster::{Member, Phase, Role};
 use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, judge};
 use reqwest::Method;
 use serde::Deserialize as _;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -33,6 +37,7 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
     loop {
         let round = query_all(client, output.format()).await;
         let mut keys: Keys = round.answers.iter().filter_map(keys_of).collect();
+        let mut backups: Backups = round.answers.iter().filter_map(backups::of).collect();
         let report = match best(round.answers) {
             Some(report) => report,
             None if args.watch => {
@@ -48,7 +53,9 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         let (verdict, findings) = verdict(&report);
         print_verdict(output, &report, &verdict, &findings);
         keys.extend(keys_of(&report));
-        let is_open = output.status(&report, describe_keys(&report.state.members, &keys));
+        backups.extend(backups::of(&report));
+        let keys = describe_keys(&report.state.members, &keys);
+        let is_open = output.status(&report, keys, &backups::describe(&backups));
         for (address, why) in &round.silent {
             output.note(&format!("{address} does not answer: {why}"));
         }
@@ -64,7 +71,13 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         }
         return match report.state.leader {
             Some(_) if args.check && verdict.tone != Tone::Good => Err(CliError::Failed(verdict.title)),
+            Some(_) if args.check && backups::are_overdue(&backups) => {
+                Err(CliError::Failed("scheduled backups are overdue".to_owned()))
+            }
             Some(_) => Ok(()),
+            None if matches!(report.state.phase, Phase::Founding | Phase::Joining) => {
+                Err(CliError::Failed("there is no leader: this node is not in a cluster yet".to_owned()))
+            }
             None if report.state.phase == Phase::Removed => Err(CliError::Failed(REMOVED.to_owned())),
             None => Err(CliError::Failed(
                 "there is no leader: a majority of the voters must be running and able to reach each other"
@@ -99,8 +112,8 @@ struct Poll {
 /// Queries the configured endpoints and the members that they list.
 ///
 /// Always waits for the configured endpoints. Waits for other members only until the leader has responded, because
-/// their addresses may be unreachable from this machine. The exception is text output for a cluster with cluster keys,
-/// which needs every member's response.
+/// their addresses may be unreachable from this machine. The exception is text output for a cluster with cluster keys
+/// or scheduled backups, which needs every member's response.
 async fn query_all(client: &Client, format: Format) -> Poll {
     let (transport, limit) = (client.transport(), STATUS_TIMEOUT.min(client.timeout()));
     let given = transport.given();
@@ -140,7 +153,9 @@ async fn query_all(client: &Client, format: Format) -> Poll {
             Err(_) => {}
         }
         let needs_all = format == Format::Text
-            && round.answers.iter().filter_map(keys_of).any(|(_, keys)| !keys.is_empty());
+            && round.answers.iter().any(|report| {
+                keys_of(report).is_some_and(|(_, keys)| !keys.is_empty()) || backups::of(report).is_some()
+            });
         if given_left == 0
             && !needs_all
             && round.answers.iter().any(|report| report.state.role == Role::Leader)
@@ -152,11 +167,17 @@ async fn query_all(client: &Client, format: Format) -> Poll {
 }
 
 /// Picks the most authoritative status: from a running member that knows a leader, with the highest term, preferably
-/// from the leader itself.
+/// from the leader itself. Ties go to the lowest slot, because only that node knows why the restore at bootstrap fails.
 fn best(answers: Vec<NodeStatus>) -> Option<NodeStatus> {
     answers.into_iter().max_by_key(|NodeStatus { state, .. }| {
         let is_member = state.phase == Phase::Running;
-        (is_member && state.leader.is_some(), is_member, state.term, state.role == Role::Leader)
+        (
+            is_member && state.leader.is_some(),
+            is_member,
+            state.term,
+            state.role == Role::Leader,
+            Reverse(state.slot),
+        )
     })
 }
 
@@ -202,7 +223,7 @@ fn verdict(NodeStatus { state, raw }: &NodeStatus) -> (Verdict, Vec<Finding>) {
 }
 
 /// Prints the health verdict and the suggested repairs. On a terminal they precede the table. In a pipe, standard
-/// output keeps its stable format, and only an unhealthy verdict is printed, to standard error.
+/// output keeps its stable format, and the verdict goes to standard error if it is unhealthy or has findings.
 fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findings: &[Finding]) {
     let mut lines = vec![format!("{} {}", verdict.title, verdict.text)];
     for finding in findings {
@@ -211,14 +232,14 @@ fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findin
             lines.extend([format!("  {}. {}", at + 1, step.text), format!("     {}", step.run)]);
         }
     }
-    let is_first = report.state.store.revision == 0 && verdict.tone == Tone::Good;
+    let is_first = report.state.store.revision == 0 && verdict.tone == Tone::Good && findings.is_empty();
     if is_first {
         lines.push("It is ready for its first key: balsa put hello world".to_owned());
     }
     let said = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
     if output.is_terminal() {
         output.line(&format!("{said}\n"));
-    } else if verdict.tone != Tone::Good {
+    } else if verdict.tone != Tone::Good || !findings.is_empty() {
         output.note(&said);
     }
 }
@@ -282,5 +303,15 @@ mod tests {
             assert_eq!(best(answers).unwrap().state.node.as_deref(), Some(expected));
         }
         assert!(best(Vec::new()).is_none());
+    }
+
+    #[test]
+    fn the_lowest_slot_speaks_for_a_cluster_that_has_not_started() {
+        let waiting = |slot| {
+            let mut report = report("node", "founding", "follower", 0, None);
+            report.state.slot = slot;
+            report
+        };
+        assert_eq!(best([1, 0, 2].map(waiting).into()).unwrap().state.slot, 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Platform-specific system calls for thread scheduling, direct I/O, clocks and process limits.
+//! Platform-specific system calls for thread scheduling, direct I/O, clocks, signals and process limits.
 //!
 //! `linux.rs` uses Linux system calls, and `portable.rs` is a fallback for other Unix systems that affects only
 //! performance. Durability never depends on this crate: it relies on std's `sync_all` and `sync_data`, which use
@@ -13,7 +13,7 @@ mod os;
 
 use os::times_blocked;
 pub use os::{disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::time::Duration;
@@ -69,16 +69,34 @@ pub fn raise_open_files_limit() -> Option<u64> {
 }
 
 /// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
-#[allow(unsafe_code, reason = "sigaction(2) has no safe wrapper")]
 pub fn ignores_hangups() -> bool {
+    ignores(Signal::HUP)
+}
+
+/// Returns whether this process ignores `signal`.
+#[allow(unsafe_code, reason = "sigaction(2) has no safe wrapper")]
+pub fn ignores(signal: Signal) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: when given no new signal action, `sigaction` only fills in `action`, for which all zeros is a valid
     // value.
     let action = unsafe {
-        libc::sigaction(libc::SIGHUP, std::ptr::null(), action.as_mut_ptr());
+        libc::sigaction(signal.as_raw(), std::ptr::null(), action.as_mut_ptr());
         action.assume_init()
     };
     action.sa_sigaction == libc::SIG_IGN
+}
+
+/// Terminates this process as if it had no handler for `signal`. A shell stops its script on Ctrl-C only if the running
+/// command was killed by the signal.
+#[allow(unsafe_code, reason = "signal(2) has no safe wrapper")]
+pub fn die_of(signal: Signal) -> ! {
+    // SAFETY: the default action runs no code in this process.
+    unsafe {
+        libc::signal(signal.as_raw(), libc::SIG_DFL);
+        libc::raise(signal.as_raw());
+    }
+    // PID 1 of a container survives the signal, and exits with the code that a shell would report.
+    std::process::exit(128 + signal.as_raw())
 }
 
 #[cfg(test)]

@@ -1,13 +1,18 @@
 //! Backs up a real cluster while it is being written to, and restores the backup.
 
-use balsa_tests::backup;
 use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome, ensure};
 use balsa_tests::http::{Connection, Request};
+use balsa_tests::{backup, binary, process};
 use balsa_wire::kv::{Item, PutAnswer};
+use rustix::process::Signal;
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::process::{Child, Command};
 
 const LEAP: u64 = 1_000_000_000_000;
 const WRITERS: u64 = 6;
@@ -149,30 +154,94 @@ async fn an_idle_backup_matches_every_node_and_a_corrupt_one_is_rejected() -> Ou
 }
 
 /// A rate limit that keeps a backup in progress for as long as the test needs.
-const SLOW: [&str; 2] = ["--backup-bytes-per-second", "65536"];
+const SLOW: [&str; 2] = ["--backup-bytes-per-second", "262144"];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_crash_leaves_no_partial_backup_file() -> Outcome<()> {
-    let mut cluster = Cluster::start(1, &SLOW).await?;
-    let body = format!("{{\"value\":\"{}\"}}", "x".repeat(500_000));
-    for number in 0..6 {
+/// Starts a single node whose backup takes about 45 seconds.
+async fn slow_node() -> Outcome<Cluster> {
+    let cluster = Cluster::start(1, &SLOW).await?;
+    let body = format!("{{\"value\":\"{}\"}}", "x".repeat(150_000));
+    for number in 0..80 {
         cluster.request_ok(0, Request::put(&format!("/key-{number}"), &body)).await?;
     }
-    let folder = tempfile::tempdir().context("create a directory")?;
-    let file = folder.path().join("balsa.backup");
-    let (address, into) = (format!("http://{}", cluster.address(0)), file.clone());
-    let taking = tokio::spawn(async move { backup::run(&["--endpoints", &address], &into).await });
-    let partial = folder.path().join("balsa.backup.partial");
+    Ok(cluster)
+}
+
+/// Runs the shell commands in `setup` and then `balsa backup FILE`, and waits until part of the backup is on disk.
+async fn begin_backup(cluster: &Cluster, setup: &str, file: &Path) -> Outcome<Child> {
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("{setup} exec \"$0\" backup \"$1\"")]).arg(binary::cli()?).arg(file);
+    command.env("BALSA_ENDPOINTS", cluster.address(0)).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = command.kill_on_drop(true).spawn().context("run balsa backup")?;
+    let partial = file.with_added_extension("partial");
     eventually("a backup in progress", WAIT_TIMEOUT, async || {
         Ok(std::fs::metadata(&partial).is_ok_and(|found| found.len() > 0).then_some(()))
     })
     .await?;
-    cluster.kill(0)?;
-    let done = taking.await.context("take a backup")??;
-    assert_eq!(done.status.code(), Some(1));
-    assert!(!file.exists() && !partial.exists());
+    Ok(child)
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_crash_leaves_no_partial_backup_file() -> Outcome<()> {
+    let mut cluster = slow_node().await?;
+    let folder = tempfile::tempdir().context("create a directory")?;
+    let taking = begin_backup(&cluster, "", &folder.path().join("balsa.backup")).await?;
+    cluster.kill(0)?;
+    let done = taking.wait_with_output().await.context("take a backup")?;
+    assert_eq!(done.status.code(), Some(1));
+    assert_eq!(std::fs::read_dir(&folder).context("list the directory")?.count(), 0);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_to_a_file_starts_again_after_a_node_restart() -> Outcome<()> {
+    let mut cluster = slow_node().await?;
+    let folder = tempfile::tempdir().context("create a directory")?;
+    let file = folder.path().join("balsa.backup");
+    let taking = begin_backup(&cluster, "", &file).await?;
+    cluster.request_ok(0, Request::put("/later", "{\"value\":1}")).await?;
+    cluster.process(0).set_argument(SLOW[0], "83886080");
+    cluster.kill(0)?;
+    cluster.restart(0)?;
+    let done = taking.wait_with_output().await.context("take a backup")?;
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.success() && stderr.contains("starting the backup again"), "{stderr}");
+    assert_eq!(backup::verify(&file).await?.backup.keys, 81);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_signal_deletes_the_partial_file_and_keeps_the_previous_backup() -> Outcome<()> {
+    let cluster = slow_node().await?;
+    let folder = tempfile::tempdir().context("create a directory")?;
+    let file = folder.path().join("balsa.backup");
+    std::fs::write(&file, "previous").context("write a file")?;
+    // The signals that the test runner ignores, such as SIGHUP under `nohup`, cannot reach its children.
+    let stopping = [Signal::TERM, Signal::INT, Signal::HUP].into_iter().filter(|it| !is_ignored(*it));
+    let cases = stopping.map(|signal| ("", vec![signal]));
+    for (setup, signals) in cases.chain([("trap '' HUP INT;", vec![Signal::HUP, Signal::INT, Signal::TERM])])
+    {
+        let taking = begin_backup(&cluster, setup, &file).await?;
+        let overlapping = backup::take(cluster.address(0), &file).await.unwrap_err();
+        assert!(overlapping.0.contains("another process is writing"), "{overlapping}");
+        for signal in &signals {
+            process::signal(taking.id().unwrap(), *signal)?;
+        }
+        let done = taking.wait_with_output().await.context("take a backup")?;
+        assert_eq!(done.status.signal(), signals.last().map(|signal| signal.as_raw()), "{done:?}");
+        assert!(
+            String::from_utf8_lossy(&done.stderr).contains("the backup was interrupted by SIG"),
+            "{done:?}"
+        );
+        assert_eq!(std::fs::read_dir(&folder).context("list the directory")?.count(), 1);
+        assert_eq!(std::fs::read_to_string(&file).context("read the file")?, "previous");
+    }
+    Ok(())
+}
+
+/// Returns whether child processes inherit `signal` as ignored.
+fn is_ignored(signal: Signal) -> bool {
+    let script = format!("kill -{} $$", signal.as_raw());
+    std::process::Command::new("sh").args(["-c", &script]).status().unwrap().success()
 }
 
 #[tokio::test(flavor = "multi_thread")]

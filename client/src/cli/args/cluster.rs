@@ -1,22 +1,44 @@
 //! Arguments of the cluster administration commands: `backup`, `status` and `members`.
 
 use clap::{Args as ClapArgs, Subcommand};
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Arguments of `balsa backup`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct BackupArgs {
-    /// Backup file to write, or to read with --verify; `-` for standard output or input
+    /// Backup file to write, or to read with --verify; `-` for standard output or input. With --list or --verify, also the
+    /// destination of scheduled backups: s3://BUCKET/PREFIX/ or a directory
     pub file: PathBuf,
-    /// Verify an existing backup file and print a summary, instead of taking a backup
+    /// Verify an existing backup and print a summary, instead of taking a backup. Of a destination, verify the newest backup
     #[arg(long)]
     pub verify: bool,
+    /// List the scheduled backups in a destination, newest first
+    #[arg(long, conflicts_with_all = ["verify", "at", "quiet"])]
+    pub list: bool,
+    /// Verify the newest backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
+    #[arg(long, value_name = "TIME", requires = "verify", value_parser = balsa_backup::time::parse)]
+    pub at: Option<u64>,
+    /// File with the keys that decrypt a scheduled backup for --verify [default: $BALSA_BACKUP_KEY]
+    // clap does not read the variable, because the flag is an error when taking a backup, but the variable is not.
+    #[arg(long, value_name = "FILE")]
+    pub backup_key: Option<OsString>,
+    /// Print only warnings and errors
+    #[arg(short, long)]
+    pub quiet: bool,
+}
+
+impl BackupArgs {
+    /// Returns whether the command takes a new backup, instead of reading existing ones.
+    pub(in crate::cli) fn takes_backup(&self) -> bool {
+        !self.verify && !self.list
+    }
 }
 
 /// Arguments of `balsa status`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct StatusArgs {
-    /// Exit with code 1 unless the cluster is fully healthy
+    /// Exit with code 1 unless the cluster is fully healthy, or if scheduled backups are overdue
     #[arg(long)]
     pub check: bool,
     /// Refresh the status every second until interrupted

@@ -91,7 +91,7 @@ impl Command {
     /// exempt, because it reports such a mismatch itself.
     pub(super) fn needs_one_cluster(&self) -> bool {
         match self {
-            Command::Backup(args) => !args.verify,
+            Command::Backup(args) => args.takes_backup(),
             Command::Clear { yes } => *yes,
             Command::FailoverTest(args) => !args.processes,
             Command::Status(_)
@@ -291,20 +291,29 @@ changes. Without a command it leads until it is interrupted. If the leadership i
         #[arg(long)]
         yes: bool,
     },
-    /// Save a consistent snapshot of the cluster's data to a file, without interrupting service
+    /// Save a consistent snapshot of the cluster's data to a file, or verify or list existing backups
     #[command(after_help = "\
 Examples:
   balsa backup balsa.backup                    to a file, which appears only when it is complete
-  balsa backup - | gzip > balsa.backup.gz      to standard output
+  balsa backup --quiet balsa.backup            for cron: no output unless something is wrong
+  balsa backup - | gzip > balsa.backup.gz      to standard output; use `set -o pipefail` to see a failure
   balsa backup --verify balsa.backup           verify a whole file offline
+  balsa backup --list s3://bucket/orders/      list the scheduled backups
+  balsa backup --verify s3://bucket/orders/    download and verify the newest one
 
 A backup is a consistent snapshot from any node, at least as recent as the command. It contains keys with their
-revisions, leases, sessions and recorded responses, and is verified as it arrives.
+revisions, leases, sessions and recorded responses, and is verified as it arrives. It does not interrupt service.
 To start a new cluster from it:
 
   balsa restore balsa.backup --data DIR
 
-Exit code 1 means that the backup is incomplete; with --verify, that the file is damaged, truncated or not a backup.")]
+The nodes take scheduled backups themselves; see `balsa-node serve --backup-to`. --list and --verify contact no node. For
+S3, they read AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. In a pipe, --list prints these
+fields, separated by tabs: time, age in seconds, bytes, revision, cluster, `encrypted` or `plain`, `verified` or
+`unverified`, and name.
+
+Exit code 1 means that the backup is incomplete; with --verify, that it is damaged, truncated, not a backup or encrypted
+with another key, or that the destination has no backup or cannot be read.")]
     Backup(BackupArgs),
     /// Create a new single-node cluster from a backup or an etcd snapshot, in an empty data directory on this machine
     #[command(
@@ -312,13 +321,16 @@ Exit code 1 means that the backup is incomplete; with --verify, that the file is
 Runs `balsa-node restore`; `balsa restore --help` lists its flags. The `balsa-node` binary must be in the same directory
 as `balsa` or on the PATH.
 
-  balsa restore balsa.backup --data DIR          verify the backup and show the plan (dry run)
-  balsa restore balsa.backup --data DIR --yes    restore the backup
-  balsa restore etcd.db --data DIR --yes         import the file of `etcdctl snapshot save`",
+  balsa restore balsa.backup --data DIR           verify the backup and show the plan (dry run)
+  balsa restore balsa.backup --data DIR --yes     restore the backup
+  balsa restore etcd.db --data DIR --yes          import the file of `etcdctl snapshot save`
+  balsa restore s3://bucket/orders/ --data DIR    use the newest scheduled backup; a directory works too
+
+--at TIME chooses an older scheduled backup, and --backup-key FILE decrypts an encrypted one.",
         disable_help_flag = true
     )]
     Restore {
-        /// The backup file, `--data DIR`, `--yes`, and any other arguments of `balsa-node restore`
+        /// The backup file or destination, `--data DIR`, `--yes`, and any other arguments of `balsa-node restore`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         arguments: Vec<OsString>,
     },

@@ -37,6 +37,28 @@ serve() {
   wait $node
 }
 
+# Repeats a command until it succeeds, for at most 30 seconds.
+eventually() {
+  local end=$((SECONDS + 30))
+  until "$@" >/dev/null 2>&1; do
+    ((SECONDS < end)) || { echo "this never succeeded: $*"; return 1; }
+    sleep 0.1
+  done
+}
+
+# Starts a single node with these flags in the background, and points `balsa` at it until the end of the command.
+start_node() {
+  rm -rf single
+  balsa-node serve --data single --listen 127.0.0.1:4000 --peer-listen 127.0.0.1:4300 --initial-peers 0=127.0.0.1:4300 \
+    --founding-wait-ms 0 "$@" >single.log 2>&1 </dev/null &
+  # shellcheck disable=SC2064
+  trap "kill $!; wait" EXIT
+  BALSA_ENDPOINTS=http://127.0.0.1:4000
+}
+
+# Waits until the output of `balsa status` matches a pattern.
+status_shows() { eventually sh -c 'balsa --timeout 1s status 2>&1 | grep -q "$0"' "$1"; }
+
 # What a person sees in a terminal, without colours.
 term() { script -qec "$(printf '%q ' "$@")" /dev/null </dev/null | tr -d '\r' | sed 's/\x1b\[[0-9;]*[A-Za-z]//g'; }
 
