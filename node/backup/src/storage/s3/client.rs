@@ -25,6 +25,18 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(100), Duration::from_
 const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 /// The maximum number of characters to quote from an error response.
 const QUOTED_CHARS_MAX: usize = 200;
+/// The names of the common errors of `rustls`, each with an explanation for the operator.
+const TLS_FAILURES: [(&str, &str); 3] = [
+    (
+        "UnknownIssuer",
+        "its certificate is from an unknown CA; set AWS_CA_BUNDLE to the certificate of that CA",
+    ),
+    (
+        "CaUsedAsEndEntity",
+        "it presents a CA certificate; give it a server certificate (CA:FALSE), and set AWS_CA_BUNDLE to that of the issuer",
+    ),
+    ("InvalidContentType", "it does not use TLS; for plain HTTP, start AWS_ENDPOINT_URL with http://"),
+];
 
 /// A signed request.
 pub(super) struct Request {
@@ -162,14 +174,11 @@ impl Client {
 
     fn unreachable(&self, error: &(dyn std::error::Error + 'static)) -> Error {
         let cause = cause(error);
-        let advice = if cause.contains("UnknownIssuer") {
-            "; set AWS_CA_BUNDLE to the certificate of its CA"
-        } else {
-            ""
-        };
+        let cause =
+            TLS_FAILURES.iter().find(|(name, _)| cause.contains(name)).map_or(&*cause, |(_, text)| text);
         Error::new(
             ErrorKind::Unreachable,
-            format!("cannot reach the S3 store at {}: {cause}{advice}", self.endpoint()),
+            format!("cannot reach the S3 store at {}: {cause}", self.endpoint()),
         )
     }
 
@@ -182,7 +191,16 @@ impl Client {
             ("NoSuchBucket", _) => {
                 (ErrorKind::NotFound, format!("the bucket {bucket} does not exist at {endpoint}; create it"))
             }
+            // The store has taken the listing of a bucket for the download of an object.
+            ("NoSuchKey", _) if request.verb == "list" => (
+                ErrorKind::Settings,
+                format!("cannot list {url}: AWS_ENDPOINT_URL must not include the name of the bucket"),
+            ),
             ("NoSuchKey", _) => (ErrorKind::NotFound, format!("{url} does not exist")),
+            ("InvalidAccessKeyId", _) if self.credentials.token().is_some() => (
+                ErrorKind::Credentials,
+                format!("the S3 store at {endpoint} rejects AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN"),
+            ),
             ("InvalidAccessKeyId", _) => (
                 ErrorKind::Credentials,
                 format!("the S3 store at {endpoint} does not know the key in AWS_ACCESS_KEY_ID"),

@@ -90,6 +90,7 @@ fn each_failure_is_one_sentence_without_credentials() {
     let echo = format!("{KEY_ID} may not\nGET /?X-Amz-Credential=x");
     for (response, kind, expected) in [
         (rejection(404, "NoSuchBucket", ""), ErrorKind::NotFound, "the bucket bucket does not exist"),
+        (rejection(404, "NoSuchKey", ""), ErrorKind::Settings, "must not include the name of the bucket"),
         (rejection(403, "SignatureDoesNotMatch", ""), ErrorKind::Credentials, "check AWS_SECRET_ACCESS_KEY"),
         (rejection(403, "InvalidAccessKeyId", KEY_ID), ErrorKind::Credentials, "AWS_ACCESS_KEY_ID"),
         (rejection(403, "AccessDenied", &echo), ErrorKind::Credentials, "AccessDenied (*** may not GET"),
