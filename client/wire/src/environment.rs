@@ -89,8 +89,8 @@ const KNOWN: [&str; 72] = [
 /// child processes, then those that the test suite uses. An entry that ends in `_` matches every name that starts with
 /// the entry.
 const OTHERS: &str = "LEADER_ LOCK_TOKEN \
-    BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
-    PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_";
+    AGE BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
+    PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_ WEED";
 
 /// Setting names that are common in other servers, each with Balsa's equivalent.
 const FOREIGN_NAMES: [(&str, &str); 3] =

@@ -3,9 +3,9 @@
 
 use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
-    backup, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs, etcd_bench,
-    etcd_partition, etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy, k8s_failover,
-    k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade,
+    backup, backup_objects, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs,
+    etcd_bench, etcd_partition, etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy,
+    k8s_failover, k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade,
     kubernetes_load, leases, locks, many_keys, membership, nemesis, openapi, overload, released, security,
     seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
 };
@@ -216,6 +216,9 @@ enum Test {
         #[arg(long, default_value_t = 3)]
         rounds: usize,
     },
+    /// Checks scheduled backups against a real SeaweedFS: their schedule and memory under load, restores, encryption,
+    /// retention, and failures of nodes and of the store. Needs 8 GB of disk. Quick: less data and a shorter load.
+    BackupObjects(backup_objects::Options),
     /// Measures watch latency and the cost of many watchers. Quick: shorter, and no latency limit for a single watcher.
     Watch {
         /// The number of watchers on one node [default: 10000, quick: 2000]
@@ -384,6 +387,7 @@ fn main() -> ExitCode {
             let options = backup::Options { keys, rounds, span };
             conclude("backup", run(backup::run(&options)))
         }
+        Test::BackupObjects(options) => conclude("backup-objects", run(backup_objects::run(&options, quick))),
         Test::K8sChart => conclude("k8s-chart", run(k8s_chart::run())),
         Test::K8sAccount => conclude("k8s-account", run(k8s_account::run())),
         Test::K8sDeploy => conclude("k8s-deploy", run(k8s_deploy::run())),
