@@ -193,6 +193,8 @@ pub struct SnapshotSink {
     /// Rows that have arrived but were not yet passed to the row store.
     pending: Vec<(Bytes, Bytes)>,
     pending_bytes: usize,
+    /// The size at which the pending rows are passed on.
+    batch_bytes: usize,
     meta: Option<Bytes>,
     /// The caller name of each access token received so far in the snapshot.
     token_owners: Vec<String>,
@@ -209,6 +211,7 @@ impl SnapshotSink {
             totals: Totals::default(),
             pending: Vec::new(),
             pending_bytes: 0,
+            batch_bytes: STAGE_BYTES,
             meta: None,
             token_owners: Vec::new(),
             drops_tokens: false,
@@ -228,7 +231,7 @@ impl SnapshotSink {
 
     /// Creates a receiver that verifies a snapshot's chunks, but discards their rows.
     pub fn checking() -> Self {
-        Self::new(Box::new(Discarded))
+        Self { batch_bytes: 0, ..Self::new(Box::new(Discarded)) }
     }
 
     /// Returns the sequence number of the snapshot chunk that the receiver expects next, from 0.
@@ -272,7 +275,7 @@ impl SnapshotSink {
                     self.pending_bytes += key.len() + value.len();
                     self.pending.push((key, value));
                 }
-                if self.pending_bytes >= STAGE_BYTES {
+                if self.pending_bytes >= self.batch_bytes {
                     self.stage_pending()?;
                 }
             }
