@@ -11,7 +11,7 @@ mod tests;
 use super::{Capacity, MapError, Storage, Upload};
 use crate::catalog::Entry;
 use crate::{Error, ErrorKind, location};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use client::{Client, Request};
 use environment::Variables;
 use reqwest::header::ETAG;
@@ -119,7 +119,7 @@ impl Storage for Prefix {
             key,
             id,
             part_bytes,
-            part: Vec::new(),
+            part: BytesMut::new(),
             etags: Vec::new(),
         }))
     }
@@ -154,8 +154,8 @@ struct MultipartUpload<'a> {
     key: String,
     id: String,
     part_bytes: usize,
-    /// The data of the next part.
-    part: Vec<u8>,
+    /// The data of the next part. Its allocation is reused once the previous part has been sent.
+    part: BytesMut,
     /// The entity tag of each uploaded part.
     etags: Vec<String>,
 }
@@ -166,8 +166,8 @@ impl MultipartUpload<'_> {
         // The store rejects a part number above its limit.
         let number = u16::try_from(self.etags.len() + 1).unwrap_or(u16::MAX);
         let action = client.bucket().upload_part(client.credentials(), &self.key, number, &self.id);
-        let response = client
-            .send(&Request::new("write to", prefix, &action).body(std::mem::take(&mut self.part).into()))?;
+        let response =
+            client.send(&Request::new("write to", prefix, &action).body(self.part.split().freeze()))?;
         let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
         self.etags.push(etag.ok_or_else(|| client.invalid_response())?.to_owned());
         Ok(())
@@ -181,7 +181,7 @@ impl Write for MultipartUpload<'_> {
         }
         let free_bytes = self.part_bytes - self.part.len();
         let taken = bytes.len().min(free_bytes);
-        self.part.reserve_exact(free_bytes);
+        self.part.reserve(free_bytes);
         self.part.extend_from_slice(&bytes[..taken]);
         Ok(taken)
     }
