@@ -250,3 +250,116 @@ tests:
               summary: Members of j hold different states at the same index
               description: This must never happen. Before you do anything else, find out which members agree.
               runbook: docs/runbook.md#balsadigestmismatch
+
+  - name: backups stop for a while
+    interval: 1m
+    input_series:
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="a"}', values: 600x70}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="a"}', values: 60x10 660x44 3300x14}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="a"}', values: 0x70}
+    alert_rule_test:
+      - {eval_time: 40m, alertname: BalsaBackupOld}
+      - {eval_time: 45m, alertname: BalsaBackupOld}
+      - eval_time: 47m
+        alertname: BalsaBackupOld
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, severity: warning}
+            exp_annotations:
+              summary: j has had no backup for 36m 0s
+              description: Three intervals have passed without a verified backup. The status and the metric balsa_backup_error give the cause.
+              runbook: docs/runbook.md#balsabackupold
+      - {eval_time: 57m, alertname: BalsaBackupOld}
+
+  - name: there never was a backup, and a rolling restart does not hide that
+    interval: 1m
+    input_series:
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="a"}', values: 600x19 stale 600x20}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="a"}', values: 0x19 stale 0x20}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="a"}', values: 0x19 stale 1260x20}
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="b"}', values: 600x24 stale 600x15}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="b"}', values: 0x24 stale 0x15}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="b"}', values: 0x24 stale 1560x15}
+    alert_rule_test:
+      - {eval_time: 34m, alertname: BalsaBackupOld}
+      - eval_time: 36m
+        alertname: BalsaBackupOld
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, severity: warning}
+            exp_annotations:
+              summary: j has had no backup for 36m 0s
+              description: Three intervals have passed without a verified backup. The status and the metric balsa_backup_error give the cause.
+              runbook: docs/runbook.md#balsabackupold
+
+  - name: a single node restarts while the destination is down, and forgets the newest backup
+    interval: 1m
+    input_series:
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="a"}', values: 600x39 stale _ 0 600x10}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="a"}', values: 60x39 stale _ 0 0x10}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="a"}', values: 0x39 stale _ 2520x11}
+    alert_rule_test:
+      - eval_time: 41m
+        alertname: BalsaBackupOld
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, severity: warning}
+            exp_annotations:
+              summary: j has had no backup for 40m 0s
+              description: Three intervals have passed without a verified backup. The status and the metric balsa_backup_error give the cause.
+              runbook: docs/runbook.md#balsabackupold
+      - eval_time: 50m
+        alertname: BalsaBackupOld
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, severity: warning}
+            exp_annotations:
+              summary: j has had no backup for 49m 0s
+              description: Three intervals have passed without a verified backup. The status and the metric balsa_backup_error give the cause.
+              runbook: docs/runbook.md#balsabackupold
+
+  - name: a rolling restart of a cluster with recent backups is silent
+    interval: 1m
+    input_series:
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="a"}', values: 3600x239 stale 3600x20}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="a"}', values: 60x59 3600x59 7200x59 10800x59 stale 0x20}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="a"}', values: 0x239 stale 14460x20}
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="b"}', values: 3600x241 stale 3600x18}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="b"}', values: 60x59 3600x59 7200x59 10800x61 stale 0x18}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="b"}', values: 0x241 stale 14580x18}
+    alert_rule_test:
+      - {eval_time: 242m, alertname: BalsaBackupOld}
+      - {eval_time: 250m, alertname: BalsaBackupOld}
+      - {eval_time: 260m, alertname: BalsaBackupOld}
+
+  - name: enabling backups in an old cluster starts the three intervals
+    interval: 1m
+    input_series:
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="a"}', values: 0x59 600x45}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="a"}', values: 0x105}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="a"}', values: 0x59 3600x45}
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="b"}', values: 0x69 600x35}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="b"}', values: 0x105}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="b"}', values: 0x69 4200x35}
+    alert_rule_test:
+      - {eval_time: 59m, alertname: BalsaBackupOld}
+      - {eval_time: 69m, alertname: BalsaBackupOld}
+      - {eval_time: 94m, alertname: BalsaBackupOld}
+      - eval_time: 96m
+        alertname: BalsaBackupOld
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, severity: warning}
+            exp_annotations:
+              summary: j has had no backup for 36m 0s
+              description: Three intervals have passed without a verified backup. The status and the metric balsa_backup_error give the cause.
+              runbook: docs/runbook.md#balsabackupold
+
+  - name: disabling backups is silent
+    interval: 1m
+    input_series:
+      - {series: 'balsa_backup_interval_seconds{namespace="n", job="j", instance="a"}', values: 60x9 0x30}
+      - {series: 'balsa_backup_newest_timestamp_seconds{namespace="n", job="j", instance="a"}', values: 1+60x9 0x30}
+      - {series: 'balsa_start_time_seconds{namespace="n", job="j", instance="a"}', values: 0x9 600x30}
+    alert_rule_test:
+      - {eval_time: 13m, alertname: BalsaBackupOld}
+      - {eval_time: 14m, alertname: BalsaBackupOld}
+      - {eval_time: 15m, alertname: BalsaBackupOld}
+      - {eval_time: 16m, alertname: BalsaBackupOld}
+      - {eval_time: 20m, alertname: BalsaBackupOld}
+      - {eval_time: 40m, alertname: BalsaBackupOld}

@@ -108,6 +108,28 @@ groups:
           summary: "{{ $labels.instance }} has a certificate that ends within 14 days"
           description: After that, it shows one that the cluster key has signed, which clients may not trust.
           runbook: docs/runbook.md#balsacertificateends
+      # The time of the newest backup or, before the first one, the time at which backups were enabled. The rule falls back to its own
+      # last value, because a node that restarts while the destination is down knows neither time.
+      - record: job:balsa_backup_awaited_since_seconds:max
+        expr: |-
+          (
+            max by (namespace, job) (balsa_backup_newest_timestamp_seconds > 0)
+            or max by (namespace, job) (last_over_time(job:balsa_backup_awaited_since_seconds:max[1h]))
+            or min by (namespace, job) (balsa_start_time_seconds and balsa_backup_interval_seconds > 0)
+          )
+          and max by (namespace, job) (max_over_time(balsa_backup_interval_seconds[5m])) > 0
+      # The range bridges the restart of a single node. `for` is as long, so that disabling backups does not fire the alert.
+      - alert: BalsaBackupOld
+        expr: |-
+          time() - job:balsa_backup_awaited_since_seconds:max
+          > 3 * max by (namespace, job) (max_over_time(balsa_backup_interval_seconds[5m]))
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has had no backup for {{ $value | humanizeDuration }}"
+          description: Three intervals have passed without a verified backup. The status and the metric balsa_backup_error give the cause.
+          runbook: docs/runbook.md#balsabackupold
       - alert: BalsaFrequentElections
         expr: max by (namespace, job) (increase(balsa_leader_changes_total[15m])) > 5
         for: 1m
