@@ -88,6 +88,35 @@ security:
   # -- Accept tokens over plain HTTP. Enable this only if a service mesh encrypts the traffic
   plainTokens: false
 
+backup:
+  # -- Destination of scheduled backups: `s3://BUCKET/PREFIX/`, or a directory in `/backups` with `backup.existingClaim`. Give each
+  # cluster its own prefix. If empty, no backups are taken
+  to: ""
+  # -- Interval between backups, such as `15m` or `24h`
+  interval: 1h
+  # -- Name of a Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and optionally `AWS_SESSION_TOKEN`,
+  # `AWS_ENDPOINT_URL` and `AWS_REGION`. A Pod reads it only when it starts
+  secret: ""
+  # -- URL of an S3-compatible store; overrides the one in `backup.secret`. If neither has one, Amazon S3 is used
+  endpoint: ""
+  # -- Region of the bucket; overrides the one in `backup.secret`. If neither has one, `us-east-1` is used
+  region: ""
+  # -- Name of a ConfigMap whose `ca.crt` holds the certificate of the store's private CA
+  caConfigMap: ""
+  # -- Name of a Secret whose `backup.key` holds the keys that encrypt backups, from `balsa-node new-backup-key`. Keep a copy
+  # outside Kubernetes. To rotate, add a new key at the top: the first key encrypts, and all keys decrypt
+  keySecret: ""
+  # -- Name of a `ReadWriteMany` PersistentVolumeClaim that every Pod mounts at `/backups`. No Pod starts without it
+  existingClaim: ""
+
+restore:
+  # -- Destination whose newest backup a new cluster starts with, or a single backup; read with the Secrets and the volume under
+  # `backup`. It has no effect on an existing cluster, so it can equal `backup.to` and stay set
+  from: ""
+  # -- Start an empty cluster if `restore.from` holds no backups, so that the same values work for the first installation. An
+  # unreachable store or a missing key never leads to an empty cluster
+  allowEmpty: false
+
 networkPolicy:
   # -- Create a NetworkPolicy that restricts the peer port to members, and the client port to `networkPolicy.clients`
   enabled: true

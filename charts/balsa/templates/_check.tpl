@@ -67,6 +67,8 @@ schema knows only which values there are, and of which kind. */}}
 {{- end -}}
 {{- end -}}
 
+{{- include "balsa.checkBackup" . -}}
+
 {{- $metrics := .Values.metrics -}}
 {{- $texts := dict "podAnnotations" .Values.podAnnotations "podLabels" .Values.podLabels "nodeSelector" .Values.nodeSelector "service.annotations" .Values.service.annotations "serviceAccount.annotations" .Values.serviceAccount.annotations "metrics.serviceMonitor.labels" $metrics.serviceMonitor.labels "metrics.prometheusRule.labels" $metrics.prometheusRule.labels "metrics.dashboard.labels" $metrics.dashboard.labels -}}
 {{- range $name, $table := $texts -}}

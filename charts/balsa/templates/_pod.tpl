@@ -5,6 +5,7 @@
 {{- $host := regexReplaceAll "^([0-9a-fA-F:]*:[0-9a-fA-F:]*)$" .Values.listenHost "[${1}]" }}
 {{- $tlsSecret := (.Values.security).tlsSecret }}
 {{- $clientCA := (.Values.security).clientCA }}
+{{- $backupVolumes := include "balsa.backupVolumes" . | trim }}
 serviceAccountName: {{ include "balsa.serviceAccount" . }}
 automountServiceAccountToken: true
 terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
@@ -82,6 +83,9 @@ containers:
         value: {{ . | quote }}
       {{- end }}
       {{- end }}
+      {{- with include "balsa.backupEnv" . | trim }}
+      {{- . | nindent 6 }}
+      {{- end }}
       {{- range $setting, $value := .Values.config }}
       {{- if not (kindIs "invalid" $value) }}
       - name: {{ include "balsa.variable" $setting }}
@@ -119,11 +123,20 @@ containers:
     volumeMounts:
       - name: data
         mountPath: /var/lib/balsa
-{{- if or $tlsSecret $clientCA }}
+      {{- if or $tlsSecret $clientCA }}
       - name: tls
         mountPath: /etc/balsa/tls
         readOnly: true
+      {{- end }}
+      {{- with include "balsa.backupMounts" . | trim }}
+      {{- . | nindent 6 }}
+      {{- end }}
+{{- if or $tlsSecret $clientCA $backupVolumes }}
 volumes:
+  {{- with $backupVolumes }}
+  {{- . | nindent 2 }}
+  {{- end }}
+  {{- if or $tlsSecret $clientCA }}
   - name: tls
     projected:
       sources:
@@ -137,6 +150,7 @@ volumes:
             name: {{ quote . }}
             items: [{key: ca.crt, path: ca.crt}]
         {{- end }}
+  {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}
 nodeSelector:

@@ -8,6 +8,10 @@ released image has that command, so an upgrade back to an older image is checked
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $spec := include "balsa.podSpec" . | fromYaml }}
 {{- $node := first $spec.containers }}
+{{- /* The check does not access the backup destination, so it gets neither its credentials nor any volume. */}}
+{{- $env := list }}
+{{- range $node.env }}{{ if not (hasPrefix "AWS_" .name) }}{{ $env = append $env . }}{{ end }}{{ end }}
+{{- $_ := set $node "env" $env }}
 {{- /* The upgrade itself may create the Secrets and ConfigMaps that variables refer to. */}}
 {{- range $node.env }}
 {{- with or (.valueFrom).secretKeyRef (.valueFrom).configMapKeyRef }}{{ $_ := set . "optional" true }}{{ end }}

@@ -424,7 +424,7 @@ spec:
         team: platform
       annotations:
         kubectl.kubernetes.io/default-container: balsa
-        balsa.kv/template-hash: "d54f4b83685cf4d9"
+        balsa.kv/template-hash: "b3d4ab957b9525da"
         example.com/note: "yes"
     spec:
       serviceAccountName: store
@@ -488,6 +488,38 @@ spec:
               value: /etc/balsa/tls
             - name: BALSA_ETCD_CLIENT_CA
               value: /etc/balsa/tls/ca.crt
+            - name: AWS_CA_BUNDLE
+              value: "/etc/balsa/configmaps/s3-ca/ca.crt"
+            - name: AWS_REGION
+              value: "eu-west-1"
+            - name: BALSA_BACKUP_INTERVAL_MS
+              value: "15m"
+            - name: BALSA_BACKUP_KEY
+              value: "/etc/balsa/secrets/backup-key/backup.key"
+            - name: BALSA_BACKUP_TO
+              value: "s3://backups/orders/"
+            - name: BALSA_RESTORE_ALLOW_EMPTY
+              value: "true"
+            - name: BALSA_RESTORE_FROM
+              value: "/backups/orders"
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom:
+                secretKeyRef: {name: "s3", key: AWS_ACCESS_KEY_ID, optional: true}
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef: {name: "s3", key: AWS_SECRET_ACCESS_KEY, optional: true}
+            - name: AWS_SESSION_TOKEN
+              valueFrom:
+                secretKeyRef: {name: "s3", key: AWS_SESSION_TOKEN, optional: true}
+            - name: AWS_ENDPOINT_URL
+              valueFrom:
+                secretKeyRef: {name: "s3", key: AWS_ENDPOINT_URL, optional: true}
+            - name: AWS_ENDPOINT_URL_S3
+              valueFrom:
+                secretKeyRef: {name: "s3", key: AWS_ENDPOINT_URL_S3, optional: true}
+            - name: AWS_ENDPOINT
+              valueFrom:
+                secretKeyRef: {name: "s3", key: AWS_ENDPOINT, optional: true}
             - name: BALSA_ELECTION_TIMEOUT_MS
               value: "1000"
             - name: BALSA_LOG_FORMAT
@@ -541,7 +573,28 @@ spec:
             - name: tls
               mountPath: /etc/balsa/tls
               readOnly: true
+            - name: backup-key
+              mountPath: /etc/balsa/secrets/backup-key
+              readOnly: true
+            - name: backup-ca
+              mountPath: /etc/balsa/configmaps/s3-ca
+              readOnly: true
+            - name: backups
+              mountPath: /backups
       volumes:
+        - name: backup-key
+          secret:
+            secretName: "backup-key"
+            items: [{key: backup.key, path: backup.key}]
+            optional: true
+        - name: backup-ca
+          configMap:
+            name: "s3-ca"
+            items: [{key: ca.crt, path: ca.crt}]
+            optional: true
+        - name: backups
+          persistentVolumeClaim:
+            claimName: "old-backups"
         - name: tls
           projected:
             sources:

@@ -31,3 +31,12 @@ metrics:
 security:
   tlsSecret: kv-tls
   clientCA: kv-clients
+backup:
+  to: s3://backups/orders/
+  interval: 15m
+  secret: s3
+  region: eu-west-1
+  caConfigMap: s3-ca
+  keySecret: backup-key
+  existingClaim: old-backups
+restore: {from: /backups/orders, allowEmpty: true}

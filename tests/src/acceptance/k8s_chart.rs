@@ -73,6 +73,27 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["config.peer-listen=0.0.0.0:1"], "config.peer-listen cannot be set"),
     (&["enabled=false"], "add `condition: balsa.enabled`"),
     (&["replicas=3"], "'replicas' not allowed"),
+    (&["backup.url=s3://bucket"], "'url' not allowed"),
+    (&["backup.to=s3://bucket"], "backup.to is an S3 URL, but backup.secret is empty"),
+    (&["restore.from=s3://bucket"], "restore.from is an S3 URL, but backup.secret is empty"),
+    (&["backup.to=s3:/bucket"], "backup.to must be s3://BUCKET/PREFIX/"),
+    (&["backup.to=bucket/orders"], "backup.to must be s3://BUCKET/PREFIX/"),
+    (&["backup.to=https://store.example/bucket"], "goes into backup.endpoint"),
+    (&["backup.to=s3://store:9000/bucket"], "goes into backup.endpoint"),
+    (&["backup.to=s3://id:pass/word@bucket"], "backup.to cannot contain credentials"),
+    (&["backup.to=/var/backups"], "the Pods have no volume for it"),
+    (&["backup.to=/backups2", "backup.existingClaim=nfs"], "is mounted at /backups"),
+    (&["backup.to=/backups/../etc", "backup.existingClaim=nfs"], "cannot contain `.` or `..`"),
+    (&["backup.interval=60"], "backup.interval is 60: write a whole number with the unit"),
+    (&["backup.interval=0"], "backup.interval is 0: write a whole number with the unit"),
+    (&["backup.interval=1d"], "such as 15m or 24h"),
+    (&["backup.interval=744h1s"], "it must be from 1s to 744h"),
+    (&["backup.keySecret=AGE-SECRET-KEY-1"], "backup.keySecret must be the name of a Secret"),
+    (&["backup.keySecret=balsa-key"], "the Secret with the cluster key"),
+    (&["backup.endpoint=https://id:password@store.example"], "backup.endpoint must have the form"),
+    (&["backup.endpoint=s3://bucket"], "backup.endpoint must have the form"),
+    (&["restore.allowEmpty=true"], "restore.from is empty"),
+    (&["config.backup-to=/backups"], "config.backup-to cannot be set: use backup.to"),
 ];
 
 /// The image digest that replaces the placeholder `DIGEST` in the test tables.
@@ -140,6 +161,15 @@ const TAKEN: &[(&[&str], &str)] = &[
     ),
     (OPENSHIFT, "  fsGroupChangePolicy: OnRootMismatch\n        runAsNonRoot: true\n        seccompProfile:"),
     (&["listenHost=::"], "value: \"[::]:3000\"\n"),
+    // Backup settings, also without the defaults, as after an upgrade with the values of a released chart.
+    (&["backup.to= S3://bucket ", "backup.secret=s3", "backup.interval=null"], "value: \"S3://bucket\"\n"),
+    (&["backup.to=s3://bucket", "extraEnv[0].name=AWS_ACCESS_KEY_ID"], "name: BALSA_BACKUP_TO\n"),
+    (
+        &["backup.to=file:///backups", "backup.existingClaim=nfs", "backup.interval=1h30m"],
+        "value: \"1h30m\"\n",
+    ),
+    (&["backup.endpoint=http://[fd00::1]:9000/"], "value: \"http://[fd00::1]:9000/\"\n"),
+    (&["backup=null", "restore=null"], "kind: StatefulSet\n"),
 ];
 
 /// Release names and the object names derived from them. Helm allows dots and up to 53 characters in a release name.
