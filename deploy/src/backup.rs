@@ -1,18 +1,20 @@
 //! The `backup` command, which saves a consistent snapshot of the cluster to a local file.
 //!
 //! The backup is streamed from a Pod through the API server and verified as it arrives. The file is created atomically,
-//! so it never holds a partial backup. The file name `-` means standard output.
+//! so it never holds a partial backup. The file name `-` means standard output. Progress is shown only on a
+//! terminal, so a successful run from cron that writes a file prints nothing to standard error.
 
 use crate::context::Context;
-use crate::node_call::Stream;
 use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
+use balsa_backup::Location;
 use balsa_client::{AtomicFile, is_stdout};
 use balsa_wire::backup::{BackupAnswer, Reader};
 use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The number of backup bytes to receive between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
@@ -34,32 +36,61 @@ pub fn plan(observed: &Observed) -> Outcome<u32> {
     Ok(follower.map_or(leader.slot, |member| member.slot))
 }
 
-/// Streams a backup from the node in the Pod with this ordinal into `file`.
-pub async fn execute(
-    context: &Context,
-    ordinal: u32,
-    file: &Path,
-    progress: &mut Progress,
-) -> Outcome<BackupAnswer> {
-    let failed = |error: io::Error| Failure(format!("{}: {error}", file.display()));
-    progress.say(&format!("requesting a backup from slot {ordinal}"));
-    let stream = context.open(ordinal, "v1/backup").await?;
-    if is_stdout(file) {
-        return receive(stream, file, &mut io::stdout().lock(), progress).await;
+/// Takes a backup into `file`, and prints a summary.
+pub async fn run(context: &Context, file: &Path) -> Outcome<()> {
+    if let Location::S3 { .. } = Location::from_argument(file)? {
+        return Err(Failure("`backup` writes a file; for backups to S3, set backup.to in the chart".into()));
     }
+    // The backup is complete even if nobody reads the summary, so an error from printing it is ignored.
+    if is_stdout(file) {
+        if io::stdout().is_terminal() {
+            return Err(Failure("a backup is binary: name a file, or redirect standard output".into()));
+        }
+        let answer = receive(context, "standard output", &mut io::stdout()).await?;
+        let _ = writeln!(io::stderr(), "{}: {}", file.display(), describe(&answer));
+    } else {
+        let answer = save(context, file).await?;
+        let _ = writeln!(io::stdout(), "{}: {}", file.display(), describe(&answer));
+    }
+    Ok(())
+}
+
+/// Describes a backup in one line.
+pub(crate) fn describe(BackupAnswer { backup, bytes }: &BackupAnswer) -> String {
+    format!("revision {}, {} keys, {bytes} bytes, cluster {}", backup.revision, backup.keys, backup.cluster)
+}
+
+/// Takes a backup into a file. After a failure, Ctrl-C or SIGTERM, no partial file is left.
+async fn save(context: &Context, file: &Path) -> Outcome<BackupAnswer> {
+    let name = file.display().to_string();
+    let failed = |error: io::Error| Failure(format!("{name}: {error}"));
+    // A write to a pipe can block, and the process could then not react to a signal that it catches.
+    let is_pipe = file.metadata().is_ok_and(|data| !data.is_file());
     let mut whole = AtomicFile::create_private(file).map_err(failed)?;
-    let answer = receive(stream, file, &mut whole, progress).await?;
+    let answer = tokio::select! {
+        biased;
+        Ok(()) = interrupted(), if !is_pipe => return Err(Failure(format!("interrupted; {name} was not written"))),
+        answer = receive(context, &name, &mut whole) => answer?,
+    };
     whole.finish().map_err(failed)?;
     Ok(answer)
 }
 
-async fn receive(
-    mut stream: Stream,
-    file: &Path,
-    into: &mut dyn Write,
-    progress: &mut Progress,
-) -> Outcome<BackupAnswer> {
-    let failed = |error: &dyn Display| Failure(format!("{}: {error}", file.display()));
+async fn interrupted() -> io::Result<()> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+/// Streams a backup from a member into `into`, which error messages call `name`.
+async fn receive(context: &Context, name: &str, into: &mut dyn Write) -> Outcome<BackupAnswer> {
+    let failed = |error: &dyn Display| Failure(format!("{name}: {error}"));
+    let mut progress = if io::stderr().is_terminal() { Progress::start() } else { Progress::quiet() };
+    let ordinal = plan(&context.observe().await?)?;
+    progress.say(&format!("requesting a backup from slot {ordinal}"));
+    let mut stream = context.open(ordinal, "v1/backup").await?;
     let (mut reader, mut header) = (Reader::default(), None);
     while let Some(bytes) = stream.next().await? {
         header = reader.check(&bytes).map_err(|error| failed(&error))?.or(header);

@@ -5,11 +5,9 @@ use crate::progress::Progress;
 use crate::restore::Source;
 use crate::status::{Severity, diagnose};
 use crate::{Failure, Outcome, backup, failover, recover, render, restore, scale, upgrade};
-use balsa_etcd_snapshot::{Authentication, Summary};
-use balsa_wire::backup::BackupAnswer;
 use balsa_wire::duration::parse_ms;
 use clap::{Parser, Subcommand};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Manage a Balsa cluster on Kubernetes
@@ -42,7 +40,7 @@ pub struct Args {
 pub enum Command {
     /// Print the Helm chart's manifests for `kubectl apply -f -`, without using Helm
     Render(render::Args),
-    /// Show members, replication lag, versions, volumes and problems. Exits with code 1 if a problem is critical
+    /// Show members, replication lag, versions, volumes, backups and problems. Exits with code 1 if a problem is critical
     Status {
         /// Print the report as JSON
         #[arg(long)]
@@ -86,21 +84,15 @@ pub enum Command {
     },
     /// Create a new cluster from a backup or an etcd snapshot. The installation must be scaled to zero and its volumes must be empty
     Restore {
-        /// Backup file written by `backup` or `balsa backup`, or snapshot written by `etcdctl snapshot save`
-        file: PathBuf,
+        /// The source of the restore.
+        #[command(flatten)]
+        source: restore::SourceArgs,
         /// Perform the restore. Without this flag, the command only verifies the backup and prints the plan
         #[arg(long)]
         yes: bool,
-        /// Number of replicas to start. Defaults to the chart's initialSize
-        #[arg(long)]
-        replicas: Option<u32>,
-        /// Do not restore the access tokens in the backup, which may have been revoked after it was taken
-        #[arg(long)]
-        without_tokens: bool,
-        /// For an etcd snapshot: whether the new cluster requires authentication. Must be given if etcd required it
-        /// [default: disabled]
-        #[arg(long, value_name = "MODE")]
-        auth: Option<Authentication>,
+        /// The options for the restored cluster.
+        #[command(flatten)]
+        options: restore::Options,
     },
     /// Rebuild a cluster that has permanently lost its quorum. Only prints the plan unless you pass --yes
     Recover {
@@ -164,28 +156,19 @@ pub async fn run(args: Args) -> Outcome<()> {
             let options = failover::Options { endpoints, kills, forced, per_second, timeout };
             failover::run(&context, &options).await
         }
-        Command::Backup { file } => {
-            let ordinal = backup::plan(&context.observe().await?)?;
-            let summary = backup::execute(&context, ordinal, &file, &mut Progress::start()).await?;
-            if balsa_client::is_stdout(&file) {
-                eprintln!("{}", describe_backup(&file, &summary));
-            } else {
-                println!("{}", describe_backup(&file, &summary));
-            }
-            Ok(())
-        }
-        Command::Restore { file, yes, replicas, without_tokens, auth } => {
-            let source = restore::check(&file, auth)?;
-            match &source {
-                Source::Backup(backup) => println!("{}", describe_backup(&file, backup)),
-                Source::Etcd(snapshot, _) => println!("{}", describe_snapshot(&file, snapshot)),
-            }
-            let plan = restore::plan(&context.observe().await?, &source, replicas, without_tokens)?;
+        Command::Backup { file } => backup::run(&context, &file).await,
+        Command::Restore { source, yes, options } => {
+            let mut progress = Progress::start();
+            let settings = context.observe().await?.set.map(|set| set.backups).unwrap_or_default();
+            let source = Source::verify(&context, &settings, &source, timeout, &mut progress).await?;
+            println!("{source}");
+            // The download may have taken long, so the plan needs a new snapshot.
+            let plan = restore::plan(&context.observe().await?, &source.contents, options)?;
             if !yes {
                 println!("{plan}");
                 return Ok(());
             }
-            restore::execute(&context, &plan, &file, timeout, &mut Progress::start()).await
+            restore::execute(&context, &plan, &source, timeout, &mut progress).await
         }
         Command::Recover { yes, replicas, give_up } => {
             let plan = recover::plan(&context.observe().await?, replicas, &give_up)?;
@@ -196,26 +179,6 @@ pub async fn run(args: Args) -> Outcome<()> {
             recover::execute(&context, &plan, timeout, &mut Progress::start()).await
         }
     }
-}
-
-fn describe_snapshot(file: &Path, snapshot: &Summary) -> String {
-    let Summary { version, revision, leases, checksum, .. } = snapshot;
-    format!(
-        "{}: snapshot of etcd {version}, revision {revision}, {leases} leases, {} bytes. Not imported: {}",
-        file.display(),
-        checksum.bytes,
-        snapshot.not_imported()
-    )
-}
-
-fn describe_backup(file: &Path, BackupAnswer { backup, bytes }: &BackupAnswer) -> String {
-    format!(
-        "{}: revision {}, {} keys, {bytes} bytes, cluster {}",
-        file.display(),
-        backup.revision,
-        backup.keys,
-        backup.cluster
-    )
 }
 
 async fn status(context: &Context, json: bool) -> Outcome<()> {

@@ -1,6 +1,8 @@
 //! Kubernetes API access: reads an installation into an [`Observed`] snapshot, and applies changes to its objects.
 //! Requests to the Balsa nodes are in `node_call.rs`.
 
+use crate::backup_settings::BackupSettings;
+use crate::node_call::NodeView;
 use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
 use crate::{Failure, Outcome};
 use balsa_wire::verdict::Diagnostics;
@@ -204,7 +206,9 @@ impl Context {
         while let Some(Ok((ordinal, view))) = requests.join_next().await {
             if let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) {
                 match view {
-                    Ok((view, diagnostics)) => (pod.view, pod.diagnostics) = (Some(view), diagnostics),
+                    Ok(NodeView { cluster, diagnostics, backups }) => {
+                        (pod.view, pod.diagnostics, pod.backups) = (Some(cluster), diagnostics, backups);
+                    }
                     Err(Failure(why)) => pod.request_error = Some(why),
                 }
             }
@@ -248,6 +252,7 @@ impl Context {
             node: spec.and_then(|spec| spec.node_name.clone()),
             view: None,
             diagnostics: Diagnostics::default(),
+            backups: None,
             request_error: None,
         })
     }
@@ -388,6 +393,7 @@ fn read_set(set: &StatefulSet) -> Set {
     let spec = set.spec.clone().unwrap_or_default();
     let status = set.status.clone().unwrap_or_default();
     let pod = spec.template.spec.unwrap_or_default();
+    let backups = BackupSettings::read(&pod);
     let container = pod.containers.into_iter().find(|container| container.name == CONTAINER);
     let rolling = spec.update_strategy.and_then(|strategy| strategy.rolling_update);
     let retention = spec.persistent_volume_claim_retention_policy.and_then(|policy| policy.when_scaled);
@@ -405,6 +411,7 @@ fn read_set(set: &StatefulSet) -> Set {
         initial_size: number_in(set, INITIAL_SIZE),
         deletes_volumes: retention.as_deref() == Some("Delete"),
         restricts_anonymous,
+        backups,
     }
 }
 

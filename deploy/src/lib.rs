@@ -14,6 +14,7 @@
 //! This crate never changes Raft membership, because the nodes reconcile it with their StatefulSet themselves. It also
 //! never deletes a volume, and never continues after a failed step.
 
+pub mod backup_settings;
 pub mod observed;
 pub mod status;
 
@@ -43,6 +44,12 @@ mod sample;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub String);
+
+impl From<balsa_backup::Error> for Failure {
+    fn from(error: balsa_backup::Error) -> Failure {
+        Failure(error.to_string())
+    }
+}
 
 /// The result of a command.
 pub type Outcome<T> = Result<T, Failure>;

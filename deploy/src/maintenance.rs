@@ -1,16 +1,19 @@
 //! Maintenance Pods, which run an offline `balsa-node` command such as `recover` or `restore` on the volume of a
 //! stopped node.
+//!
+//! Only a Pod that reads a backup destination gets the installation's S3 credentials, backup key and backup volume.
 
+use crate::backup_settings;
 use crate::context::{CONTAINER, Context};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use k8s_openapi::api::core::v1::{
-    Container, ContainerState, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
+    Container, ContainerState, EmptyDirVolumeSource, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
 };
 use kube::api::{AttachParams, AttachedProcess, DeleteParams, ObjectMeta};
 use std::fmt::Display;
+use std::fs::File;
 use std::io::Read;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
@@ -28,61 +31,82 @@ const API_OUTAGE_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The number of bytes to upload to the maintenance Pod between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
-/// Labels and annotations that disable sidecar injection by service meshes. A maintenance Pod needs no network.
+/// Labels and annotations that disable sidecar injection by service meshes. A sidecar would outlive the command.
 const NO_SIDECAR: [(&str, &str); 4] = [
     ("sidecar.istio.io/inject", "false"),
     ("linkerd.io/inject", "disabled"),
     ("kuma.io/sidecar-injection", "disabled"),
     ("consul.hashicorp.com/connect-inject", "false"),
 ];
+/// The name of the volume with the node's data directory, unless a claim's name says otherwise.
+const DATA_VOLUME: &str = "data";
 
 /// A temporary Pod that runs one `balsa-node` command on one member's volume.
 pub(crate) struct MaintenancePod<'a> {
     context: &'a Context,
     name: String,
     ordinal: u32,
-    claim: &'a str,
+    /// The claim of the member's volume, or `None` for an empty volume that is deleted with the Pod.
+    claim: Option<&'a str>,
+}
+
+/// The place from which a maintenance command reads a backup.
+#[derive(Clone, Copy)]
+pub(crate) enum Input<'a> {
+    /// Its standard input, to which this process streams `file`. Error messages call the file `name`.
+    Upload { file: &'a File, name: &'a str },
+    /// A backup destination, which it accesses with the installation's settings.
+    Destination,
 }
 
 impl<'a> MaintenancePod<'a> {
     /// Prepares a maintenance Pod for the volume claim `claim`. The Pod's name does not end in an ordinal, so it cannot
     /// collide with a Pod of the StatefulSet.
     pub(crate) fn new(context: &'a Context, ordinal: u32, claim: &'a str) -> MaintenancePod<'a> {
-        MaintenancePod { context, name: format!("{}-{ordinal}-recover", context.name), ordinal, claim }
+        let name = format!("{}-{ordinal}-recover", context.name);
+        MaintenancePod { context, name, ordinal, claim: Some(claim) }
+    }
+
+    /// Prepares a maintenance Pod for a dry run, which can run beside the members and other maintenance Pods.
+    pub(crate) fn without_volume(context: &'a Context) -> MaintenancePod<'a> {
+        MaintenancePod { context, name: format!("{}-verify", context.name), ordinal: 0, claim: None }
     }
 
     /// Runs a `balsa-node` command in the maintenance Pod to completion, and returns its report. The Pod is deleted
     /// afterwards, even if the command failed.
     pub(crate) async fn run(&self, arguments: &[&str], timeout: Duration) -> Outcome<String> {
-        self.start(arguments, timeout, false).await?;
+        self.start(arguments, timeout, None).await?;
         let ended = self.wait_for_end(timeout).await;
         self.remove(timeout).await?;
         outcome(&ended?)
     }
 
-    /// Runs a `balsa-node` command in the maintenance Pod with the file `input` streamed to its standard input, and
-    /// returns its report. The Pod is deleted afterwards.
+    /// Runs a `balsa-node` command that reads a backup from `input`, and returns its report. Once the Pod has started,
+    /// the command may take any time. The Pod is deleted afterwards.
     pub(crate) async fn run_on(
         &self,
         arguments: &[&str],
-        input: &Path,
+        input: Input<'_>,
         timeout: Duration,
         progress: &mut Progress,
     ) -> Outcome<String> {
-        self.start(arguments, timeout, true).await?;
+        self.start(arguments, timeout, Some(input)).await?;
         let ended = self.run_to_end(input, timeout, progress).await;
         self.remove(timeout).await?;
         outcome(&ended?)
     }
 
-    /// Streams `input` to the maintenance Pod and waits for the Pod's command to exit. If the command exits before it
+    /// Streams any upload to the maintenance Pod and waits for the Pod's command to exit. If the command exits before it
     /// has read all input, its report gives the reason.
-    async fn run_to_end(&self, input: &Path, timeout: Duration, progress: &mut Progress) -> Outcome<Pod> {
+    async fn run_to_end(&self, input: Input<'_>, timeout: Duration, progress: &mut Progress) -> Outcome<Pod> {
         let running = |phase: &str| matches!(phase, "Running" | "Succeeded" | "Failed");
         self.wait_until(Some(timeout), "start", running).await?;
+        let Input::Upload { file, name } = input else {
+            return self.wait_until(None, "finish", has_ended).await;
+        };
         let sent = tokio::select! {
             ended = self.wait_until(None, "finish", has_ended) => return ended,
-            sent = self.send(input, timeout, progress) => sent,
+            sent = self.send(file, name, timeout, progress) => sent,
         };
         match sent {
             Ok(_attached) => {
@@ -98,10 +122,14 @@ impl<'a> MaintenancePod<'a> {
         }
     }
 
-    async fn start(&self, arguments: &[&str], timeout: Duration, has_input: bool) -> Outcome<()> {
+    async fn start(&self, arguments: &[&str], timeout: Duration, input: Option<Input<'_>>) -> Outcome<()> {
         self.remove(timeout).await?; // An interrupted earlier run may have left its maintenance Pod behind.
         let set = self.context.set().await?;
-        let template = set.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
+        let mut template = set.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
+        if !matches!(input, Some(Input::Destination)) {
+            backup_settings::remove_access(&mut template);
+        }
+        let has_input = matches!(input, Some(Input::Upload { .. }));
         let mut pod = build_pod(&self.name, self.claim, self.member(), template, arguments)?;
         for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
             (container.stdin, container.stdin_once) = (Some(has_input), Some(has_input));
@@ -131,12 +159,12 @@ impl<'a> MaintenancePod<'a> {
 
     async fn send(
         &self,
-        input: &Path,
+        mut file: &File,
+        name: &str,
         timeout: Duration,
         progress: &mut Progress,
     ) -> Outcome<AttachedProcess> {
-        let send_error = |error: &dyn Display| Failure(format!("cannot send {}: {error}", input.display()));
-        let mut file = std::fs::File::open(input).map_err(|error| send_error(&error))?;
+        let send_error = |error: &dyn Display| Failure(format!("cannot send {name}: {error}"));
         let only_input = AttachParams::default()
             .container(CONTAINER)
             .stdin(true)
@@ -280,7 +308,7 @@ fn outcome(pod: &Pod) -> Outcome<String> {
 /// literal values.
 fn build_pod(
     name: &str,
-    claim: &str,
+    claim: Option<&str>,
     (member, ordinal): (String, u32),
     template: PodSpec,
     arguments: &[&str],
@@ -289,7 +317,6 @@ fn build_pod(
     let container = spec.containers.into_iter().find(|container| container.name == CONTAINER);
     let container =
         container.ok_or_else(|| Failure(format!("the StatefulSet has no container {CONTAINER}")))?;
-    let volume = claim.split_once('-').map_or(claim, |(volume, _)| volume).to_owned();
     let program = container.command.iter().flatten().chain(container.args.iter().flatten()).next().cloned();
     let program =
         program.filter(|program| program.ends_with("balsa-node")).unwrap_or_else(|| "/balsa-node".to_owned());
@@ -318,9 +345,7 @@ fn build_pod(
     spec.termination_grace_period_seconds = Some(1);
     spec.affinity = None;
     spec.topology_spread_constraints = None;
-    let source = PersistentVolumeClaimVolumeSource { claim_name: claim.to_owned(), read_only: None };
-    let data = Volume { name: volume, persistent_volume_claim: Some(source), ..Volume::default() };
-    spec.volumes.get_or_insert_default().push(data);
+    spec.volumes.get_or_insert_default().push(data_volume(claim));
     let no_sidecar = Some(NO_SIDECAR.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
     Ok(Pod {
         metadata: ObjectMeta {
@@ -332,6 +357,18 @@ fn build_pod(
         spec: Some(spec),
         status: None,
     })
+}
+
+/// Returns the volume for the node's data directory. A claim's name starts with the name of its template.
+fn data_volume(claim: Option<&str>) -> Volume {
+    let template = claim.and_then(|claim| claim.split('-').next());
+    Volume {
+        name: template.unwrap_or(DATA_VOLUME).to_owned(),
+        persistent_volume_claim: claim
+            .map(|claim| PersistentVolumeClaimVolumeSource { claim_name: claim.to_owned(), read_only: None }),
+        empty_dir: claim.is_none().then(EmptyDirVolumeSource::default),
+        ..Volume::default()
+    }
 }
 
 #[cfg(test)]
@@ -364,8 +401,13 @@ mod tests {
             ..Container::default()
         };
         let template = PodSpec { containers: vec![container], ..PodSpec::default() };
-        let pod =
-            build_pod("kv-1-recover", "data-kv-1", ("kv-1".into(), 1), template, &["recover", "--json"]);
+        let pod = build_pod(
+            "kv-1-recover",
+            Some("data-kv-1"),
+            ("kv-1".into(), 1),
+            template,
+            &["recover", "--json"],
+        );
         let spec = pod.unwrap().spec.unwrap();
         let env = spec.containers[0].env.clone().unwrap();
         assert_eq!((env[0].value.as_deref(), env[0].value_from.as_ref()), (Some("kv-1"), None));

@@ -8,6 +8,7 @@
 use crate::context::{Context, failed};
 use crate::{Failure, Outcome};
 use balsa_wire::access::Security;
+use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, TransferLeadership};
 use balsa_wire::secrets;
 use balsa_wire::verdict::Diagnostics;
@@ -53,18 +54,20 @@ impl Stream {
     }
 }
 
+/// A node's response to `GET /v1/cluster`.
+#[derive(Deserialize)]
+pub(crate) struct NodeView {
+    #[serde(flatten)]
+    pub(crate) cluster: ClusterAnswer,
+    #[serde(default)]
+    pub(crate) diagnostics: Diagnostics,
+    pub(crate) backups: Option<BackupStatus>,
+}
+
 impl Context {
-    /// Fetches a node's view of the cluster and its fault diagnostics.
-    pub async fn cluster_view(&self, ordinal: u32) -> Outcome<(ClusterAnswer, Diagnostics)> {
-        #[derive(Deserialize)]
-        struct View {
-            #[serde(flatten)]
-            cluster: ClusterAnswer,
-            #[serde(default)]
-            diagnostics: Diagnostics,
-        }
-        let View { cluster, diagnostics } = self.get_cluster(ordinal).await?;
-        Ok((cluster, diagnostics))
+    /// Fetches a node's view of the cluster, its faults and its backups.
+    pub(crate) async fn cluster_view(&self, ordinal: u32) -> Outcome<NodeView> {
+        self.get_cluster(ordinal).await
     }
 
     /// Fetches a node's security configuration. Returns `None` if the node's version predates authentication.

@@ -1,5 +1,7 @@
 //! A snapshot of an installation as plain data, combining the Kubernetes objects with each node's view of the cluster.
 
+use crate::backup_settings::BackupSettings;
+use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
 use balsa_wire::verdict::{Diagnostics, Finding, Place, Verdict, assess};
 
@@ -83,6 +85,8 @@ pub struct Set {
     pub deletes_volumes: bool,
     /// Whether the Pod template declares the role `anonymous`, as the chart does to require authentication.
     pub restricts_anonymous: bool,
+    /// The Pod template's access to backups.
+    pub backups: BackupSettings,
 }
 
 /// The state of a Pod, and the status reported by the Balsa node inside it.
@@ -108,6 +112,8 @@ pub struct Pod {
     pub view: Option<ClusterAnswer>,
     /// The faults that the Balsa node has detected.
     pub diagnostics: Diagnostics,
+    /// The Balsa node's view of scheduled backups, if they are enabled.
+    pub backups: Option<BackupStatus>,
     /// The error from the status request to the Balsa node, if that request failed.
     pub request_error: Option<String>,
 }

@@ -13,17 +13,23 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Progress {
     started: Instant,
     last: String,
+    is_shown: bool,
 }
 
 impl Progress {
     /// Creates a progress printer whose timestamps count from now.
     pub fn start() -> Progress {
-        Progress { started: Instant::now(), last: String::new() }
+        Progress { started: Instant::now(), last: String::new(), is_shown: true }
+    }
+
+    /// Creates a progress printer that prints nothing.
+    pub fn quiet() -> Progress {
+        Progress { is_shown: false, ..Progress::start() }
     }
 
     /// Prints a progress message, unless it is identical to the previous message.
     pub fn say(&mut self, what: &str) {
-        if self.last != what {
+        if self.is_shown && self.last != what {
             eprintln!("{:>5.1} s  {what}", self.started.elapsed().as_secs_f64());
             self.last = what.to_owned();
         }

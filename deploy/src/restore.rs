@@ -1,11 +1,11 @@
 //! The `restore` command, which creates a new cluster from a backup or an etcd snapshot. The installation must be
 //! scaled to zero and its volumes must be empty.
 //!
-//! 1. Read and verify the whole backup.
+//! 1. Choose the backup, and verify all of it ([`Source`]).
 //! 2. Inspect each volume, and abort if one holds a member's data or cannot be inspected. Nothing is overwritten:
 //!    data left by a removed member is set aside.
-//! 3. Run `balsa-node restore` in a maintenance Pod on the volume of slot 0, creating the claim if necessary, and
-//!    stream the backup to it through the API server.
+//! 3. Run `balsa-node restore` in a maintenance Pod on the volume of slot 0, creating the claim if necessary. The
+//!    Pod downloads the backup, or receives it through the API server.
 //! 4. Record the new cluster in the bootstrap mark, with the old one as abandoned, and start the Pods. The other nodes
 //!    join automatically. If the backup may contain roles, joining requires a cluster key, which slot 0 generates if
 //!    none exists.
@@ -15,8 +15,8 @@
 mod plan;
 mod source;
 
-pub use plan::{Plan, plan};
-pub use source::{Source, check};
+pub use plan::{Options, Plan, plan};
+pub use source::{Contents, Source, SourceArgs};
 
 use crate::context::Context;
 use crate::maintenance::MaintenancePod;
@@ -25,14 +25,13 @@ use crate::recover::{inspect, start_cluster};
 use crate::{Failure, Outcome};
 use balsa_wire::repair::{RecoveryLook, RestoreReport};
 use plan::SLOT;
-use std::path::Path;
 use std::time::Duration;
 
 /// Executes a restore plan. `timeout` applies to each step.
 pub async fn execute(
     context: &Context,
     plan: &Plan,
-    file: &Path,
+    source: &Source,
     timeout: Duration,
     progress: &mut Progress,
 ) -> Outcome<()> {
@@ -57,10 +56,11 @@ pub async fn execute(
     context.set_needs_key(plan.may_have_roles).await?;
     let claim = context.ensure_claim(SLOT).await?;
     progress.say(&format!("restoring into {claim}"));
+    let (argument, input) = source.for_pod();
+    let pod = MaintenancePod::new(context, SLOT, &claim);
     let output =
-        MaintenancePod::new(context, SLOT, &claim).run_on(&plan.command(), file, timeout, progress).await?;
-    let RestoreReport { answer: done, keys_with_missing_lease, .. } = serde_json::from_str(&output)
-        .map_err(|error| Failure(format!("cannot parse the restore report ({error}): {output}")))?;
+        pod.run_on(&plan.command(argument), input, timeout, progress).await.map_err(explain_old_image)?;
+    let RestoreReport { answer: done, keys_with_missing_lease, .. } = source::parse_report(&output)?;
     let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;
     progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", done.new_revision));
@@ -82,6 +82,18 @@ pub async fn execute(
             .await?;
     }
     start_cluster(context, plan.replicas, &[], timeout, progress).await
+}
+
+/// Explains the usage error of an image that predates `--auth`. Retrying without the flag could expose the data.
+fn explain_old_image(Failure(why): Failure) -> Failure {
+    if !why.contains("unexpected argument '--auth") {
+        return Failure(why);
+    }
+    Failure(
+        "the installation's image is too old to require authentication from the first moment of a restore: install the \
+         image of this plugin's version, or use the plugin of the image's version"
+            .into(),
+    )
 }
 
 /// Returns the reason why a volume's contents block the restore, or `None` if they do not. `replicas` is only used in

@@ -1,6 +1,7 @@
 //! Test fixtures: builds [`Observed`] snapshots from a compact notation.
 
 use crate::observed::{Claim, Observed, Pod, Set};
+use balsa_wire::backup::Header;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase, Role, StoreState};
 
 /// Builds an installation with `replicas` Pods. `members` lists slots with optional suffixes, as in `0 1? 2l`: `?` is
@@ -45,6 +46,21 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
         pods: pods.collect(),
         claims: claims.collect(),
         mark: Some("c1".into()),
+    }
+}
+
+/// Returns the header of a backup.
+pub(crate) fn header() -> Header {
+    Header {
+        cluster: "c".into(),
+        node: "n".into(),
+        version: "0".into(),
+        revision: 1,
+        index: 1,
+        time_ms: 0,
+        feature_level: 1,
+        digest: "d".into(),
+        keys: 1,
     }
 }
 

@@ -3,7 +3,10 @@
 //!
 //! [`diagnose`] is a pure function of an [`Observed`] snapshot.
 
-use crate::observed::{Observed, Pod, STUCK_POD_ADVICE};
+mod backups;
+
+use crate::observed::{Observed, Pod, STUCK_POD_ADVICE, Set};
+use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
 use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
 use serde::Serialize;
@@ -70,6 +73,9 @@ pub struct Report {
     pub revision: Option<u64>,
     /// The overall health assessment, computed from the leader's view. `None` if there is no leader.
     pub verdict: Option<Verdict>,
+    /// The state of scheduled backups according to all members. `None` if backups are disabled, or no member responds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupStatus>,
     /// The rows of the status table, one for each member slot.
     pub rows: Vec<Row>,
     /// The detected problems and notes, most severe first.
@@ -87,7 +93,9 @@ impl Report {
 pub fn diagnose(observed: &Observed) -> Report {
     let leader = observed.leader();
     let view = leader.or_else(|| observed.pods.iter().find_map(|pod| pod.view.as_ref()));
+    let backups = backups::merge(observed);
     let mut findings = findings(observed);
+    findings.extend(backups.as_ref().and_then(|status| backups::problem(status, observed)));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Report {
         cluster: view.and_then(|view| view.cluster.clone()),
@@ -96,6 +104,7 @@ pub fn diagnose(observed: &Observed) -> Report {
         term: view.map(|view| view.term),
         revision: view.map(|view| view.store.revision),
         verdict: leader.map(|view| observed.assess(view).0),
+        backups,
         rows: rows(observed),
         findings,
     }
@@ -213,7 +222,7 @@ fn findings(observed: &Observed) -> Vec<Finding> {
         );
     }
     match observed.leader() {
-        None => no_leader(observed, set.replicas, &mut report),
+        None => no_leader(observed, set, &mut report),
         Some(leader) => with_leader(observed, leader, set.replicas, &mut report),
     }
     if set.partition > 0 {
@@ -234,7 +243,8 @@ fn cause(pod: &Pod) -> Option<String> {
     Some(format!("Pod {} is not running: {problem}.", pod.ordinal))
 }
 
-fn no_leader(observed: &Observed, replicas: u32, report: &mut impl FnMut(Severity, String, &str)) {
+fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, String, &str)) {
+    let replicas = set.replicas;
     let unasked = observed.pods.iter().filter(|pod| pod.ready && pod.request_error.is_some());
     let ready: Vec<String> = unasked.map(|pod| pod.ordinal.to_string()).collect();
     if !ready.is_empty() {
@@ -268,16 +278,20 @@ fn no_leader(observed: &Observed, replicas: u32, report: &mut impl FnMut(Severit
             let next = format!("If that slot had a member, run `scale {}`.", claim.ordinal + 1);
             report(Severity::Critical, what, &next);
         } else if let Some(cluster) = &observed.mark {
-            let next = "The cluster resumes if its volumes come back. If all are lost, restore a backup. To bootstrap an empty \
-                cluster instead, remove only the key `cluster` from the installation's `-founding` ConfigMap.";
+            let purpose = match &set.backups.restore_from {
+                Some(from) => format!("To restore the newest one in {from}"),
+                None => "To bootstrap an empty cluster instead".to_owned(),
+            };
+            let next = format!(
+                "The cluster resumes if its volumes come back. If all are lost, restore a backup. {purpose}, remove only \
+                 the key `cluster` from the installation's `-founding` ConfigMap."
+            );
             report(
                 Severity::Critical,
                 format!("Cluster {cluster} was bootstrapped here, but none of its members responds."),
-                next,
+                &next,
             );
-        } else if let Some(initial_size) =
-            observed.set.as_ref().and_then(|set| set.initial_size).filter(|size| *size > replicas)
-        {
+        } else if let Some(initial_size) = set.initial_size.filter(|size| *size > replicas) {
             let what = format!(
                 "The cluster needs {initial_size} nodes to bootstrap, but has only {replicas} replicas."
             );
@@ -287,7 +301,8 @@ fn no_leader(observed: &Observed, replicas: u32, report: &mut impl FnMut(Severit
                 &format!("Run `scale {initial_size}`; you can scale down later."),
             );
         } else {
-            report(Severity::Note, "The cluster is bootstrapping.".into(), "");
+            let Finding { severity, what, next } = backups::bootstrap(observed, set);
+            report(severity, what, &next);
         }
         return;
     }
@@ -369,6 +384,9 @@ impl fmt::Display for Report {
         writeln!(f, "leader    {}", text(self.leader.map(|slot| format!("slot {slot}"))))?;
         writeln!(f, "term      {}", number(self.term))?;
         writeln!(f, "revision  {}", number(self.revision))?;
+        if let Some(status) = &self.backups {
+            writeln!(f, "backup    {}", backups::summary(status))?;
+        }
         writeln!(f)?;
         let head =
             ["SLOT", "ROLE", "HEALTH", "LAG", "VERSION", "POD", "ON", "VOLUME", "MEMBER"].map(str::to_owned);

@@ -1,6 +1,6 @@
 //! The plan of a restore, computed from the verified source and a snapshot of the installation.
 
-use super::source::Source;
+use super::source::Contents;
 use crate::observed::{Observed, STUCK_POD_ADVICE};
 use crate::{Failure, Outcome};
 use balsa_etcd_snapshot::Authentication;
@@ -10,6 +10,22 @@ use std::fmt;
 /// The slot (Pod ordinal) whose volume receives the backup.
 pub(super) const SLOT: u32 = 0;
 
+/// The command line arguments that describe the restored cluster.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Number of replicas to start. Defaults to the chart's initialSize
+    #[arg(long)]
+    pub replicas: Option<u32>,
+    /// Do not restore the access tokens in the backup, which may have been revoked after it was taken
+    #[arg(long)]
+    pub without_tokens: bool,
+    /// Whether the new cluster requires authentication; always `required` with the chart's security.closed. A backup
+    /// otherwise keeps its own roles. For an etcd snapshot, the default is `disabled`, and a choice is needed if etcd
+    /// required it
+    #[arg(long, value_name = "MODE")]
+    pub auth: Option<Authentication>,
+}
+
 /// A validated restore plan. Its `Display` output is the dry run that the user sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
@@ -17,23 +33,25 @@ pub struct Plan {
     pub claims: Vec<(u32, String)>,
     /// The number of replicas to start after the restore.
     pub replicas: u32,
-    /// Whether the backup's feature level allows it to contain roles and tokens.
+    /// Whether the new cluster may have roles, so that joining it requires a cluster key.
     pub may_have_roles: bool,
+    /// Whether the source is a backup whose feature level allows it to contain tokens.
+    pub may_have_tokens: bool,
     /// Whether to drop the backup's access tokens.
     pub without_tokens: bool,
-    /// The choice about authentication, if the source is an etcd snapshot.
+    /// The choice about authentication, or `None` to keep the roles of a backup as they are.
     pub authentication: Option<Authentication>,
 }
 
 impl Plan {
-    /// Returns the `balsa-node` arguments that restore the backup from standard input.
-    pub(super) fn command(&self) -> Vec<&'static str> {
+    /// Returns the `balsa-node` arguments that restore from `source`.
+    pub(super) fn command<'a>(&self, source: &'a str) -> Vec<&'a str> {
         let more = self.without_tokens.then_some("--without-tokens");
         let auth = self.authentication.map(|choice| match choice {
             Authentication::Required => "--auth=required",
             Authentication::Disabled => "--auth=disabled",
         });
-        ["restore", "-", "--json", "--yes"].into_iter().chain(more).chain(auth).collect()
+        ["restore", source, "--json", "--yes"].into_iter().chain(more).chain(auth).collect()
     }
 }
 
@@ -42,16 +60,19 @@ impl fmt::Display for Plan {
         let claims: Vec<&str> = self.claims.iter().map(|(_, claim)| claim.as_str()).collect();
         let claims = if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") };
         writeln!(f, "1. check that all volumes are empty: {claims};")?;
-        let access = match self.authentication {
-            Some(Authentication::Required) => ". It rejects clients until they have roles",
-            Some(Authentication::Disabled) => ". Any client can read and write all keys",
-            None if !self.may_have_roles => "",
-            None if self.without_tokens => ", without its tokens",
-            None => {
+        let tokens = match (self.may_have_tokens, self.without_tokens) {
+            (false, _) => "",
+            (true, true) => ", without its tokens",
+            (true, false) => {
                 ". Its tokens become valid again, including those revoked since the backup, unless you add --without-tokens"
             }
         };
-        writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{access};")?;
+        let access = match self.authentication {
+            Some(Authentication::Required) => ". It rejects clients until they have roles",
+            Some(Authentication::Disabled) => ". Any client can read and write all keys",
+            None => "",
+        };
+        writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{tokens}{access};")?;
         write!(
             f,
             "3. start {} Pods, which join it. To proceed, run this command again with --yes.",
@@ -60,14 +81,10 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Plans the restore of a verified file. Fails unless the installation is scaled to zero and all
+/// Plans the restore of a verified source. Fails unless the installation is scaled to zero and all
 /// its Pods have stopped.
-pub fn plan(
-    observed: &Observed,
-    source: &Source,
-    replicas: Option<u32>,
-    without_tokens: bool,
-) -> Outcome<Plan> {
+pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outcome<Plan> {
+    let Options { replicas, without_tokens, auth } = options;
     let Some(set) = &observed.set else {
         return Err(Failure(
             "there is no such StatefulSet: install the chart with replicaCount=0 and initialSize=3 first"
@@ -92,67 +109,75 @@ pub fn plan(
         return Err(Failure("--replicas 0: must be at least 1".into()));
     }
     let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
-    let (may_have_roles, authentication) = match source {
-        Source::Backup(found) => (found.backup.feature_level >= ACCESS_LEVEL, None),
-        // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until then.
-        Source::Etcd(..) if set.restricts_anonymous => (true, Some(Authentication::Required)),
-        Source::Etcd(_, choice) => (true, Some(*choice)),
-    };
-    Ok(Plan { claims: observed.volumes(), replicas, may_have_roles, without_tokens, authentication })
+    // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until then.
+    let required = set.restricts_anonymous.then_some(Authentication::Required);
+    let authentication = contents.authentication(required.or(auth))?;
+    let may_have_tokens =
+        matches!(contents, Contents::Backup(found) if found.backup.feature_level >= ACCESS_LEVEL);
+    Ok(Plan {
+        claims: observed.volumes(),
+        replicas,
+        may_have_roles: may_have_tokens || authentication.is_some(),
+        may_have_tokens,
+        without_tokens,
+        authentication,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::restore::check;
-    use crate::sample::installation;
+    use crate::sample::{header, installation};
+    use balsa_etcd_snapshot::Snapshot;
     use balsa_etcd_snapshot::testing::etcd_3_6;
     use balsa_wire::backup::{BackupAnswer, Header};
+    use std::io::{Seek, Write};
 
-    fn backup(feature_level: u32) -> Source {
-        let backup = Header {
-            cluster: "c".into(),
-            node: "n".into(),
-            version: "0".into(),
-            revision: 1,
-            index: 1,
-            time_ms: 0,
-            feature_level,
-            digest: "d".into(),
-            keys: 1,
-        };
-        Source::Backup(BackupAnswer { backup, bytes: 1 })
+    fn backup(feature_level: u32) -> Contents {
+        Contents::Backup(BackupAnswer { backup: Header { feature_level, ..header() }, bytes: 1 })
+    }
+
+    fn snapshot() -> Contents {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&etcd_3_6()).unwrap();
+        file.rewind().unwrap();
+        Contents::Etcd(Snapshot::open(file).unwrap().summary().unwrap())
+    }
+
+    fn with_auth(auth: Authentication) -> Options {
+        Options { auth: Some(auth), ..Options::default() }
     }
 
     #[test]
-    fn an_etcd_snapshot_is_verified_and_needs_a_choice_about_authentication() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("etcd.db");
-        std::fs::write(&file, etcd_3_6()).unwrap();
-        assert!(check(&file, None).unwrap_err().to_string().contains("--auth required"));
-        let source = check(&file, Some(Authentication::Required)).unwrap();
-        let plan = plan(&installation(0, "", None), &source, None, false).unwrap();
-        assert_eq!(plan.command(), ["restore", "-", "--json", "--yes", "--auth=required"]);
-        assert!(plan.may_have_roles && plan.to_string().contains("rejects clients"), "{plan}");
-        std::fs::write(&file, &etcd_3_6()[..5_000]).unwrap();
-        assert!(check(&file, None).unwrap_err().to_string().contains("cut off at byte 5000"));
+    fn the_choice_about_authentication_reaches_the_pod() {
+        let open = installation(0, "", None);
+        for contents in [snapshot(), backup(2)] {
+            let plan = plan(&open, &contents, with_auth(Authentication::Required)).unwrap();
+            assert_eq!(plan.command("-"), ["restore", "-", "--json", "--yes", "--auth=required"]);
+            assert!(plan.may_have_roles && plan.to_string().contains("rejects clients"), "{plan}");
+        }
+        let disabled = with_auth(Authentication::Disabled);
+        assert_eq!(plan(&open, &snapshot(), disabled).unwrap().authentication, disabled.auth);
+        assert!(plan(&open, &backup(2), disabled).unwrap_err().to_string().contains("only for etcd"));
     }
 
     #[test]
     fn an_installation_with_authentication_never_gets_an_open_cluster() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, etcd_3_6()).unwrap();
-        let source = check(file.path(), Some(Authentication::Disabled)).unwrap();
         let mut observed = installation(0, "", None);
-        let chosen = |observed: &Observed| plan(observed, &source, None, false).unwrap().authentication;
-        assert_eq!(chosen(&observed), Some(Authentication::Disabled));
         observed.set.as_mut().unwrap().restricts_anonymous = true;
-        assert_eq!(chosen(&observed), Some(Authentication::Required));
+        for contents in [snapshot(), backup(2), backup(3)] {
+            for options in [Options::default(), with_auth(Authentication::Disabled)] {
+                let plan = plan(&observed, &contents, options).unwrap();
+                assert!(plan.may_have_roles && plan.command("-").contains(&"--auth=required"), "{plan}");
+            }
+        }
     }
 
     #[test]
     fn restore_requires_scaling_to_zero() {
-        let plan = |observed: &Observed, replicas| plan(observed, &backup(2), replicas, false);
+        let plan = |observed: &Observed, replicas| {
+            plan(observed, &backup(2), Options { replicas, ..Options::default() })
+        };
         let awake = plan(&installation(3, "0 1 2", Some(0)), None).unwrap_err().to_string();
         assert!(awake.contains("has 3 replicas, but"), "{awake}");
         let mut scaled_to_zero = installation(3, "0 1 2", None);
@@ -175,16 +200,18 @@ mod tests {
     #[test]
     fn tokens_are_restored_unless_excluded() {
         let scaled_to_zero = installation(0, "", None);
-        let old = plan(&scaled_to_zero, &backup(2), None, false).unwrap();
+        let old = plan(&scaled_to_zero, &backup(2), Options::default()).unwrap();
         assert!(!old.may_have_roles && !old.to_string().contains("tokens"), "{old}");
-        let with = plan(&scaled_to_zero, &backup(3), None, false).unwrap();
+        let with = plan(&scaled_to_zero, &backup(3), Options::default()).unwrap();
         assert!(
             with.may_have_roles && with.to_string().contains("unless you add --without-tokens"),
             "{with}"
         );
-        assert_eq!(with.command(), ["restore", "-", "--json", "--yes"]);
-        let without = plan(&scaled_to_zero, &backup(3), None, true).unwrap();
+        assert_eq!(with.command("-"), ["restore", "-", "--json", "--yes"]);
+        let without =
+            plan(&scaled_to_zero, &backup(3), Options { without_tokens: true, ..Options::default() })
+                .unwrap();
         assert!(without.to_string().contains("without its tokens"), "{without}");
-        assert_eq!(without.command().last(), Some(&"--without-tokens"));
+        assert_eq!(without.command("-").last(), Some(&"--without-tokens"));
     }
 }

@@ -1,66 +1,242 @@
-//! Verification of the file to restore from.
+//! The source of a restore: finding, downloading and verifying it.
+//!
+//! A maintenance Pod reads a destination that the installation has access to, so the data and the Secrets stay in the
+//! Kubernetes cluster. This process reads any other source, and later uploads it to the maintenance Pod.
 
+use crate::backup::describe;
+use crate::backup_settings::BackupSettings;
+use crate::context::Context;
+use crate::maintenance::{Input, MaintenancePod};
+use crate::progress::Progress;
 use crate::{Failure, Outcome};
+use balsa_backup::{Download, Keys, Location, ReadOptions};
 use balsa_etcd_snapshot::{Authentication, Snapshot, Summary, is_snapshot};
-use balsa_wire::backup::BackupAnswer;
+use balsa_wire::backup::{BackupAnswer, is_encrypted};
+use balsa_wire::repair::{RestoreReport, RestoreSource};
 use std::fmt;
 use std::fs::File;
+use std::io::{self, Seek};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-/// A verified file to restore from.
+/// The number of bytes that identify the format of a file.
+const START_BYTES: usize = 64;
+
+/// The command line arguments that select the source of a restore.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct SourceArgs {
+    /// Backup file, snapshot written by `etcdctl snapshot save`, or destination of scheduled backups
+    /// (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used
+    pub file: PathBuf,
+    /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
+    #[arg(long = "at", value_name = "TIME", value_parser = balsa_backup::time::parse)]
+    pub at_ms: Option<u64>,
+    /// Read the backup on this machine, with your own AWS_… variables. By default, a Pod reads it if the chart has
+    /// backup.secret, or if it is on the volume of backup.existingClaim
+    #[arg(long)]
+    pub local: bool,
+    /// File with the keys that decrypt scheduled backups. Implies --local
+    #[arg(long, value_name = "FILE")]
+    pub backup_key: Option<PathBuf>,
+}
+
+/// A verified source to restore from.
+#[derive(Debug)]
+pub struct Source {
+    /// The path or URL of the chosen backup or snapshot.
+    pub name: String,
+    /// The description of its data.
+    pub contents: Contents,
+    /// The number of newer backups that were skipped because they are damaged.
+    pub skipped: u64,
+    /// The plaintext on this machine, or `None` if a maintenance Pod reads the source itself.
+    file: Option<File>,
+}
+
+/// The data in a [`Source`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Source {
+pub enum Contents {
     /// A Balsa backup.
     Backup(BackupAnswer),
-    /// An etcd snapshot, and whether the new cluster requires authentication.
-    Etcd(Summary, Authentication),
+    /// An etcd snapshot.
+    Etcd(Summary),
 }
 
-/// Reads and verifies a whole backup or etcd snapshot. The sizes of a snapshot's keys and values are checked later, by the
-/// maintenance Pod, which has the nodes' settings.
-pub fn check(file: &Path, chosen: Option<Authentication>) -> Outcome<Source> {
-    if file.as_os_str() == "-" || file.metadata().is_ok_and(|data| !data.is_file()) {
-        let what = "the backup must be a file, not a pipe, because it is verified first and then read again";
-        return Err(Failure(format!("{}: {what}", file.display())));
+impl Source {
+    /// Finds the source that `args` select, and verifies all of it. Changes nothing in the installation.
+    pub async fn verify(
+        context: &Context,
+        settings: &BackupSettings,
+        args: &SourceArgs,
+        timeout: Duration,
+        progress: &mut Progress,
+    ) -> Outcome<Source> {
+        let location = Location::from_argument(&args.file)?;
+        if is_read_by_pod(&location, args, settings) {
+            progress.say(&format!("reading {location} in a Pod, with the installation's settings"));
+            return verify_in_pod(context, &location, args.at_ms, timeout).await;
+        }
+        let args = args.clone();
+        let verified = tokio::task::spawn_blocking(move || verify_here(&location, &args)).await;
+        verified.map_err(|error| Failure(error.to_string()))?
     }
-    let failure = |error: &dyn fmt::Display| Failure(format!("{}: {error}", file.display()));
-    if let Some(snapshot) = open_if_snapshot(file) {
-        let summary =
-            Snapshot::open(snapshot).and_then(|it| it.summary()).map_err(|error| failure(&error))?;
-        let choice = summary.authentication(chosen).map_err(|error| failure(&error))?;
-        return Ok(Source::Etcd(summary, choice));
-    }
-    let backup = balsa_client::verify_backup(file).map_err(|error| failure(&error))?;
-    match chosen {
-        None => Ok(Source::Backup(backup)),
-        Some(_) => Err(failure(&"--auth is only for etcd snapshots. A Balsa backup contains its own roles")),
-    }
-}
 
-/// Opens a file if it starts like an etcd snapshot.
-fn open_if_snapshot(path: &Path) -> Option<File> {
-    let (file, mut start) = (File::open(path).ok()?, [0; 64]);
-    file.read_exact_at(&mut start, 0).ok()?;
-    is_snapshot(&start).then_some(file)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejects_invalid_backup_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("backup");
-        assert!(check(&file, None).unwrap_err().to_string().contains("backup: "));
-        std::fs::write(&file, "no backup at all").unwrap();
-        assert!(check(&file, None).is_err());
-        for pipe in ["-", "/dev/null"] {
-            assert!(
-                check(Path::new(pipe), None).unwrap_err().to_string().contains("must be a file"),
-                "{pipe}"
-            );
+    /// Returns the argument that names this source for `balsa-node restore`, and the input that the command needs. The
+    /// argument never names a whole destination, so the backup that was verified is the one that is restored.
+    pub(super) fn for_pod(&self) -> (&str, Input<'_>) {
+        match &self.file {
+            Some(file) => ("-", Input::Upload { file, name: &self.name }),
+            None => (&self.name, Input::Destination),
         }
     }
 }
+
+impl Contents {
+    /// Validates the user's choice about authentication, and returns the one that applies. `None` keeps the roles of a
+    /// backup as they are.
+    pub(super) fn authentication(&self, chosen: Option<Authentication>) -> Outcome<Option<Authentication>> {
+        match self {
+            Contents::Etcd(summary) => {
+                summary.authentication(chosen).map(Some).map_err(|error| Failure(error.to_string()))
+            }
+            Contents::Backup(_) if chosen == Some(Authentication::Disabled) => Err(Failure(
+                "--auth disabled is only for etcd snapshots. A Balsa backup contains its own roles".into(),
+            )),
+            Contents::Backup(_) => Ok(chosen),
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match &self.contents {
+            Contents::Backup(backup) => write!(f, "{name}: {}", describe(backup))?,
+            Contents::Etcd(snapshot @ Summary { version, revision, leases, checksum, .. }) => write!(
+                f,
+                "{name}: snapshot of etcd {version}, revision {revision}, {leases} leases, {} bytes. Not imported: {}",
+                checksum.bytes,
+                snapshot.not_imported()
+            )?,
+        }
+        match self.skipped {
+            0 => Ok(()),
+            skipped => write!(f, "\nwarning: skipped newer backups that are damaged: {skipped}"),
+        }
+    }
+}
+
+/// Returns whether a maintenance Pod reads `location`. A file on this machine wins over one on the backup volume.
+fn is_read_by_pod(location: &Location, args: &SourceArgs, settings: &BackupSettings) -> bool {
+    let has_access = match location {
+        Location::S3 { .. } => settings.has_credentials,
+        Location::Local(path) => {
+            settings.directory.as_ref().is_some_and(|directory| path.starts_with(directory))
+                && !path.is_file()
+        }
+    };
+    has_access && !args.local && args.backup_key.is_none()
+}
+
+/// Verifies a backup with a dry run of `balsa-node restore`, in a Pod that mounts no member's volume.
+async fn verify_in_pod(
+    context: &Context,
+    location: &Location,
+    at_ms: Option<u64>,
+    timeout: Duration,
+) -> Outcome<Source> {
+    let name = location.to_string();
+    let at = at_ms.map(|ms| format!("--at={}", format_exactly(ms)));
+    let arguments: Vec<&str> = ["restore", &name, "--json"].into_iter().chain(at.as_deref()).collect();
+    let pod = MaintenancePod::without_volume(context);
+    let output = pod.run_on(&arguments, Input::Destination, timeout, &mut Progress::quiet()).await;
+    let output = output.map_err(|Failure(why)| {
+        Failure(format!(
+            "{why}\nA Pod tried to read the backup. To read it on this machine instead, add --local"
+        ))
+    })?;
+    let RestoreReport { answer, source, .. } = parse_report(&output)?;
+    let RestoreSource { url, skipped } = source.unwrap_or(RestoreSource { url: name, skipped: 0 });
+    let contents = Contents::Backup(BackupAnswer { backup: answer.backup, bytes: answer.bytes });
+    Ok(Source { name: url, contents, skipped, file: None })
+}
+
+/// Parses the output of `balsa-node restore --json`.
+pub(super) fn parse_report(output: &str) -> Outcome<RestoreReport> {
+    serde_json::from_str(output)
+        .map_err(|error| Failure(format!("cannot parse the restore report ({error}): {output}")))
+}
+
+/// Formats a time for `--at`, with its milliseconds.
+fn format_exactly(ms: u64) -> String {
+    format!("{}.{:03}Z", balsa_backup::time::format(ms).trim_end_matches('Z'), ms % 1_000)
+}
+
+/// Verifies a source on this machine. Blocks.
+fn verify_here(location: &Location, args: &SourceArgs) -> Outcome<Source> {
+    let Location::Local(path) = location else { return download(location, args) };
+    if path.is_dir() {
+        return download(location, args);
+    }
+    let failure = |error: &dyn fmt::Display| Failure(format!("{}: {error}", path.display()));
+    if path.as_os_str() == "-" || path.metadata().is_ok_and(|data| !data.is_file()) {
+        let why = "the backup must be a file, not a pipe, because it is verified first and then read again";
+        return Err(failure(&why));
+    }
+    let file = File::open(path).map_err(|error| failure(&error))?;
+    let mut start = [0; START_BYTES];
+    let bytes = file.read_at(&mut start, 0).map_err(|error| failure(&error))?;
+    let start = &start[..bytes];
+    if is_encrypted(start) || args.at_ms.is_some() {
+        return download(location, args);
+    }
+    let contents = if is_snapshot(start) {
+        Contents::Etcd(verify_snapshot(path).map_err(|error| failure(&error))?)
+    } else {
+        Contents::Backup(balsa_client::verify_backup(path).map_err(|error| failure(&error))?)
+    };
+    Ok(Source { name: path.display().to_string(), contents, skipped: 0, file: Some(file) })
+}
+
+/// Verifies an etcd snapshot. The sizes of its keys and values are checked later, by the maintenance Pod, which has the
+/// nodes' settings.
+fn verify_snapshot(path: &Path) -> Result<Summary, Box<dyn std::error::Error>> {
+    Ok(Snapshot::open(File::open(path)?)?.summary()?)
+}
+
+/// Copies the plaintext of the newest undamaged backup at `location` into a temporary file.
+fn download(location: &Location, args: &SourceArgs) -> Outcome<Source> {
+    let keys = args.backup_key.as_deref().map(Keys::read).transpose()?;
+    let mut skipped = 0;
+    let source = balsa_backup::Source::open(location)?.read_newest_good(
+        ReadOptions { keys: keys.as_ref(), require_encryption: false, at_ms: args.at_ms },
+        |error| {
+            skipped += 1;
+            eprintln!("trying an older backup, because {error}");
+        },
+        save,
+    )?;
+    Ok(Source { skipped, ..source })
+}
+
+/// Saves a download in a file without a name, which no other user can open and which never outlives this process.
+fn save(download: &mut Download) -> Outcome<Source> {
+    let name = download.location().to_string();
+    let mut copy = || {
+        let mut file = tempfile::tempfile()?;
+        io::copy(download, &mut file)?;
+        file.rewind().map(|()| file)
+    };
+    let file = copy().map_err(|error| {
+        let directory = std::env::temp_dir();
+        Failure(format!(
+            "cannot copy {name} to {}: {error}; TMPDIR names another directory",
+            directory.display()
+        ))
+    })?;
+    Ok(Source { name, contents: Contents::Backup(download.verify()?), skipped: 0, file: Some(file) })
+}
+
+#[cfg(test)]
+mod tests;
