@@ -52,11 +52,7 @@ impl Seaweed {
         let directory = tempfile::Builder::new().prefix("seaweed-").tempdir_in(binary::scratch()?);
         let directory = directory.context("create a directory for SeaweedFS")?;
         let root = directory.path();
-        write_certificates(root, host).context("create certificates for SeaweedFS")?;
-        let credentials = json!([{ "accessKey": KEY_ID, "secretKey": SECRET }]);
-        let identity = json!({ "name": "tests", "credentials": credentials, "actions": ["Admin"] });
-        fs::write(root.join("s3.json"), json!({ "identities": [identity] }).to_string())
-            .context("write the configuration of SeaweedFS")?;
+        write_settings(root, &host.to_string())?;
 
         let mut ports = Vec::new();
         let mut port = || ports::free().inspect(|port| ports.push(*port));
@@ -188,14 +184,23 @@ fn process(root: &Path, arguments: &[String]) -> Process {
     })
 }
 
+/// Writes the credentials (`s3.json`) and the certificates of a store at `host` into `root`.
+pub(crate) fn write_settings(root: &Path, host: &str) -> Outcome<()> {
+    write_certificates(root, host).context("create certificates for SeaweedFS")?;
+    let credentials = json!([{ "accessKey": KEY_ID, "secretKey": SECRET }]);
+    let identity = json!({ "name": "tests", "credentials": credentials, "actions": ["Admin"] });
+    fs::write(root.join("s3.json"), json!({ "identities": [identity] }).to_string())
+        .context("write the configuration of SeaweedFS")
+}
+
 /// Writes the certificate of a new CA, and a certificate and key for `host`.
-fn write_certificates(root: &Path, host: Ipv4Addr) -> Result<(), Box<dyn std::error::Error>> {
+fn write_certificates(root: &Path, host: &str) -> Result<(), Box<dyn std::error::Error>> {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "Test CA");
     let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
     let key = KeyPair::generate()?;
-    let certificate = CertificateParams::new([host.to_string()])?.signed_by(&key, &ca)?;
+    let certificate = CertificateParams::new([host.to_owned()])?.signed_by(&key, &ca)?;
     fs::write(root.join("ca.crt"), ca.pem())?;
     fs::write(root.join("server.crt"), certificate.pem())?;
     Ok(fs::write(root.join("server.key"), key.serialize_pem())?)

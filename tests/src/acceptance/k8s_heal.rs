@@ -7,7 +7,7 @@
 
 use crate::cluster::eventually;
 use crate::failure::{Failure, Outcome, ensure};
-use crate::k8s::{Load, LoadReport, NAME, NODE_PODS, Namespace, Pod, Release, Steady};
+use crate::k8s::{Load, LoadReport, NAME, NODE_PODS, Namespace, Release, Steady};
 use std::time::{Duration, Instant};
 
 /// How long the cluster may take to have three voters again after a fault.
@@ -34,7 +34,7 @@ async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
         let name = format!("volume-{slot}");
         let report = under_load(&release, &name, None, async || {
             let started = Instant::now();
-            lose(&release, slot).await?;
+            release.lose_volume(slot, WAIT_TIMEOUT).await?;
             release.wait_until_healthy(MEMBERS, HEAL_LIMIT).await?;
             let took = started.elapsed().as_secs_f64();
             println!("Pod {slot} and its volume lost: {MEMBERS} voters again after {took:.1} s");
@@ -86,24 +86,6 @@ async fn under_load(
 async fn cluster_id(release: &Release<'_>) -> Outcome<String> {
     let seen = release.wait_for_leader(WAIT_TIMEOUT).await?;
     seen.cluster.ok_or_else(|| Failure("the leader does not report its cluster".into()))
-}
-
-/// Deletes a Pod and its volume.
-async fn lose(release: &Release<'_>, slot: u32) -> Outcome<()> {
-    let namespace = release.namespace();
-    let (claim, name) = (format!("persistentvolumeclaim/data-{NAME}-{slot}"), format!("{NAME}-{slot}"));
-    let before = uid(&release.pods().await?, &name);
-    namespace.kubectl(&["delete", &claim, "--wait=false"]).await?;
-    namespace.kubectl(&["delete", "pod", &name, "--wait=false"]).await?;
-    eventually(&format!("{name} to be replaced"), WAIT_TIMEOUT, async || {
-        let now = uid(&release.pods().await?, &name);
-        Ok((now.is_some() && now != before).then_some(()))
-    })
-    .await
-}
-
-fn uid(pods: &[Pod], name: &str) -> Option<String> {
-    pods.iter().find(|pod| pod.name == name && !pod.deleted).map(|pod| pod.uid.clone())
 }
 
 async fn all_pods(release: &Release<'_>) -> Outcome<()> {
@@ -173,7 +155,7 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     namespace.kubectl(&["scale", &format!("statefulset/{NAME}"), "--replicas=1"]).await?;
     release.wait_until_healthy(1, WAIT_TIMEOUT).await?;
-    lose(release, 0).await?;
+    release.lose_volume(0, WAIT_TIMEOUT).await?;
     let name = format!("{NAME}-0");
     let waits = async || -> Outcome<Option<()>> {
         let seen = release.cluster_view(&name).await.ok();

@@ -24,16 +24,22 @@ pub async fn run() -> Outcome<String> {
     Namespace::with("balsa-metrics", async |namespace| scrape(namespace).await).await
 }
 
-async fn scrape(namespace: &Namespace) -> Outcome<String> {
-    let rules = rules();
-    promtool(&["check", "rules", text(&rules)?], None).await?;
+/// Checks the alerting rules with promtool, and runs their unit tests.
+pub(super) async fn test_alerts() -> Outcome<()> {
+    promtool(&["check", "rules", text(&rules())?], None).await?;
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("k8s/alerts.test.yaml");
-    promtool(&["test", "rules", text(&tests)?], None).await?;
+    promtool(&["test", "rules", text(&tests)?], None).await.map(drop)
+}
 
-    let release = Release::install(namespace, &["image.pullPolicy=Never"]).await?;
+async fn scrape(namespace: &Namespace) -> Outcome<String> {
+    test_alerts().await?;
+    // The alert and the panels about backups have data only if backups are enabled.
+    namespace.create_claim("backups").await?;
+    let values = ["image.pullPolicy=Never", "backup.to=/backups", "backup.existingClaim=backups"];
+    let release = Release::install(namespace, &values).await?;
     release.wait_until_healthy(MEMBERS, WHOLE_LIMIT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;
-    let prometheus = Prometheus::start(&release, &rules, INTERVAL_S).await?;
+    let prometheus = Prometheus::start(&release, &rules(), INTERVAL_S).await?;
     wait_for_targets(&prometheus, namespace, MEMBERS).await?;
     let mut families = 0;
     for pod in release.pods().await? {

@@ -4,10 +4,10 @@
 use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
     backup, backup_objects, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs,
-    etcd_bench, etcd_partition, etcd_same, failover, histories, k8s_account, k8s_chart, k8s_deploy,
-    k8s_failover, k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security, k8s_upgrade,
-    kubernetes_load, leases, locks, many_keys, membership, nemesis, openapi, overload, released, security,
-    seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
+    etcd_bench, etcd_partition, etcd_same, failover, histories, k8s_account, k8s_backup, k8s_chart,
+    k8s_deploy, k8s_failover, k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security,
+    k8s_upgrade, kubernetes_load, leases, locks, many_keys, membership, nemesis, openapi, overload, released,
+    security, seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
 use balsa_tests::leader_stop::StopMethod;
@@ -257,6 +257,9 @@ enum Test {
     /// Checks that unauthenticated clients are rejected, and that key rotation and an upgrade from the released chart fail
     /// no authorized request. Quick: no upgrade.
     K8sSecurity,
+    /// Deletes the namespace of a cluster with scheduled backups, and installs the same values. Quick: no restore with the
+    /// plugin, and only S3.
+    K8sBackup,
     /// Runs `kubectl scale` up and down under load, also onto retained volumes, and to zero. Quick: once up and down.
     K8sScale,
     /// Removes Pods, volumes and nodes under load, and checks that the cluster repairs itself. Quick: only volumes.
@@ -403,6 +406,7 @@ fn main() -> ExitCode {
         }
         Test::Security { row } => conclude("security", run(security::run(row, quick))),
         Test::K8sSecurity => conclude("k8s-security", run(k8s_security::run(quick))),
+        Test::K8sBackup => conclude("k8s-backup", run(k8s_backup::run(quick))),
         Test::K8sScale => conclude("k8s-scale", run(k8s_scale::run(quick))),
         Test::K8sHeal => conclude("k8s-heal", run(k8s_heal::run(quick))),
         Test::K8sQuorumLoss => conclude("k8s-quorum-loss", run(k8s_quorum_loss::run(quick))),

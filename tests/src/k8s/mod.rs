@@ -2,8 +2,8 @@
 //!
 //! [`Lab`] is the Kubernetes cluster and its tools, and [`Namespace`] is a temporary namespace in it. [`Release`] is an
 //! installed chart, [`Load`] is a Pod that generates steady load, and [`Forward`] is a port-forward. [`Prometheus`]
-//! scrapes the release, [`deploy`] runs `balsa-deploy`, and [`process`] inspects container processes from the host. All
-//! waits poll a condition until a deadline.
+//! scrapes the release, [`S3Store`] stores its backups, [`deploy`] runs `balsa-deploy`, and [`process`] inspects container
+//! processes from the host. All waits poll a condition until a deadline.
 
 mod attached;
 mod command;
@@ -14,7 +14,9 @@ mod namespace;
 mod pod_watch;
 pub mod process;
 mod prometheus;
+mod proxy;
 mod release;
+mod s3;
 mod tool;
 
 pub use attached::Attached;
@@ -25,8 +27,10 @@ pub use load::{Load, LoadReport, Pause, Steady};
 pub use namespace::Namespace;
 pub use pod_watch::{Disruptions, PodWatch};
 pub use prometheus::Prometheus;
+pub use proxy::Proxy;
 pub use release::{Pod, Release, chart, is_401, released_chart};
-pub use tool::deploy;
+pub use s3::S3Store;
+pub use tool::{deploy, deploy_with};
 
 /// Selects the node Pods of a release.
 pub const NODE_PODS: &str = "app.kubernetes.io/component=node";

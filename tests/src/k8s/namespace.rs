@@ -2,10 +2,14 @@
 
 use super::{Lab, NODE_PODS};
 use crate::failure::{Failure, Outcome};
+use serde_json::{Value, json};
 use std::process::Stdio;
+use std::time::Duration;
 
 /// The environment variable that, if set, keeps a test's Kubernetes namespace after the test ends.
 const KEEP: &str = "BALSA_KEEP_NAMESPACE";
+/// The timeout for applying an object, and for deleting the namespace.
+const CHANGE_LIMIT: Duration = Duration::from_secs(180);
 
 /// A namespace. Dropping it deletes it with everything in it.
 #[derive(Debug)]
@@ -25,12 +29,39 @@ impl Namespace {
     }
 
     async fn create(lab: &Lab, prefix: &str) -> Outcome<Namespace> {
-        let name = format!("{prefix}-{:x}", std::process::id());
-        lab.kubectl(&["create", "namespace", &name]).await?;
-        let namespace = Namespace { lab: lab.clone(), name };
-        let level = "pod-security.kubernetes.io/enforce=restricted";
-        lab.kubectl(&["label", "namespace", &namespace.name, level]).await?;
+        let namespace = Namespace { lab: lab.clone(), name: format!("{prefix}-{:x}", std::process::id()) };
+        namespace.create_object().await?;
         Ok(namespace)
+    }
+
+    async fn create_object(&self) -> Outcome<()> {
+        self.lab.kubectl(&["create", "namespace", &self.name]).await?;
+        let level = "pod-security.kubernetes.io/enforce=restricted";
+        self.lab.kubectl(&["label", "namespace", &self.name, level]).await.map(drop)
+    }
+
+    /// Deletes the namespace with everything in it, and creates an empty one with the same name.
+    pub async fn recreate(&self) -> Outcome<()> {
+        self.lab.call("kubectl", &["delete", "namespace", &self.name], "", CHANGE_LIMIT).await?;
+        self.create_object().await
+    }
+
+    /// Creates or updates an object in this namespace.
+    pub async fn apply(&self, object: &Value) -> Outcome<()> {
+        let apply = ["--namespace", &self.name, "apply", "--filename", "-"];
+        self.lab.call("kubectl", &apply, &object.to_string(), CHANGE_LIMIT).await.map(drop)
+    }
+
+    /// Creates a volume claim. It is `ReadWriteOnce`, which every storage class supports, so the Pods that share it must
+    /// run on one Kubernetes node. The scheduler ensures that for local volumes.
+    pub async fn create_claim(&self, name: &str) -> Outcome<()> {
+        self.apply(&json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": name},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+        }))
+        .await
     }
 
     /// Returns the namespace's name.

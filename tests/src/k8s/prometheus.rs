@@ -3,8 +3,8 @@
 //!
 //! `BALSA_PROMETHEUS` names the binary. It needs Kubernetes discovery, which the package of Debian 12 lacks.
 
-use super::Release;
-use crate::failure::{Context, Failure, Outcome, ensure};
+use super::{Proxy, Release};
+use crate::failure::{Context, Outcome, ensure};
 use crate::http::{Request, send};
 use crate::ports;
 use balsa_wire::percent::encode_segment;
@@ -13,7 +13,6 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 /// The timeout for a request to Prometheus.
@@ -23,7 +22,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Prometheus {
     address: String,
-    _proxy: Child,
+    _proxy: Proxy,
     _server: Child,
     _folder: TempDir,
 }
@@ -34,15 +33,9 @@ impl Prometheus {
     pub async fn start(release: &Release<'_>, rules: &Path, interval_s: u32) -> Outcome<Prometheus> {
         let namespace = release.namespace();
         let folder = tempfile::tempdir().context("make a folder for Prometheus")?;
-        let mut proxy = namespace.lab().command("kubectl");
-        proxy.args(["proxy", "--port=0"]).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut proxy = proxy.spawn().context("run kubectl proxy")?;
-        let stdout = proxy.stdout.take().ok_or_else(|| Failure("kubectl has no output".into()))?;
-        let output = tokio::time::timeout(WAIT_TIMEOUT, BufReader::new(stdout).lines().next_line()).await;
-        let output = output.context("see kubectl proxy start")?.context("read what kubectl proxy says")?;
-        let api = output.as_deref().and_then(|line| line.rsplit(' ').next()).unwrap_or_default().to_string();
+        let proxy = Proxy::start(namespace.lab()).await?;
         let file = folder.path().join("prometheus.yml");
-        std::fs::write(&file, config(namespace.name(), &api, rules, interval_s)?)
+        std::fs::write(&file, config(namespace.name(), proxy.address(), rules, interval_s)?)
             .context("write its settings")?;
         let address = format!("127.0.0.1:{}", ports::free()?);
         let log = std::fs::File::create(folder.path().join("log")).context("make its log")?;

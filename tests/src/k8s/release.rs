@@ -143,6 +143,24 @@ impl Release<'_> {
         Ok(pods)
     }
 
+    /// Deletes a Pod and its volume, and waits until a new Pod has its name.
+    pub async fn lose_volume(&self, slot: u32, patience: Duration) -> Outcome<()> {
+        let name = format!("{NAME}-{slot}");
+        let uid = async || {
+            let mut pods = self.pods().await?.into_iter();
+            Ok::<_, Failure>(pods.find(|pod| pod.name == name && !pod.deleted).map(|pod| pod.uid))
+        };
+        let before = uid().await?;
+        let claim = format!("persistentvolumeclaim/data-{name}");
+        self.namespace.kubectl(&["delete", &claim, "--wait=false"]).await?;
+        self.namespace.kubectl(&["delete", "pod", &name, "--wait=false"]).await?;
+        eventually(&format!("{name} to be replaced"), patience, async || {
+            let now = uid().await?;
+            Ok((now.is_some() && now != before).then_some(()))
+        })
+        .await
+    }
+
     /// Sends an unauthenticated GET to a Pod's node through the API server's proxy, and returns the response body.
     pub async fn stranger(&self, pod: &str, path: &str) -> Outcome<String> {
         let path = format!("/api/v1/namespaces/{}/pods/{pod}:3000/proxy/{path}", self.namespace.name());

@@ -23,7 +23,7 @@ pub struct Object {
 }
 
 impl Bucket {
-    pub(super) fn new(endpoint: &str, name: &str) -> Bucket {
+    pub(crate) fn new(endpoint: &str, name: &str) -> Bucket {
         Bucket { endpoint: endpoint.to_owned(), name: name.to_owned() }
     }
 
@@ -81,7 +81,7 @@ impl Bucket {
         self.request("DELETE", "", &[]).await.map(drop)
     }
 
-    pub(super) async fn create(&self) -> Outcome<()> {
+    pub(crate) async fn create(&self) -> Outcome<()> {
         self.request("PUT", "", &[]).await.map(drop)
     }
 
