@@ -8,6 +8,7 @@ use super::{Report, Scale, data, restore};
 use crate::acceptance::verdict::{miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
+use crate::http::Request;
 use crate::keys::{Load, authorize_load};
 use crate::seaweed::{Bucket, Seaweed};
 use balsa_backup::BackupName;
@@ -94,7 +95,10 @@ impl Timeline {
             timeline.leaders.extend(leader.map(|leader| (SystemTime::now(), leader)));
             let is_kill_due =
                 started.elapsed() >= scale.interval.mul_f64(KILL_EVERY * f64::from(timeline.kills + 1));
-            if let Some(leader) = leader.filter(|_| is_kill_due && down.is_none()) {
+            if let Some(leader) = leader
+                && is_kill_due
+                && all_are_ready(cluster).await
+            {
                 println!("  {:5.1} s: killing the leader, node {leader}", started.elapsed().as_secs_f64());
                 cluster.kill(leader)?;
                 timeline.kills += 1;
@@ -159,6 +163,16 @@ impl Timeline {
             miss(kills >= intervals / 3, || "too few leaders were killed".to_owned()),
         ]);
     }
+}
+
+/// Returns whether all nodes have caught up, so that the cluster keeps its quorum if one is killed.
+async fn all_are_ready(cluster: &Cluster) -> bool {
+    for node in 0..NODES {
+        if !cluster.request(node, Request::get("/readyz")).await.is_ok_and(|response| response.is_success()) {
+            return false;
+        }
+    }
+    true
 }
 
 async fn find_leader(cluster: &Cluster) -> Outcome<Option<usize>> {
