@@ -284,7 +284,7 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
             };
             let next = format!(
                 "The cluster resumes if its volumes come back. If all are lost, restore a backup. {purpose}, remove only \
-                 the key `cluster` from the installation's `-founding` ConfigMap."
+                 the key `cluster` from the installation's `-founding` ConfigMap, and then delete the Pods."
             );
             report(
                 Severity::Critical,
