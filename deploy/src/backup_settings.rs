@@ -1,7 +1,6 @@
 //! The settings for scheduled backups in a Pod template, as `charts/balsa/templates/_backup.tpl` writes them.
 
-use crate::context::CONTAINER;
-use k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 use std::path::PathBuf;
 
 /// The volume that the chart's `backup.existingClaim` adds.
@@ -23,11 +22,8 @@ pub struct BackupSettings {
 }
 
 impl BackupSettings {
-    /// Reads the settings from the spec of the nodes' Pods.
-    pub(crate) fn read(spec: &PodSpec) -> BackupSettings {
-        let Some(container) = spec.containers.iter().find(|container| container.name == CONTAINER) else {
-            return BackupSettings::default();
-        };
+    /// Reads the settings from the node's container.
+    pub(crate) fn read(container: &Container) -> BackupSettings {
         let variable = |name: &str| container.env.iter().flatten().find(|variable| variable.name == name);
         let key_id = variable("AWS_ACCESS_KEY_ID");
         let mount = container.volume_mounts.iter().flatten().find(|mount| mount.name == DESTINATION_VOLUME);
@@ -77,7 +73,7 @@ mod tests {
             directory: Some("/backups".into()),
             restore_from: Some("/backups/orders".into()),
         };
-        assert_eq!(BackupSettings::read(&rendered_pod()), expected);
+        assert_eq!(BackupSettings::read(&rendered_pod().containers[0]), expected);
     }
 
     #[test]

@@ -2,7 +2,6 @@
 //! Requests to the Balsa nodes are in `node_call.rs`.
 
 use crate::backup_settings::BackupSettings;
-use crate::node_call::NodeView;
 use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
 use crate::{Failure, Outcome};
 use balsa_wire::verdict::Diagnostics;
@@ -206,8 +205,9 @@ impl Context {
         while let Some(Ok((ordinal, view))) = requests.join_next().await {
             if let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) {
                 match view {
-                    Ok(NodeView { cluster, diagnostics, backups }) => {
-                        (pod.view, pod.diagnostics, pod.backups) = (Some(cluster), diagnostics, backups);
+                    Ok(node) => {
+                        (pod.view, pod.diagnostics, pod.backups) =
+                            (Some(node.cluster), node.diagnostics, node.backups);
                     }
                     Err(Failure(why)) => pod.request_error = Some(why),
                 }
@@ -393,12 +393,12 @@ fn read_set(set: &StatefulSet) -> Set {
     let spec = set.spec.clone().unwrap_or_default();
     let status = set.status.clone().unwrap_or_default();
     let pod = spec.template.spec.unwrap_or_default();
-    let backups = BackupSettings::read(&pod);
     let container = pod.containers.into_iter().find(|container| container.name == CONTAINER);
     let rolling = spec.update_strategy.and_then(|strategy| strategy.rolling_update);
     let retention = spec.persistent_volume_claim_retention_policy.and_then(|policy| policy.when_scaled);
     let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
     let restricts_anonymous = container.as_ref().is_some_and(declares_anonymous);
+    let backups = container.as_ref().map(BackupSettings::read).unwrap_or_default();
     Set {
         replicas: number(spec.replicas).unwrap_or(1),
         image: container.and_then(|container| container.image).unwrap_or_default(),

@@ -10,11 +10,11 @@ use balsa_wire::duration::{format_ms, spoken};
 pub(super) fn merge(observed: &Observed) -> Option<BackupStatus> {
     let members =
         observed.pods.iter().filter(|pod| pod.view.as_ref().is_some_and(|view| !view.members.is_empty()));
-    let views = members.filter_map(|pod| pod.backups.as_ref());
+    let mut views = members.filter_map(|pod| pod.backups.as_ref());
     let best =
         views.clone().max_by_key(|view| (view.newest.as_ref().map(|newest| newest.time_ms), view.age_ms));
     let mut merged = best?.clone();
-    merged.error = views.filter_map(|view| view.error.clone()).next();
+    merged.error = views.find_map(|view| view.error.clone());
     Some(merged)
 }
 
