@@ -102,7 +102,7 @@ credential. */}}
 {{- if and $backup.keySecret (eq $backup.keySecret (printf "%s-key" (include "balsa.fullname" .))) -}}
 {{- fail (printf "backup.keySecret is %s, the Secret with the cluster key, which is deleted with the release: put the backup key into a Secret of its own" $backup.keySecret) -}}
 {{- end -}}
-{{- if not (regexMatch "^((?i:https?://)?[][A-Za-z0-9_.:-]+(/[^@?]*)?)?$" ($backup.endpoint | default "" | trim)) -}}
+{{- if not (regexMatch "^((?i:https?://)?([A-Za-z0-9_.-]+|\\[[0-9A-Fa-f:.]+\\])(:[0-9]+)?(/[^@?]*)?)?$" ($backup.endpoint | default "" | trim)) -}}
 {{- fail "backup.endpoint must have the form https://HOST or http://HOST:PORT: the bucket goes into backup.to, and credentials go into the Secret that backup.secret names" -}}
 {{- end -}}
 {{- if not (regexMatch "^[A-Za-z0-9_-]*$" ($backup.region | default "" | trim)) -}}
