@@ -7,8 +7,9 @@ use crate::transport::{Retry, plain};
 use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, Totals};
 use bytes::Bytes;
 use reqwest::Method;
+use rustix::fs::{FileType, OFlags, Stat, fcntl_getfl, fstat};
 use std::fs::File;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -95,6 +96,24 @@ async fn next_bytes(answer: &mut reqwest::Response, endpoint: &str) -> Result<Op
 /// Returns the error for an endpoint that sends an invalid backup.
 fn foreign(endpoint: &str, what: &dyn std::fmt::Display) -> ReadError {
     ReadError { cause: Cause::Foreign { endpoint: endpoint.to_owned(), what: what.to_string() } }
+}
+
+/// Checks that a backup which is written to standard output could be restored. The error is a message for the user.
+pub fn check_stdout() -> Result<(), &'static str> {
+    // A terminal also rewrites line breaks, which corrupts the output of `ssh -t HOST balsa backup - > FILE`.
+    if io::stdout().is_terminal() {
+        return Err(
+            "standard output is a terminal; redirect it or name a file, and do not pass -t to ssh, docker or kubectl",
+        );
+    }
+    let appends = fcntl_getfl(io::stdout()).is_ok_and(|flags| flags.contains(OFlags::APPEND));
+    let has_data = |file: Stat| FileType::from_raw_mode(file.st_mode).is_file() && file.st_size > 0;
+    if appends && fstat(io::stdout()).is_ok_and(has_data) {
+        return Err(
+            "standard output is a file that is not empty, and an appended backup cannot be restored; use > instead of >>",
+        );
+    }
+    Ok(())
 }
 
 /// The reason why a backup file failed verification.

@@ -76,7 +76,7 @@ pub mod cli;
 pub mod failover;
 
 pub use atomic_file::{AtomicFile, is_stdout};
-pub use backup::{Backup, VerifyError, verify as verify_backup};
+pub use backup::{Backup, VerifyError, check_stdout as check_backup_stdout, verify as verify_backup};
 pub use balsa_wire as wire;
 pub use client::{Builder, Client};
 pub use error::{BuildError, Cause, ReadError, WriteError};

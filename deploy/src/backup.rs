@@ -9,7 +9,7 @@ use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use balsa_backup::Location;
-use balsa_client::{AtomicFile, is_stdout};
+use balsa_client::{AtomicFile, check_backup_stdout, is_stdout};
 use balsa_wire::backup::{BackupAnswer, Reader};
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -43,11 +43,12 @@ pub async fn run(context: &Context, file: &Path) -> Outcome<()> {
     }
     // The backup is complete even if nobody reads the summary, so an error from printing it is ignored.
     if is_stdout(file) {
-        if io::stdout().is_terminal() {
-            return Err(Failure("a backup is binary: name a file, or redirect standard output".into()));
-        }
+        check_backup_stdout().map_err(|why| Failure(why.into()))?;
         let answer = receive(context, "standard output", &mut io::stdout()).await?;
-        let _ = writeln!(io::stderr(), "{}: {}", file.display(), describe(&answer));
+        // After `2>&1`, the summary would end up in the backup.
+        if !is_stdout(Path::new("/dev/stderr")) {
+            let _ = writeln!(io::stderr(), "{}: {}", file.display(), describe(&answer));
+        }
     } else {
         let answer = save(context, file).await?;
         let _ = writeln!(io::stdout(), "{}: {}", file.display(), describe(&answer));

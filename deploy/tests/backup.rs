@@ -1,6 +1,7 @@
 //! The `backup` command as cron and shells use it, against an API server that never responds.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
@@ -44,8 +45,12 @@ fn an_unusable_target_is_rejected_before_any_request() {
     assert_fails(&mut setup.backup("s3://bucket/file"), "set backup.to");
     if cfg!(target_os = "linux") {
         let terminal = File::options().write(true).open("/dev/ptmx").unwrap();
-        assert_fails(setup.backup("-").stdout(terminal), "a backup is binary");
+        assert_fails(setup.backup("-").stdout(terminal), "is a terminal");
     }
+    let mut earlier =
+        File::options().create(true).append(true).open(setup.directory.path().join("old")).unwrap();
+    earlier.write_all(b"yesterday").unwrap();
+    assert_fails(setup.backup("-").stdout(earlier), "use > instead of >>");
     setup.api.set_nonblocking(true).unwrap();
     assert!(setup.api.accept().is_err());
 }

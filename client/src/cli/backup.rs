@@ -42,7 +42,11 @@ pub(super) fn check(args: &BackupArgs) -> Result<(), CliError> {
                    `balsa backup - | age --encrypt --identity KEY`";
         return Err(CliError::Usage(why.to_owned()));
     }
-    if is_stdout(&args.file) { target::check_stdout() } else { Ok(()) }
+    if is_stdout(&args.file) {
+        crate::check_backup_stdout().map_err(|why| CliError::Usage(why.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 /// Takes a backup. If the node fails while a file is being written, starts again, possibly on another node.

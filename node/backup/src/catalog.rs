@@ -1,4 +1,4 @@
-//! The catalogue of a destination, which is derived from its listing alone.
+//! The catalog of a destination, which is derived from its listing alone.
 
 use crate::{BackupName, ClaimName};
 use std::cmp::Reverse;

@@ -1,4 +1,4 @@
-//! The decision of when a node takes the next backup. It is a pure function of the catalogue and the time.
+//! The decision of when a node takes the next backup. It is a pure function of the catalog and the time.
 
 use crate::{Backup, Catalog, ClaimName, Error, ErrorKind, Lineage, Location};
 

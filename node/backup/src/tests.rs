@@ -34,7 +34,7 @@ pub(crate) fn backup(cluster: u64, time_ms: u64) -> BackupName {
     BackupName { time_ms, cluster, revision: time_ms, is_encrypted: false }
 }
 
-/// Returns the catalogue of `backups`, with a claim by another node for each of `claimed`.
+/// Returns the catalog of `backups`, with a claim by another node for each of `claimed`.
 pub(crate) fn catalog(backups: &[BackupName], claimed: &[BackupName]) -> Catalog {
     let claims = claimed.iter().map(|name| claim(name.cluster, name.time_ms).to_string());
     let names = backups.iter().map(BackupName::to_string).chain(claims);

@@ -6,7 +6,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use rustix::process::Signal;
 use std::fs::File;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use tokio::signal::unix::{self, SignalKind};
@@ -26,20 +26,6 @@ enum Sink {
     /// Standard output, without the line buffering of [`io::Stdout`].
     Stdout(File),
     Named(AtomicFile),
-}
-
-/// Fails if a backup that is written to standard output could not be restored.
-pub(super) fn check_stdout() -> Result<(), CliError> {
-    // A terminal also rewrites line breaks, which corrupts the output of `ssh -t HOST balsa backup - > FILE`.
-    if io::stdout().is_terminal() {
-        let why = "standard output is a terminal; redirect it or name a file, and do not pass -t to ssh, docker or kubectl";
-        return Err(CliError::Usage(why.to_owned()));
-    }
-    if stdout().and_then(|file| file.metadata()).is_ok_and(|file| file.is_file() && file.len() > 0) {
-        let why = "standard output is a file that is not empty, and an appended backup cannot be restored; use > instead of >>";
-        return Err(CliError::Usage(why.to_owned()));
-    }
-    Ok(())
 }
 
 /// Returns whether standard error leads into the new backup, as after `2>&1` or under `nohup`.

@@ -92,7 +92,7 @@ impl Storage for Prefix {
         Ok(Box::new(MapError(response, move |error| {
             Error::new(
                 ErrorKind::Unreachable,
-                format!("the download of {url} broke off: {}", client::cause(&error)),
+                format!("the download of {url} was interrupted: {}", client::cause(&error)),
             )
         })))
     }

@@ -203,7 +203,7 @@ impl Client {
             ),
             ("InvalidAccessKeyId", _) => (
                 ErrorKind::Credentials,
-                format!("the S3 store at {endpoint} does not know the key in AWS_ACCESS_KEY_ID"),
+                format!("the S3 store at {endpoint} does not recognize AWS_ACCESS_KEY_ID"),
             ),
             (_, Some(region)) if status.is_redirection() || status == StatusCode::BAD_REQUEST => (
                 ErrorKind::Settings,
