@@ -56,10 +56,23 @@ pub async fn execute(
     context.set_needs_key(plan.may_have_roles).await?;
     let claim = context.ensure_claim(SLOT).await?;
     progress.say(&format!("restoring into {claim}"));
-    let (argument, input) = source.for_pod();
-    let pod = MaintenancePod::new(context, SLOT, &claim);
-    let output =
-        pod.run_on(&plan.command(argument), input, timeout, progress).await.map_err(explain_old_image)?;
+    let run = async |plan: &Plan, progress: &mut Progress| {
+        let (argument, input) = source.for_pod();
+        MaintenancePod::new(context, SLOT, &claim)
+            .run_on(&plan.command(argument), input, timeout, progress)
+            .await
+    };
+    let output = match run(plan, progress).await {
+        Err(Failure(why)) if why.contains("unexpected argument '--auth") => {
+            let plan = plan.for_older_image()?;
+            progress.say(
+                "warning: the image is older than this plugin; if the backup allows anonymous access, that applies until the \
+                 nodes have set the chart's roles",
+            );
+            run(&plan, progress).await?
+        }
+        output => output?,
+    };
     let RestoreReport { answer: done, keys_with_missing_lease, .. } = source::parse_report(&output)?;
     let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;
@@ -82,18 +95,6 @@ pub async fn execute(
             .await?;
     }
     start_cluster(context, plan.replicas, &[], timeout, progress).await
-}
-
-/// Explains the usage error of an image that predates `--auth`. Retrying without the flag could expose the data.
-fn explain_old_image(Failure(why): Failure) -> Failure {
-    if !why.contains("unexpected argument '--auth") {
-        return Failure(why);
-    }
-    Failure(
-        "the installation's image is too old to require authentication from the first moment of a restore: install the \
-         image of this plugin's version, or use the plugin of the image's version"
-            .into(),
-    )
 }
 
 /// Returns the reason why a volume's contents block the restore, or `None` if they do not. `replicas` is only used in

@@ -41,9 +41,24 @@ pub struct Plan {
     pub without_tokens: bool,
     /// The choice about authentication, or `None` to keep the roles of a backup as they are.
     pub authentication: Option<Authentication>,
+    /// Whether the chart declares the role of anonymous clients, which the nodes set once they are running.
+    pub declares_anonymous: bool,
 }
 
 impl Plan {
+    /// Returns the plan for an image that predates `--auth`. That is possible only for a backup that may have its own roles,
+    /// in an installation that sets the role of anonymous clients. Any other source is known to be open to them.
+    pub(super) fn for_older_image(&self) -> Outcome<Plan> {
+        if self.may_have_tokens && self.declares_anonymous {
+            return Ok(Plan { authentication: None, ..self.clone() });
+        }
+        Err(Failure(
+            "the installation's image is too old to require authentication from the first moment of a restore: install the \
+             image of this plugin's version"
+                .into(),
+        ))
+    }
+
     /// Returns the `balsa-node` arguments that restore from `source`.
     pub(super) fn command<'a>(&self, source: &'a str) -> Vec<&'a str> {
         let more = self.without_tokens.then_some("--without-tokens");
@@ -121,6 +136,7 @@ pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outco
         may_have_tokens,
         without_tokens,
         authentication,
+        declares_anonymous: set.restricts_anonymous,
     })
 }
 
@@ -169,6 +185,8 @@ mod tests {
             for options in [Options::default(), with_auth(Authentication::Disabled)] {
                 let plan = plan(&observed, &contents, options).unwrap();
                 assert!(plan.may_have_roles && plan.command("-").contains(&"--auth=required"), "{plan}");
+                let older = plan.for_older_image().ok().map(|plan| plan.command("-"));
+                assert_eq!(older, (contents == backup(3)).then(|| vec!["restore", "-", "--json", "--yes"]));
             }
         }
     }
