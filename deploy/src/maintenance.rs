@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 use kube::api::{AttachParams, AttachedProcess, DeleteParams, ObjectMeta};
 use std::fmt::Display;
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Seek};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
@@ -176,6 +176,7 @@ impl<'a> MaintenancePod<'a> {
         let mut attached = attached.map_err(|error| send_error(&error))?;
         let mut pipe =
             attached.stdin().ok_or_else(|| send_error(&"the maintenance Pod has no standard input"))?;
+        file.rewind().map_err(|error| send_error(&error))?;
         let (mut buffer, mut sent) = (vec![0; SEND_BYTES], 0);
         loop {
             let bytes = match file.read(&mut buffer).map_err(|error| send_error(&error))? {
