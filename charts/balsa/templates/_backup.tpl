@@ -122,6 +122,10 @@ credential. */}}
 {{- end -}}
 {{- end -}}
 
+{{- if and (or $backup.to $restore.from) (regexMatch ":v?0\\.1\\.[0-9]+([-@]|$)" (include "balsa.image" .)) -}}
+{{- fail "backup.to and restore.from need version 0.2.0 or later: an older image would ignore them, take no backups and start empty. Change image.tag" -}}
+{{- end -}}
+
 {{- with $backup.to }}{{ include "balsa.checkLocation" (list $ "backup.to" .) }}{{ end -}}
 {{- with $restore.from }}{{ include "balsa.checkLocation" (list $ "restore.from" .) }}{{ end -}}
 {{- if and (include "balsa.isOn" $restore.allowEmpty) (not $restore.from) -}}
