@@ -84,6 +84,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["backup.to=/var/backups"], "the Pods have no volume for it"),
     (&["backup.to=/backups2", "backup.existingClaim=nfs"], "is mounted at /backups"),
     (&["backup.to=/backups/../etc", "backup.existingClaim=nfs"], "cannot contain `.` or `..`"),
+    (&["backup.to=s3://bucket", "backup.secret=s3", "image.tag=0.1.0"], "need version 0.2.0 or later"),
     (&["backup.interval=60"], "backup.interval is 60: write a whole number with the unit"),
     (&["backup.interval=0"], "backup.interval is 0: write a whole number with the unit"),
     (&["backup.interval=1d"], "such as 15m or 24h"),
