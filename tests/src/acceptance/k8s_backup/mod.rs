@@ -75,7 +75,8 @@ async fn start_after_mistakes<'a>(
 ) -> Outcome<Release<'a>> {
     let values = format!("backup.to={url},backup.interval=5s,restore.from={url}");
     let release = Release::install(namespace, &[NO_PULL, S3Store::VALUES, &values]).await?;
-    let delete_pods = ["delete", "pods", "--selector", NODE_PODS];
+    // kubectl can miss a deletion if the StatefulSet recreates the Pod at once, and would then wait forever.
+    let delete_pods = ["delete", "pods", "--selector", NODE_PODS, "--wait=false"];
     ensure_contains(&ensure_waiting(&release, "AWS_ACCESS_KEY_ID").await?, "the Secret s3")?;
     store.grant_access(namespace).await?;
     namespace.kubectl(&delete_pods).await?;
