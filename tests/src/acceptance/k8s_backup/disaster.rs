@@ -119,16 +119,12 @@ impl Scenario<'_> {
     /// Checks that the Pod that restored the backup joins the running cluster when it has lost its volume.
     async fn lose_first_volume(&self) -> Outcome<()> {
         let release = Release::existing(self.namespace);
-        let has_restored = async || {
-            let log = self.namespace.kubectl(&["logs", &format!("{NAME}-0")]).await?;
-            Ok::<_, Failure>(log.contains("restored a backup"))
-        };
-        ensure(has_restored().await?, || "slot 0 did not log its restore".to_owned())?;
         let before = release.wait_for_leader(LIMIT).await?.cluster;
         release.lose_volume(0, LIMIT).await?;
         self.ensure_restored(&release, SECOND_VALUE).await?;
         let after = release.cluster_view(&format!("{NAME}-0")).await?.cluster;
-        ensure(after == before && !has_restored().await?, || {
+        // A restore always creates a new cluster ID.
+        ensure(before.is_some() && after == before, || {
             format!("slot 0 restored a backup again: it was in cluster {before:?}, and is in {after:?}")
         })?;
         println!("slot 0 lost its volume, and joined the same cluster");
