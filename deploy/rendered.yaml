@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 spec:
   podSelector:
     matchLabels:
@@ -42,9 +42,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 spec:
   maxUnavailable: 1
   # Without a leader no Pod is ready, and each that is left may be the one that makes the quorum: then none is evicted.
@@ -66,9 +66,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -82,9 +82,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 type: Opaque
 
 ---
@@ -100,9 +100,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -116,9 +116,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -132,9 +132,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -160,9 +160,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -184,9 +184,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
     balsa.kv/scrape: "true"
 spec:
   clusterIP: None
@@ -216,9 +216,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
 spec:
   type: ClusterIP
   selector:
@@ -241,9 +241,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa-placeholder-name
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.2.0
+    helm.sh/chart: balsa-0.3.0
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "3"

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
 }
 
 fn replay_line(name: &str, case: u64) -> String {
-    format!("cargo run --profile acceptance -p balsa-fuzz -- --target {name} --case {case}")
+    format!("cargo run --release -p balsa-fuzz -- --target {name} --case {case}")
 }
 
 fn find(name: &str) -> Result<fuzz::Target, String> {

@@ -12,7 +12,7 @@ fn run(seed: u64, seconds: u64) -> Report {
     let report = run_hour(seed, &Options { length: seconds * SECOND, ..Options::default() });
     assert!(
         report.violation.is_none(),
-        "{report}\nreplay it: cargo run --profile acceptance -p balsa-sim -- \
+        "{report}\nreplay it: cargo run --release -p balsa-sim -- \
          --hours 1 --seed {seed} --seconds {seconds} --timeline"
     );
     report
