@@ -101,7 +101,7 @@ async fn run_kind_up(namespace: &Namespace, state: &Path) -> Outcome<String> {
     const SCRIPT: &str = r#"REAL_KUBECONFIG=$KUBECONFIG KUBECONFIG=$FAKE_STATE/kubeconfig \
         PATH=$FAKE_STATE:$PWD/tests/k8s/fakes:$PATH exec deploy/kind-up "$@""#;
     let image = namespace.lab().image();
-    let mut command = namespace.lab().command("bash");
+    let mut command = namespace.lab().command("bash")?;
     command.current_dir(root()).env("FAKE_STATE", state).env("NAMESPACE", namespace.name());
     command.args(["-c", SCRIPT, "bash", "--set"]);
     command.arg(format!("image.repository={image},image.tag=,failoverTest.kills=1"));

@@ -92,6 +92,13 @@ async fn on_cluster(
         .current_dir(folder)
         .env("PATH", path(folder)?)
         .env("BALSA_ENDPOINTS", ports.endpoints());
+    // The scripts must not reach the user's Kubernetes cluster or object store.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("AWS_") || name.starts_with("KUBERNETES_")) {
+            shell.env_remove(name);
+        }
+    }
+    shell.env("KUBECONFIG", folder.join("no-kubeconfig"));
     shell.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
     let output = File::create(folder.join("said")).context("create a file")?;
     shell.stderr(output);

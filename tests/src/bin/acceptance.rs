@@ -10,6 +10,7 @@ use balsa_tests::acceptance::{
     security, seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
+use balsa_tests::k8s::kubeconfig;
 use balsa_tests::leader_stop::StopMethod;
 use balsa_tests::nemesis::clients::Rate;
 use balsa_tests::nemesis::plan::Kind;
@@ -144,6 +145,9 @@ enum Test {
         /// The kinds of faults, separated by commas [default: all]
         #[arg(long, value_delimiter = ',', value_parser = parse_fault_kind)]
         only: Vec<Kind>,
+        /// Fail unless every kind of fault occurs [default: from 30 minutes on]
+        #[arg(long)]
+        every_kind: bool,
         /// Operations per second over all clients.
         #[arg(long, default_value_t = 2_000)]
         per_second: u32,
@@ -231,6 +235,8 @@ enum Test {
         #[arg(long, default_value_t = 10_000)]
         connections: usize,
     },
+    /// Checks that `KUBECONFIG` names an API server, without connecting to it. Scripts run this before kubectl or helm.
+    Kubeconfig,
     /// Checks that the chart passes lint, renders as recorded, and is accepted by the API server.
     K8sChart,
     /// Runs a node against the real Kubernetes API server, and checks TLS, the service account's permissions, and the
@@ -331,7 +337,7 @@ fn main() -> ExitCode {
             let load = membership::Load::default();
             conclude("membership", run(membership::run(&membership::Options { rounds, load })))
         }
-        Test::Nemesis { minutes, seed, only, per_second, clients, keep } => {
+        Test::Nemesis { minutes, seed, only, every_kind, per_second, clients, keep } => {
             let minutes = minutes.unwrap_or(if quick { 1 } else { nemesis::MINUTES });
             let operations_least = if minutes < nemesis::MINUTES { 0 } else { nemesis::OPERATIONS };
             let options = nemesis::Options {
@@ -342,7 +348,7 @@ fn main() -> ExitCode {
                 rate: Rate { clients, per_second },
                 keep,
                 operations_least,
-                every_kind: minutes >= nemesis::MINUTES,
+                every_kind: every_kind || minutes >= nemesis::MINUTES,
             };
             conclude("nemesis", run(nemesis::run(&options)))
         }
@@ -391,6 +397,9 @@ fn main() -> ExitCode {
             conclude("backup", run(backup::run(&options)))
         }
         Test::BackupObjects(options) => conclude("backup-objects", run(backup_objects::run(&options, quick))),
+        Test::Kubeconfig => {
+            conclude("kubeconfig", kubeconfig::server(&std::env::var_os("KUBECONFIG").unwrap_or_default()))
+        }
         Test::K8sChart => conclude("k8s-chart", run(k8s_chart::run())),
         Test::K8sAccount => conclude("k8s-account", run(k8s_account::run())),
         Test::K8sDeploy => conclude("k8s-deploy", run(k8s_deploy::run())),

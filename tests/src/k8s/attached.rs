@@ -24,7 +24,7 @@ impl Attached {
     pub fn to(namespace: &Namespace, pod: &str) -> Outcome<Attached> {
         let file = || NamedTempFile::new().context("create a file for a Pod's output");
         let files = [file()?, file()?];
-        let mut command = namespace.lab().command("kubectl");
+        let mut command = namespace.lab().command("kubectl")?;
         command.args(["--namespace", namespace.name(), "attach", "--quiet", pod]).stdin(Stdio::null());
         let [stdout, stderr] = files.each_ref().map(|file| file.reopen().context("open that file"));
         command.stdout(stdout?).stderr(stderr?).kill_on_drop(true);

@@ -20,7 +20,7 @@ pub struct Forward {
 impl Forward {
     /// Starts forwarding a free local port to the given port of `target`, such as `pod/balsa-0`.
     pub async fn open(namespace: &Namespace, target: &str, port: u16) -> Outcome<Forward> {
-        let mut command = namespace.lab().command("kubectl");
+        let mut command = namespace.lab().command("kubectl")?;
         command.args(["--namespace", namespace.name(), "port-forward", target, &format!(":{port}")]);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).kill_on_drop(true);
         let mut child = command.spawn().context("run kubectl port-forward")?;

@@ -7,8 +7,10 @@
 //! `BALSA_IMAGE_OLD` names an image to upgrade from, whose nodes have a lower feature level.
 
 use super::command::run;
+use super::kubeconfig;
 use crate::failure::{Context, Failure, Outcome, ensure};
 use serde_json::Value;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
@@ -23,7 +25,10 @@ const NODES: &str = "3";
 /// The Kubernetes cluster that the tests run on.
 #[derive(Clone, Debug)]
 pub struct Lab {
-    environment: Vec<(String, String)>,
+    /// The value of `KUBECONFIG` for all commands.
+    kubeconfig: OsString,
+    /// The `PATH` on which kubectl and helm are found.
+    path: OsString,
     script: Option<PathBuf>,
     /// The name of the Balsa container image under test, as used in Pod specs.
     image: String,
@@ -34,51 +39,36 @@ pub struct Lab {
 impl Lab {
     /// Finds or starts the Kubernetes cluster, and makes sure that it has the Balsa container image.
     pub async fn find() -> Outcome<Lab> {
-        // Build `balsa-deploy` now if necessary, so that the build does not disturb a measurement.
-        crate::binary::deploy()?;
         let image = std::env::var("BALSA_IMAGE").map_err(|_| Failure("BALSA_IMAGE is not set".into()))?;
         let old_image = std::env::var("BALSA_IMAGE_OLD").ok();
-        let mut lab = Lab { environment: Vec::new(), script: None, image, old_image };
-        match (std::env::var_os("KUBELAB"), std::env::var_os("KUBECONFIG")) {
-            (Some(script), _) => {
-                lab.script = Some(script.into());
-                lab.start().await?;
-            }
-            (None, Some(_)) => {}
-            (None, None) => {
-                return Err(Failure(
-                    "no cluster: set KUBECONFIG to use a running one, or KUBELAB to a script that starts one"
-                        .into(),
-                ));
-            }
-        }
+        let [kubeconfig, path] =
+            ["KUBECONFIG", "PATH"].map(|name| std::env::var_os(name).unwrap_or_default());
+        let script = std::env::var_os("KUBELAB").filter(|script| !script.is_empty()).map(PathBuf::from);
+        let mut lab = Lab { kubeconfig, path, script, image, old_image };
+        lab.start().await?;
         lab.kubectl(&["get", "--raw", "/readyz"]).await?;
+        // Build `balsa-deploy` now if necessary, so that the build does not disturb a measurement.
+        crate::binary::deploy()?;
         for tar in ["BALSA_IMAGE_TAR", "BALSA_IMAGE_OLD_TAR"].into_iter().filter_map(std::env::var_os) {
             lab.load_image(Path::new(&tar)).await?;
         }
         Ok(lab)
     }
 
+    /// Takes the environment from the cluster script, if there is one, and starts its cluster unless it is running.
     async fn start(&mut self) -> Outcome<()> {
-        self.environment = self.told_environment().await?;
-        let config = self.environment.iter().find(|(name, _)| name == "KUBECONFIG");
-        let config = config.ok_or_else(|| Failure("`env` of KUBELAB did not print KUBECONFIG".into()))?;
-        if !Path::new(&config.1).exists() {
+        let Some(script) = &self.script else { return Ok(()) };
+        // The script prints shell code. If it fails, the user's own kubeconfig must not be used instead.
+        let mut shell = Command::new("bash");
+        let code = r#"code=$("$1" env) && eval "$code" && printf '%s\n%s' "${KUBECONFIG:?}" "$PATH""#;
+        shell.args(["-c", code, "bash"]).arg(script).env_remove("KUBECONFIG");
+        let output = run(shell, "", CALL_LIMIT).await?;
+        let (kubeconfig, path) = output.split_once('\n').unwrap_or_default();
+        (self.kubeconfig, self.path) = (kubeconfig.into(), path.into());
+        if !Path::new(kubeconfig).exists() {
             self.script(&["up", "--nodes", NODES]).await?;
-            self.environment = self.told_environment().await?;
         }
         Ok(())
-    }
-
-    /// Returns the environment that the cluster script's `env` command prints. Its output is shell code, so a shell
-    /// evaluates it.
-    async fn told_environment(&self) -> Outcome<Vec<(String, String)>> {
-        let mut shell = Command::new("bash");
-        let script = self.script.as_deref().unwrap_or(Path::new(""));
-        shell.args(["-c", r#"eval "$("$1" env)" && echo "$KUBECONFIG" && echo "$PATH""#, "bash"]).arg(script);
-        let told = run(shell, "", CALL_LIMIT).await?;
-        let names = ["KUBECONFIG", "PATH"].map(str::to_string);
-        Ok(names.into_iter().zip(told.lines().map(str::to_string)).collect())
     }
 
     /// Loads an image from a tar file on all nodes.
@@ -117,12 +107,13 @@ impl Lab {
         self.old_image.as_deref().ok_or_else(missing)
     }
 
-    /// Returns a command with the environment variables needed to reach this Kubernetes cluster.
-    pub fn command(&self, program: &str) -> Command {
-        let path = self.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.as_str());
-        let mut command = Command::new(on_path(program, path));
-        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        command
+    /// Returns a command that reaches this Kubernetes cluster and no other. Fails if the kubeconfig names no server.
+    pub fn command(&self, program: &str) -> Outcome<Command> {
+        kubeconfig::server(&self.kubeconfig)?;
+        let mut command = Command::new(program);
+        command.env("KUBECONFIG", &self.kubeconfig).env("PATH", &self.path);
+        command.env_remove("HELM_KUBEAPISERVER").env_remove("HELM_KUBECONTEXT");
+        Ok(command)
     }
 
     /// Runs kubectl, and returns its output.
@@ -144,18 +135,58 @@ impl Lab {
         input: &str,
         limit: Duration,
     ) -> Outcome<String> {
-        let mut command = self.command(program);
+        let mut command = self.command(program)?;
         command.args(arguments);
         run(command, input, limit).await
     }
 }
 
-/// Resolves a command name against `path`. This is needed because spawning a child does not search the child's own
-/// PATH.
-fn on_path(program: &str, path: Option<&str>) -> PathBuf {
-    let folders = path.map(std::env::split_paths);
-    let found = folders.and_then(|mut folders| {
-        folders.find_map(|folder| Some(folder.join(program)).filter(|file| file.is_file()))
-    });
-    found.unwrap_or_else(|| PathBuf::from(program))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CURRENT: &str = "current-context: a\n";
+    const CONTEXTS: &str = "contexts: [{name: a, context: {cluster: b}}]\n";
+    const CLUSTERS: &str = "clusters: [{name: b, cluster: {server: 'https://127.0.0.1:1'}}]\n";
+
+    /// Creates a lab with these kubeconfig files, whose kubectl is a shell.
+    fn lab(directory: &Path, files: &[&str]) -> Lab {
+        std::os::unix::fs::symlink("/bin/sh", directory.join("kubectl")).unwrap();
+        let paths = files.iter().enumerate().map(|(number, text)| {
+            let path = directory.join(number.to_string());
+            std::fs::write(&path, text).unwrap();
+            path
+        });
+        let kubeconfig = std::env::join_paths(paths).unwrap();
+        Lab { kubeconfig, path: directory.into(), script: None, image: String::new(), old_image: None }
+    }
+
+    #[tokio::test]
+    async fn no_command_starts_unless_the_kubeconfig_names_a_server() {
+        for (files, expected) in [
+            (&[&*[CURRENT, CONTEXTS, CLUSTERS].concat()][..], "started"),
+            (&["current-context: ''", CLUSTERS, CURRENT, CONTEXTS], "started"),
+            (&[], "names no file"),
+            (&[""], "no current context"),
+            (&["{"], "read the kubeconfig"),
+            (&[CONTEXTS, CLUSTERS], "no current context"),
+            (&[CURRENT, CLUSTERS], "no cluster for the context `a`"),
+            (&[CURRENT, CONTEXTS], "no server for the cluster `b`"),
+            (&[CURRENT, CONTEXTS, "clusters: [{name: b, cluster: {server: ''}}]", CLUSTERS], "no server"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let output = lab(directory.path(), files).kubectl(&["-c", "echo started"]).await;
+            assert_eq!(output.is_ok(), expected == "started", "{files:?}: {output:?}");
+            assert!(format!("{output:?}").contains(expected), "{files:?}: {output:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn no_command_starts_after_the_kubeconfig_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let lab = lab(directory.path(), &[&[CURRENT, CONTEXTS, CLUSTERS].concat()]);
+        lab.kubectl(&["-c", "true"]).await.unwrap();
+        std::fs::remove_file(&lab.kubeconfig).unwrap();
+        lab.kubectl(&["-c", "true"]).await.unwrap_err();
+    }
 }

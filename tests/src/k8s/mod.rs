@@ -8,6 +8,7 @@
 mod attached;
 mod command;
 mod forward;
+pub mod kubeconfig;
 mod lab;
 mod load;
 mod namespace;

@@ -105,7 +105,7 @@ impl Drop for Namespace {
         if std::env::var_os(KEEP).is_some() {
             return;
         }
-        let mut command = self.lab.command("kubectl");
+        let Ok(mut command) = self.lab.command("kubectl") else { return };
         command.args(["delete", "namespace", &self.name, "--wait=false"]);
         // Ignore a failure to delete the namespace, because `drop` cannot report errors.
         let _ = command.as_std_mut().stdout(Stdio::null()).stderr(Stdio::null()).status();

@@ -32,7 +32,7 @@ impl PodWatch {
     /// Starts watching the Pods of the Balsa nodes.
     pub fn start(namespace: &Namespace) -> Outcome<PodWatch> {
         let events = NamedTempFile::new().context("create a file for Pod events")?;
-        let mut command = namespace.lab().command("kubectl");
+        let mut command = namespace.lab().command("kubectl")?;
         command.args(["--namespace", namespace.name(), "get", "pods", "--selector", NODE_PODS]);
         command.args(["--watch", "--output-watch-events", "--output=json"]);
         command.stdin(Stdio::null()).stdout(events.reopen().context("open the file for Pod events")?);

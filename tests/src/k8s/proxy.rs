@@ -20,7 +20,7 @@ pub struct Proxy {
 impl Proxy {
     /// Starts the proxy, and waits until it listens.
     pub async fn start(lab: &Lab) -> Outcome<Proxy> {
-        let mut command = lab.command("kubectl");
+        let mut command = lab.command("kubectl")?;
         command.args(["proxy", "--port=0"]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.kill_on_drop(true).spawn().context("run kubectl proxy")?;
         let stdout = child.stdout.take().ok_or_else(|| Failure("kubectl has no output".into()))?;

@@ -21,7 +21,7 @@ pub async fn deploy_with(
     variables: &[(&str, String)],
 ) -> Outcome<String> {
     let program = binary::deploy()?;
-    let mut command = namespace.lab().command(binary::text(&program)?);
+    let mut command = namespace.lab().command(binary::text(&program)?)?;
     command.args(["--namespace", namespace.name(), "--name", NAME]).args(arguments);
     command.envs(variables.iter().cloned());
     run_command(command, "", LIMIT).await.context(format!("run {arguments:?}"))

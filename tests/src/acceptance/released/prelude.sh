@@ -1,5 +1,5 @@
 # Sourced before each transcript of tests/released.
-unset ${!BALSA_@} ${!KUBERNETES_@} KUBECONFIG
+unset ${!BALSA_@}
 export BALSA_ENDPOINTS=http://127.0.0.1:3000,http://127.0.0.1:3001,http://127.0.0.1:3002 no_proxy='*'
 
 # JSON without what may differ: texts for people, and numbers that only mean something to the cluster.
