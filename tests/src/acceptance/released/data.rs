@@ -2,7 +2,7 @@
 //! and a backup.
 //!
 //! For a release with feature level 3, the fixtures also include the cluster key, and recorded responses from the etcd
-//! API and for token-authenticated callers.
+//! API and for token-authenticated callers. Later releases add a directory of encrypted scheduled backups.
 
 use super::answer;
 use crate::backup;
@@ -94,7 +94,16 @@ pub(super) async fn open(release: &Path) -> Outcome<(String, Vec<String>)> {
     cluster.explain(ready)?;
     compare(&cluster, 0, "the restored backup", &answers, &mut differences).await?;
     compared += answers.len();
-    Ok((format!("{compared} answers of {NODES} nodes and a restored backup compared"), differences))
+    drop(cluster);
+
+    let (scheduled, key) = (unpacked.path().join("scheduled"), unpacked.path().join("backup.key"));
+    if scheduled.exists() {
+        settings.extend(["--restore-from", binary::text(&scheduled)?, "--backup-key", binary::text(&key)?]);
+        let cluster = Cluster::start(1, &settings).await?;
+        compare(&cluster, 0, "the restored scheduled backup", &answers, &mut differences).await?;
+        compared += answers.len();
+    }
+    Ok((format!("{compared} responses of {NODES} nodes and of restored backups compared"), differences))
 }
 
 fn unpack(release: &Path, into: &Path) -> Outcome<()> {
