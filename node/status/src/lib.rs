@@ -4,6 +4,8 @@
 //! cluster.
 
 pub mod error;
+#[cfg(test)]
+mod tests;
 
 use balsa_engine::health::Impairment;
 use balsa_engine::status::{MemberStatus, Phase, Role, Status};

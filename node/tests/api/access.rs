@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 /// A server with authentication enabled, and the `Authorization` header of an administrator.
 pub(crate) struct SecureServer {
     pub(crate) server: Server,
-    admin: String,
+    pub(crate) admin: String,
 }
 
 /// Starts a server that has a cluster key and has already applied its first log entries.

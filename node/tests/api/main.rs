@@ -1,6 +1,7 @@
 //! Integration tests of the HTTP and etcd APIs over real sockets, with a fake engine that applies commands immediately.
 
 mod access;
+mod authorization;
 mod backup;
 mod client;
 mod cluster;

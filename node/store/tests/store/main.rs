@@ -3,6 +3,7 @@
 mod common;
 
 mod against_model;
+mod authorization;
 mod behaviour;
 mod concurrency;
 mod format;

@@ -297,6 +297,52 @@ async fn a_watch_is_canceled_when_its_permission_is_revoked() {
     assert!(said.text().contains("permission denied"));
 }
 
+#[tokio::test]
+async fn each_watch_of_a_stream_is_authorized_by_itself() {
+    let closed = SecureServer::start().await;
+    let caller = closed
+        .caller("web", json!([{"prefix": "a", "can": ["read"]}, {"prefix": "", "can": ["write"]}]))
+        .await;
+    closed.as_admin("PUT", "/b", r#"{"value":1}"#).await;
+    let (requests, answers) = open(&closed.server, "Watch/Watch", caller.rsplit(' ').next().unwrap()).await;
+    let mut watches = Watches { requests, answers };
+    let table = [
+        ("b", "", 0, false),
+        ("a", "c", 1, false),
+        ("a1", "", 0, true),
+        // The requests arrive together, so the remaining ones take the path without a ReadIndex.
+        ("b", "", 1, false),
+        ("a", "c", 0, false),
+        ("a", "\0", 0, false),
+        ("a2", "", 0, true),
+        ("a2", "a4", 0, true),
+    ];
+    let requests = table.map(|(key, range_end, start_revision, _)| {
+        let create = Create { key: key.into(), range_end: range_end.into(), start_revision };
+        framed(&WatchRequest { create: Some(create), ..WatchRequest::default() })
+    });
+    watches.requests.send(requests.concat().into()).unwrap();
+    for (key, range_end, _, is_allowed) in table {
+        let response = watches.next().await;
+        assert_eq!((response.created, response.canceled), (true, !is_allowed), "{key}..{range_end}");
+    }
+
+    closed
+        .as_admin(
+            "PUT",
+            "/v1/roles/of-web",
+            r#"{"allow":[{"prefix":"a2","can":["read"]}],"members":["web"]}"#,
+        )
+        .await;
+    for key in ["/a1", "/a3", "/a2"] {
+        closed.as_admin("PUT", key, r#"{"value":1}"#).await;
+    }
+    for expected in [(0, true, 0), (2, true, 0), (1, false, 1)] {
+        let response = watches.next().await;
+        assert_eq!((response.watch_id, response.canceled, response.events.len()), expected);
+    }
+}
+
 /// A watch client resumes from the last revision that it was sent, so that revision must not be compacted by then.
 #[tokio::test]
 async fn a_quiet_watch_is_sent_progress_before_compaction_passes_it() {
