@@ -1,6 +1,6 @@
 //! Builds the test binaries of a source tree, and extracts error locations if the build fails.
 
-use crate::PACKAGES;
+use crate::packages::PACKAGES;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -46,6 +46,7 @@ enum Line {
     CompilerArtifact {
         manifest_path: PathBuf,
         target: Target,
+        profile: Profile,
         executable: Option<PathBuf>,
     },
     #[serde(other)]
@@ -77,6 +78,12 @@ struct Target {
     name: String,
 }
 
+#[derive(Deserialize)]
+struct Profile {
+    /// Whether the artifact is a test binary.
+    test: bool,
+}
+
 /// Builds the tests of these packages in `tree`, or returns the compiler errors.
 pub(crate) fn build(tree: &Path, packages: &[&str]) -> Result<Vec<TestGroup>, Vec<CompileError>> {
     // Building packages one by one reports errors in a library before the tests of its dependents are built.
@@ -92,7 +99,9 @@ fn build_targets(targets: &str, tree: &Path, packages: &[&str]) -> Result<Vec<Te
     let (mut tests, mut errors) = (Vec::new(), Vec::new());
     for line in output.stdout.split(|byte| *byte == b'\n') {
         match serde_json::from_slice(line) {
-            Ok(Line::CompilerArtifact { manifest_path, target, executable: Some(executable) }) => {
+            Ok(Line::CompilerArtifact { manifest_path, target, profile, executable: Some(executable) })
+                if profile.test =>
+            {
                 let Some(folder) = manifest_path.parent() else { continue };
                 let package = PACKAGES.iter().find(|package| folder.ends_with(package.folder));
                 if let Some(package) = package {

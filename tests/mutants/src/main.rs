@@ -7,6 +7,7 @@
 
 mod build;
 mod mutant;
+mod packages;
 mod report;
 mod trial;
 mod weave;
@@ -14,6 +15,7 @@ mod weave;
 use build::TestGroup;
 use clap::Parser;
 use mutant::Mutant;
+use packages::PACKAGES;
 use report::{Outcome, Report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,36 +26,6 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use trial::Trial;
 use weave::Woven;
-
-/// A package to mutate. Only the package's own tests are run against its mutants.
-struct Package {
-    name: &'static str,
-    folder: &'static str,
-    /// The files to mutate, as names or patterns with `*`.
-    files: &'static [&'static str],
-    /// Test modules that would take too long on each mutant, or whose result depends on the disk.
-    left_out: &'static [&'static str],
-}
-
-const PACKAGES: &[Package] = &[
-    Package { name: "balsa-raft", folder: "node/raft", files: &["node/raft/src/**/*.rs"], left_out: &[] },
-    Package { name: "balsa-log", folder: "node/log", files: &["node/log/src/*.rs"], left_out: &[] },
-    Package {
-        name: "balsa-store",
-        folder: "node/store",
-        files: &[
-            "node/store/src/store/apply.rs",
-            "node/store/src/store/txn.rs",
-            "node/store/src/tables/leases.rs",
-            "node/store/src/tables/lease_table.rs",
-            "node/store/src/tables/replies.rs",
-            "node/store/src/tables/sessions.rs",
-            "node/store/src/store/digest.rs",
-            "node/store/src/tables/system_rows.rs",
-        ],
-        left_out: &["concurrency", "row_stores", "full_disk", "kill", "torture"],
-    },
-];
 
 const CAUGHT_PERCENT_MIN: f64 = 90.0;
 /// The time limit of `--quick` for trying mutants.
@@ -69,9 +41,9 @@ struct Arguments {
     /// Stop after this many minutes, starting with mutants that were never tried; default: try all mutants again
     #[arg(long, value_name = "N")]
     minutes: Option<u64>,
-    /// Only mutants whose name contains this text
+    /// Only mutants whose name contains this text; may be repeated
     #[arg(long, value_name = "TEXT")]
-    only: Option<String>,
+    only: Vec<String>,
     /// Only mutants that survived the last time, or were never tried
     #[arg(long)]
     survivors: bool,
@@ -92,18 +64,23 @@ fn main() -> ExitCode {
 /// Runs the mutation tests. Returns whether enough mutants were caught, and a summary.
 fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     let root = std::env::current_dir().map_err(|error| error.to_string())?;
-    require_files(&root)?;
+    packages::require_sources(&root)?;
     let mut mutants = Vec::new();
     for package in PACKAGES {
-        mutants.extend(mutant::list(&arguments.tool, &root, package.name, package.files)?);
+        mutants.extend(mutant::list(&arguments.tool, &root, package)?);
     }
     let keys: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.key.as_str()).collect();
     let mut report = Report::read(&arguments.work.join("outcomes.txt"), |key| keys.contains(key))?;
     let limit = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let limit = if arguments.quick { Some(QUICK) } else { limit };
-    let numbered = || (0..).zip(&mutants);
+    let is_in_scope = |mutant: &Mutant| {
+        arguments.only.is_empty() || arguments.only.iter().any(|only| mutant.key.contains(only))
+    };
+    let numbered = || (0..).zip(&mutants).filter(|(_, mutant)| is_in_scope(mutant));
+    if numbered().next().is_none() {
+        return Err(format!("no mutant's name contains {}", arguments.only.join(" or ")));
+    }
     let mut chosen: Vec<(u32, &Mutant)> = numbered()
-        .filter(|(_, mutant)| arguments.only.as_ref().is_none_or(|only| mutant.key.contains(only)))
         .filter(|(_, mutant)| {
             !arguments.survivors || matches!(report.get(&mutant.key), None | Some(Outcome::Missed))
         })
@@ -118,14 +95,16 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
 
     let workshop = BuildTrees { root: &root, work: &arguments.work };
     let begun = Instant::now();
-    // Compile in every mutant that is not known to break the build, even if this run does not test it. The source then
-    // stays identical between runs, so Cargo can reuse earlier builds.
+    // Compile in every mutant in scope that is not known to break the build, even if this run does not test it. The
+    // source then stays identical between runs, so Cargo can reuse earlier builds.
     let chosen: BTreeSet<u32> = switchable.iter().map(|(number, _)| *number).collect();
     let woven = numbered().filter(|(number, mutant)| {
         let compiles = report.get(&mutant.key) != Some(Outcome::Unviable);
         mutant.is_switchable() && (compiles || chosen.contains(number))
     });
-    let (tests, viable) = workshop.build_all(woven.collect())?;
+    let mut packages: Vec<&str> = numbered().map(|(_, mutant)| mutant.package.as_str()).collect();
+    packages.dedup();
+    let (tests, viable) = workshop.build_all(&packages, woven.collect())?;
     for (_, mutant) in switchable.iter().filter(|(number, _)| !viable.contains(number)) {
         report.set(&mutant.key, Outcome::Unviable);
     }
@@ -140,21 +119,13 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     }
     report.save()?;
     println!("{} s in total", begun.elapsed().as_secs());
-    let is_whole = limit.is_none() && arguments.only.is_none();
+    let is_whole = limit.is_none() && arguments.only.is_empty();
     let (passed, figures) = verdict(&root, &report, mutants.len(), is_whole)?;
     if report.len() == mutants.len() {
         let path = root.join("tests/mutants/report.txt");
         fs::write(&path, report.summary(&figures)).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     Ok((passed, figures))
-}
-
-/// Checks that every file listed for mutation exists. cargo-mutants silently ignores missing files, which would leave
-/// them untested.
-fn require_files(root: &Path) -> Result<(), String> {
-    let names = PACKAGES.iter().flat_map(|package| package.files).filter(|name| !name.contains('*'));
-    let missing: Vec<&str> = names.filter(|name| !root.join(name).is_file()).copied().collect();
-    if missing.is_empty() { Ok(()) } else { Err(format!("there is no {}", missing.join(", "))) }
 }
 
 /// The directories in which mutants are built.
@@ -178,13 +149,16 @@ impl BuildTrees<'_> {
 
     /// Builds all mutants together, dropping those that do not compile. Returns the test groups and the numbers of the
     /// mutants that were compiled in.
-    fn build_all(&self, mut mutants: Vec<(u32, &Mutant)>) -> Result<(Vec<TestGroup>, BTreeSet<u32>), String> {
-        let packages: Vec<&str> = PACKAGES.iter().map(|package| package.name).collect();
+    fn build_all(
+        &self,
+        packages: &[&str],
+        mut mutants: Vec<(u32, &Mutant)>,
+    ) -> Result<(Vec<TestGroup>, BTreeSet<u32>), String> {
         loop {
             let woven = self.weave(&mutants)?;
             let tree = self
                 .make_tree("tree", woven.iter().map(|(file, woven)| (file.as_str(), woven.text.as_str())))?;
-            let errors = match build::build(&tree, &packages) {
+            let errors = match build::build(&tree, packages) {
                 Ok(tests) => return Ok((tests, mutants.iter().map(|(number, _)| *number).collect())),
                 Err(errors) => errors,
             };
@@ -254,7 +228,7 @@ impl BuildTrees<'_> {
 /// Returns whether this test group is run against each mutant.
 fn is_selected(test: &TestGroup) -> bool {
     let package = PACKAGES.iter().find(|package| package.name == test.package);
-    package.is_some_and(|package| !package.left_out.contains(&test.name.as_str()))
+    package.is_some_and(|package| package.runs(&test.name))
 }
 
 /// Times each package's test groups without a mutant, and sorts them fastest first. All of them must pass, because a
@@ -313,28 +287,23 @@ fn try_all(
 fn verdict(root: &Path, report: &Report, all: usize, is_whole: bool) -> Result<(bool, String), String> {
     let accepted =
         fs::read_to_string(root.join("tests/mutants/accepted.txt")).map_err(|error| error.to_string())?;
-    let reasoned = accepted.lines().filter_map(|line| line.split_once('\t'));
-    let reasoned = reasoned.filter(|(key, _)| report.get(key) == Some(Outcome::Missed)).count();
+    let accepted: BTreeSet<&str> =
+        accepted.lines().filter_map(|line| Some(line.split_once('\t')?.0)).collect();
+    let survives = |key: &str| report.get(key) == Some(Outcome::Missed);
+    let reasoned = accepted.iter().filter(|key| survives(key)).count();
+    // A sample must also pass by itself, because the outcomes of earlier runs would outweigh it.
+    let tested = report.tested.len();
+    let gaps = report.tested.iter().filter(|key| survives(key) && !accepted.contains(key.as_str())).count();
+    let sample_passes = 100.0 * (tested - gaps) as f64 >= CAUGHT_PERCENT_MIN * tested as f64;
     let (late, missed) = (report.count(Outcome::Timeout), report.count(Outcome::Missed));
     let caught = report.count(Outcome::Caught) + late;
     let judged = caught + missed;
     let percent = 100.0 * caught as f64 / judged.max(1) as f64;
     let figures = format!(
         "{} of {all} mutants tried: {caught} of {judged} that compile caught ({percent:.1}%), {late} of them by their \
-         time; {missed} survive, {reasoned} of these with a reason",
+         time; {missed} survive, {reasoned} of these with a reason; in this run, {gaps} of {tested} survive \
+         without one",
         report.len(),
     );
-    Ok((percent >= CAUGHT_PERCENT_MIN && (!is_whole || report.len() == all), figures))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_listed_file_exists() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        assert_eq!(require_files(&root), Ok(()));
-        assert!(require_files(Path::new("/nowhere")).is_err_and(|error| error.contains("system_rows.rs")));
-    }
+    Ok((sample_passes && percent >= CAUGHT_PERCENT_MIN && (!is_whole || report.len() == all), figures))
 }

@@ -1,5 +1,6 @@
 //! The mutants that cargo-mutants lists. Each one replaces a small span of a source file.
 
+use crate::packages::Package;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,6 +26,8 @@ pub(crate) struct Mutant {
 
 #[derive(Clone, Debug, Deserialize)]
 struct Function {
+    /// The function's name, preceded by its type if it has one.
+    function_name: String,
     return_type: String,
     span: Span,
 }
@@ -74,18 +77,23 @@ impl Position {
     }
 }
 
-/// Runs cargo-mutants (`tool`) in the tree `root`, and returns the mutants of the package's `files`, which may be
-/// patterns.
-pub(crate) fn list(tool: &Path, root: &Path, package: &str, files: &[&str]) -> Result<Vec<Mutant>, String> {
+/// Runs cargo-mutants (`tool`) in the tree `root`, and returns the mutants of a package.
+pub(crate) fn list(tool: &Path, root: &Path, package: &Package) -> Result<Vec<Mutant>, String> {
     let mut command = Command::new(tool);
-    command.current_dir(root).args(["mutants", "--list", "--json", "--no-config", "--package", package]);
-    command.args(files.iter().flat_map(|file| ["--file", file]));
+    command.current_dir(root).args(["mutants", "--list", "--json", "--no-config", "--package", package.name]);
+    let files = package.files.iter().chain(package.functions.iter().map(|(file, _)| file));
+    command.args(files.flat_map(|file| ["--file", file]));
     let output = command.output().map_err(|error| format!("{}: {error}", tool.display()))?;
     if !output.status.success() {
         return Err(format!("cargo-mutants failed: {}", String::from_utf8_lossy(&output.stderr)));
     }
-    let mutants = serde_json::from_slice(&output.stdout);
-    Ok(with_keys(mutants.map_err(|error| format!("cannot parse the output of cargo-mutants: {error}"))?))
+    let mut mutants: Vec<Mutant> = serde_json::from_slice(&output.stdout)
+        .map_err(|error| format!("cannot parse the output of cargo-mutants: {error}"))?;
+    mutants.retain(|mutant| {
+        let name = mutant.function.as_ref().and_then(|function| function.function_name.rsplit("::").next());
+        package.mutates(&mutant.file, name)
+    });
+    Ok(with_keys(mutants))
 }
 
 fn with_keys(mut mutants: Vec<Mutant>) -> Vec<Mutant> {
@@ -127,7 +135,11 @@ pub(crate) mod tests {
             name: format!("a.rs:{}:{}: replace {from} with {to}", at.start.line, at.start.column),
             span: at,
             replacement: to.into(),
-            function: function.map(|function| Function { return_type: String::new(), span: span(function) }),
+            function: function.map(|function| Function {
+                function_name: String::new(),
+                return_type: String::new(),
+                span: span(function),
+            }),
             key: String::new(),
         }
     }

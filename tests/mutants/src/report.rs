@@ -37,6 +37,8 @@ impl fmt::Display for Outcome {
 pub(crate) struct Report {
     path: PathBuf,
     outcomes: BTreeMap<String, Outcome>,
+    /// The keys of the mutants that this run has compiled and tested.
+    pub(crate) tested: Vec<String>,
 }
 
 impl Report {
@@ -56,7 +58,7 @@ impl Report {
                 outcomes.insert(key.to_owned(), outcome);
             }
         }
-        Ok(Report { path: path.to_owned(), outcomes })
+        Ok(Report { path: path.to_owned(), outcomes, tested: Vec::new() })
     }
 
     pub(crate) fn save(&self) -> Result<(), String> {
@@ -76,6 +78,9 @@ impl Report {
 
     pub(crate) fn set(&mut self, key: &str, outcome: Outcome) {
         self.outcomes.insert(key.to_owned(), outcome);
+        if outcome != Outcome::Unviable {
+            self.tested.push(key.to_owned());
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
