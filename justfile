@@ -59,7 +59,7 @@ acceptance name *args:
 # Simulate clusters under faults, for example with --hours 20
 [group('verify')]
 simulate *args:
-    cargo run --profile acceptance --package balsa-sim -- "$@"
+    cargo run --release --package balsa-sim -- "$@"
 
 # Run the property tests with fresh seeds
 [group('verify')]
@@ -76,15 +76,15 @@ semver:
 ci:
     .ci/run
 
-# Run the tests that need a Kubernetes cluster
+# Verify a commit with every suite (about two hours); try --list
 [group('verify')]
-ci-kubernetes:
-    .ci/kubernetes
+gate *args:
+    .ci/gate "$@"
 
-# Run everything that must pass before a release (takes most of a day)
+# Run suites at full length (most of a day for all)
 [group('verify')]
-ci-full:
-    .ci/full
+ci-full *args:
+    .ci/full "$@"
 
 # Build the container image without Docker
 [group('release')]

@@ -54,6 +54,9 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
+/// The exit code if the only failure is a missed time limit, as in the other acceptance tests.
+const EXIT_MISSED: u8 = 3;
+
 fn main() -> ExitCode {
     let args = Args::parse();
     // A panic in a node may abort the whole simulator, so print the failing seed from the panic hook.
@@ -122,12 +125,12 @@ fn main() -> ExitCode {
     }
     let took = started.elapsed();
     let late = args.wall_seconds_max.is_some_and(|most| took.as_secs() > most);
-    let right = violations + differing + thin == 0 && !late && rare.is_empty();
+    let right = violations + differing + thin == 0 && rare.is_empty();
     let again = if args.twice { format!(", {differing} seeds not reproducible") } else { String::new() };
     println!(
         "simulate: {} {} hours, {} operations, {} faults, {violations} violations, {thin} hours with too little work, \
          {} situations too rare{again}, {:.1} s on {jobs} threads{}",
-        if right { "PASS" } else { "FAIL" },
+        if right && !late { "PASS" } else { "FAIL" },
         args.hours,
         total.operations,
         total.faults_total(),
@@ -135,14 +138,17 @@ fn main() -> ExitCode {
         took.as_secs_f64(),
         if late { ": took too long" } else { "" },
     );
-    if right { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if !right {
+        return ExitCode::FAILURE;
+    }
+    if late { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS }
 }
 
 /// The command that runs one seed again, with its timeline.
 fn replay(args: &Args, seed: u64) -> String {
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     format!(
-        "cargo run --profile acceptance -p balsa-sim -- --hours 1 --seed {seed} --seconds {}{nodes} --timeline",
+        "cargo run --release -p balsa-sim -- --hours 1 --seed {seed} --seconds {}{nodes} --timeline",
         args.seconds
     )
 }

@@ -51,11 +51,13 @@ pub async fn run(options: &Options) -> Outcome<Verdict> {
     let alone = crowd(&mut cluster, leader, 1, 100, options.time).await?;
     let small = crowd(&mut cluster, leader, options.watchers / 10, 50, options.time).await?;
     let large = crowd(&mut cluster, leader, options.watchers, 5, options.time).await?;
+    ensure(large.memory <= MEMORY_MAX, || {
+        format!("the large crowd needs more than {}: {large}", mib(MEMORY_MAX))
+    })?;
     let misses = [
         alone.late("a lone watcher", ALONE_P50_MAX, ALONE_P99_MAX).filter(|_| options.judges_alone),
         small.late("the small crowd", CROWD_P99_MAX, CROWD_P99_MAX),
         large.late("the large crowd", CROWD_P99_MAX, CROWD_P99_MAX),
-        miss(large.memory <= MEMORY_MAX, || format!("the large crowd needs more than {}", mib(MEMORY_MAX))),
     ];
     Ok(Verdict::of(format!("alone {alone}; {small}; {large}"), misses))
 }

@@ -40,7 +40,7 @@ const DIFFERENT: [(&str, &str); 4] = [
 #[test]
 fn etcd_interaction_scripts_give_the_same_results() {
     let Some(folder) = std::env::var_os("BALSA_TESTDATA") else {
-        println!("left out: BALSA_TESTDATA names no folder with interaction scripts");
+        println!("skipped: BALSA_TESTDATA names no folder with interaction scripts");
         return;
     };
     let folder = PathBuf::from(folder).join("raft-tables/testdata");

@@ -34,7 +34,7 @@ impl Case {
 fn read_tables(folder: &str) -> Option<Vec<(String, Vec<Case>)>> {
     let Some(root) = std::env::var_os("BALSA_TESTDATA") else {
         // Write to stdout directly, because the test harness would capture `println!` and hide the notice.
-        let word = format!("left out: {folder}, because BALSA_TESTDATA is not set\n");
+        let word = format!("skipped: {folder}, because BALSA_TESTDATA is not set\n");
         std::io::stdout().write_all(word.as_bytes()).expect("a standard output");
         return None;
     };
