@@ -417,7 +417,7 @@ impl Cluster {
         value.map(|value| value as u64).ok_or_else(|| Failure(format!("no {name} in the metrics:\n{text}")))
     }
 
-    /// Returns a node's view of the cluster, or `None` if the node does not respond.
+    /// Returns a node's view of the cluster, or `None` if the node does not respond within a second.
     pub async fn cluster_view(&self, node: usize) -> Outcome<Option<ClusterAnswer>> {
         match send(self.address(node), Request::get("/v1/cluster"), Duration::from_secs(1)).await {
             // A 503 means that the node has not loaded its access rules yet.
@@ -425,6 +425,14 @@ impl Cluster {
             Ok(response) => response.json().map(Some),
             Err(_) => Ok(None),
         }
+    }
+
+    /// Returns a running node's view of the cluster, and waits for it if the node is slow to respond.
+    pub async fn status(&self, node: usize) -> Outcome<ClusterAnswer> {
+        eventually(&format!("the status of node {node}"), WAIT_TIMEOUT, async || {
+            self.cluster_view(node).await
+        })
+        .await
     }
 
     /// Waits until a node is ready: it has caught up and knows a leader.

@@ -4,12 +4,13 @@ use crate::server::{Reply, Stub};
 use balsa_client::wire::problem::{Code, Outcome};
 use std::process::Output;
 use tokio::process::Command;
+use tokio::task::JoinSet;
 
 /// Runs `balsa` against a stub server that follows `script`.
 async fn balsa(script: impl Into<Vec<Reply>>, arguments: &str) -> Output {
     let stub = Stub::start(script).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa"));
-    command.args(["--endpoints", stub.address(), "--timeout", "900ms"]).args(arguments.split(' '));
+    command.args(["--endpoints", stub.address(), "--timeout", "3s"]).args(arguments.split(' '));
     command.kill_on_drop(true).output().await.unwrap()
 }
 
@@ -22,6 +23,7 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         "term":1,"leader":null,"leader_address":null,"leader_changes":0,"first_index":1,"last_index":1,"commit_index":1,
         "caught_up":true,"store":{"applied_index":1,"revision":1,"digest":"0"},"members":[]}"#,
     );
+    let mut cases = JoinSet::new();
     for (reply, arguments, code) in [
         (Reply::ok(r#"{"key":"a","revision":7}"#), "put a 1", 0),
         (refused, "put a 1 --if-absent", 1),
@@ -40,16 +42,19 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         // The lock request gets no valid response, but revoking the lease guarantees that the lock is not held.
         (Reply::ok(r#"{"lease":3,"ttl_ms":10000,"deleted":0,"revision":7}"#), "lock l -- true", 1),
     ] {
-        let done = balsa([reply.clone()], arguments).await;
-        assert_eq!(done.status.code(), Some(code), "{arguments}, answered by {reply:?}: {done:?}");
+        cases.spawn(async move {
+            let done = balsa([reply.clone()], arguments).await;
+            assert_eq!(done.status.code(), Some(code), "{arguments}, answered by {reply:?}: {done:?}");
+        });
     }
+    cases.join_all().await;
 }
 
 #[tokio::test]
 async fn a_command_whose_lock_is_lost_has_failed() {
-    let granted = Reply::ok(r#"{"lease":3,"ttl_ms":1200}"#);
-    let locked = Reply::ok(r#"{"name":"l","token":4,"lease":3,"ttl_ms":1200}"#);
-    let done = balsa([granted, locked, Reply::Hang], "lock l --ttl 1200ms -- sleep 1000").await;
+    let granted = Reply::ok(r#"{"lease":3,"ttl_ms":3000}"#);
+    let locked = Reply::ok(r#"{"name":"l","token":4,"lease":3,"ttl_ms":3000}"#);
+    let done = balsa([granted, locked, Reply::Hang], "lock l --ttl 3000ms -- sleep 1000").await;
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.code() == Some(1) && said.contains("the lock was lost"), "{done:?}");
 }

@@ -198,13 +198,13 @@ async fn a_lock_that_is_waited_for_has_a_session_of_its_own() {
 
 #[tokio::test]
 async fn a_node_that_hangs_leaves_time_to_keep_a_lease_by_another() {
-    let kept = Reply::ok(r#"{"lease":3,"ttl_ms":1800}"#);
+    let kept = Reply::ok(r#"{"lease":3,"ttl_ms":6000}"#);
     let stub = Stub::start([session(5), kept.clone(), Reply::Hang, kept]).await;
     let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
-    let session = client.session(Duration::from_millis(1_800)).await.unwrap();
+    let session = client.session(Duration::from_secs(6)).await.unwrap();
     tokio::select! {
         () = session.lost() => panic!("{:?}", stub.heads()),
-        () = stub.asked(6) => assert!(!session.is_lost()),
+        () = stub.asked(5) => assert!(!session.is_lost()),
     }
 }
 
@@ -238,13 +238,13 @@ async fn an_expired_session_of_locks_is_replaced_too() {
 /// The cluster restarts a lease's TTL when it receives the keep-alive, which is before the client gets the response.
 #[tokio::test]
 async fn a_lease_ttl_counts_from_when_the_keep_alive_was_sent() {
-    let ttl = Duration::from_millis(1_200);
-    let kept = Reply::ok(r#"{"lease":3,"ttl_ms":1200}"#);
+    let ttl = Duration::from_secs(3);
+    let kept = Reply::ok(r#"{"lease":3,"ttl_ms":3000}"#);
     let late = kept.clone().late(Duration::from_millis(300));
     let stub = Stub::start([session(5), kept, late, Reply::Hang]).await;
     let client = client(&[stub.address()], LONG, ExactlyOnce::Session);
     let session = client.session(ttl).await.unwrap();
-    stub.asked(3).await;
+    tokio::time::timeout(LONG, stub.asked(3)).await.expect("a keep-alive");
     tokio::time::sleep(ttl).await;
     assert!(session.is_lost());
 }

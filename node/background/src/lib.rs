@@ -109,7 +109,8 @@ mod tests {
     fn the_boot_clock_advances() {
         let (before, began) = (since_boot(), Instant::now());
         thread::sleep(Duration::from_millis(1));
-        assert!(since_boot() - before >= began.elapsed() / 2);
+        let elapsed = began.elapsed();
+        assert!(since_boot() - before >= elapsed / 2);
     }
 
     #[test]

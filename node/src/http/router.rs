@@ -196,11 +196,11 @@ mod tests {
     async fn send(api: &HttpApi, method: &str, path: &str) -> (Route, Response) {
         let counts = || -> Vec<u64> {
             let text = String::from_utf8(api.service.metrics.render().unwrap()).unwrap();
+            let series: Vec<_> =
+                text.lines().filter(|line| line.starts_with("balsa_http_requests_total")).collect();
             let count = |route: &Route| {
                 let label = format!("route=\"{}\"", route.label());
-                let lines = text
-                    .lines()
-                    .filter(|line| line.starts_with("balsa_http_requests_total") && line.contains(&label));
+                let lines = series.iter().filter(|line| line.contains(&label));
                 lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
             };
             Route::ALL.iter().map(count).collect()

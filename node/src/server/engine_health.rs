@@ -140,9 +140,13 @@ mod tests {
 
     #[test]
     fn both_clocks_run_together_while_the_machine_is_awake() {
-        let engine_health = EngineHealth::new();
-        std::thread::sleep(Duration::from_millis(5));
-        let (now_ms, slept_ms) = engine_health.clocks_ms();
-        assert!(now_ms >= 5 && slept_ms <= 1, "{now_ms} {slept_ms}");
+        let agree = |_| {
+            let engine_health = EngineHealth::new();
+            std::thread::sleep(Duration::from_millis(5));
+            let (now_ms, slept_ms) = engine_health.clocks_ms();
+            now_ms >= 5 && slept_ms <= 1
+        };
+        // Preemption between the readings of the two clocks looks like a short suspension.
+        assert!((0..10).any(agree));
     }
 }

@@ -54,9 +54,10 @@ async fn corrupted_requests_do_not_hang_the_server() {
         runner.run(&(broken(), any::<bool>()), |(bytes, closes)| {
             runtime.block_on(async {
                 let mut stream = TcpStream::connect(asked.address).await.unwrap();
-                stream.write_all(&bytes).await.unwrap();
+                // On a busy machine, the server's short timeouts may close the connection first.
+                let _ = stream.write_all(&bytes).await;
                 if closes {
-                    stream.shutdown().await.unwrap();
+                    let _ = stream.shutdown().await;
                 }
                 let mut answered = Vec::new();
                 let reading = stream.read_to_end(&mut answered);

@@ -208,7 +208,7 @@ fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>
     while let Some(request) = requests.blocking_recv() {
         engine.taken.fetch_add(1, Ordering::SeqCst);
         while matches!(*engine.mode.lock().unwrap(), EngineMode::Busy) {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
         if let Arrival::Event(Event::Write { ticket, .. }) = &request {
             ticket.finish_stage(WriteStage::Queue);
@@ -235,7 +235,7 @@ fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>
             (EngineMode::Lags(reply), Arrival::Event(Event::Write { command, ticket, .. })) => {
                 ticket.send(Ok(reply));
                 while matches!(*engine.mode.lock().unwrap(), EngineMode::Lags(_)) {
-                    std::thread::yield_now();
+                    std::thread::sleep(Duration::from_millis(1));
                 }
                 store.apply(store.applied_index() + 1, &stamp(command, 1)).unwrap();
                 store.publish();

@@ -57,7 +57,7 @@ pub async fn run(options: &Options) -> Outcome<String> {
 async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     cluster.request_ok(0, Request::put(SENTINEL, "{\"value\":\"untouched\"}")).await?;
     cluster.wait_until_digests_agree().await?;
-    let before = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
+    let before = cluster.status(0).await?.store.revision;
 
     let cases = cases();
     println!("{} requests, each to every node:", cases.len());
@@ -89,7 +89,7 @@ async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     cluster.wait_until_digests_agree().await?;
     // Every change of the store increments the revision, so an unchanged revision shows that no bad request was
     // applied.
-    let after = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
+    let after = cluster.status(0).await?.store.revision;
     ensure(before == after, || {
         format!("a bad request changed the store: the revision was {before:?}, and is {after:?}")
     })?;

@@ -242,7 +242,7 @@ async fn verify(cluster: &Cluster, records: Vec<Record>) -> Outcome<String> {
     }
     // There are no other writers, and each applied write increments the revision, so a write applied twice would make
     // the revision too high.
-    let revision = cluster.cluster_view(0).await?.map_or(0, |seen| seen.store.revision);
+    let revision = cluster.status(0).await?.store.revision;
     ensure(revision == there, || format!("the revision is {revision}, but {there} writes exist"))?;
     Ok(format!("{} acknowledged, 0 lost, 0 twice", thousands(acknowledged)))
 }

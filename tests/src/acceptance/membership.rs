@@ -29,11 +29,13 @@ pub struct Load {
     pub per_second: u32,
     /// The number of clients.
     pub clients: usize,
+    /// The timeout of each operation, including retries.
+    pub timeout: Duration,
 }
 
 impl Default for Load {
     fn default() -> Load {
-        Load { per_second: 200, clients: 8 }
+        Load { per_second: 200, clients: 8, timeout: Duration::from_secs(5) }
     }
 }
 
@@ -76,13 +78,19 @@ impl Walk {
     }
 
     async fn go_and_evaluate(&mut self, options: &Options) -> Outcome<String> {
-        let Load { per_second, clients } = options.load;
+        let Load { per_second, clients, timeout } = options.load;
         println!(
             "1 to {NODES} nodes and back {} times, {per_second} writes/s and {per_second} reads/s by {clients} clients",
             options.rounds
         );
         let (writes_per_second, reads_per_second) = (per_second, per_second);
-        let plan = Plan { clients, writes_per_second, reads_per_second, ..Plan::new(self.addresses.clone()) };
+        let plan = Plan {
+            clients,
+            writes_per_second,
+            reads_per_second,
+            timeout,
+            ..Plan::new(self.addresses.clone())
+        };
         let report = failover::under_load(&plan, async || {
             let went = self.go(options.rounds).await;
             went.map_err(|Failure(why)| failover::Failure(why))?;

@@ -54,7 +54,7 @@ pub async fn verify(
     }
     let (index, digest) = cluster.wait_until_digests_agree().await?;
     let unknown = operations.iter().filter(|one| one.is_write() && one.counts() && !one.is_decided()).count();
-    let revision = cluster.cluster_view(cluster.running()[0]).await?.map_or(0, |seen| seen.store.revision);
+    let revision = cluster.status(cluster.running()[0]).await?.store.revision;
     let last = operations.iter().flat_map(|one| [one.revision, one.key_revision]).flatten().max();
     ensure(last <= Some(revision), || {
         format!("a client was told revision {last:?}, but the nodes are at {revision}")

@@ -83,7 +83,7 @@ async fn a_follower_backup_under_load_restores_completely() -> Outcome<()> {
     assert!(done.contains("a cluster of one"), "{done}");
     restored.restart(0)?;
     restored.wait_until_ready(0).await?;
-    let seen = restored.cluster_view(0).await?.unwrap();
+    let seen = restored.status(0).await?;
     assert_eq!(seen.store.digest, kept.backup.digest);
     assert!(
         seen.store.revision >= kept.backup.revision + LEAP,

@@ -4,7 +4,7 @@
 mod values;
 
 use balsa_tests::binary;
-use balsa_tests::cluster::Cluster;
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT};
 use balsa_tests::failure::{Context, Outcome};
 use std::process::{Output, Stdio};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -220,7 +220,7 @@ async fn a_watch_outlives_its_cluster_and_misses_nothing() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &[]).await?;
     let endpoint = format!("http://{}", cluster.address(0));
     let mut command = Command::new(binary::cli()?);
-    command.args(["--endpoints", &endpoint, "--timeout", "500ms", "watch", "a", "--count", "1"]);
+    command.args(["--endpoints", &endpoint, "--timeout", "3s", "watch", "a", "--count", "1"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut watching = command.spawn().context("run balsa watch")?;
     let mut out = BufReader::new(watching.stdout.take().unwrap()).lines();
@@ -298,6 +298,6 @@ async fn a_node_survives_sighup_and_a_log_that_nobody_reads() -> Outcome<()> {
     cluster.process(0).signal(Signal::HUP)?;
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     cluster.process(0).signal(Signal::TERM)?;
-    assert!(cluster.process(0).wait_for_exit(balsa_tests::cluster::WAIT_TIMEOUT).await?.success());
+    assert!(cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?.success());
     Ok(())
 }

@@ -100,7 +100,7 @@ async fn killing_all_nodes_loses_no_acknowledged_write() -> Outcome<()> {
     cluster.wait_until_all_are_ready().await?;
     verify(&cluster, "kept", 60).await?;
     cluster.wait_until_digests_agree().await?;
-    let before = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
+    let before = cluster.status(0).await?.store.revision;
 
     for node in 0..3 {
         cluster.process(node).signal(Signal::TERM)?;
@@ -115,7 +115,7 @@ async fn killing_all_nodes_loses_no_acknowledged_write() -> Outcome<()> {
     cluster.wait_until_all_are_ready().await?;
     verify(&cluster, "kept", 60).await?;
     cluster.wait_until_digests_agree().await?;
-    let after = cluster.cluster_view(0).await?.map(|seen| seen.store.revision);
+    let after = cluster.status(0).await?.store.revision;
     assert_eq!(before, after, "restarts changed the state");
     Ok(())
 }
@@ -127,15 +127,14 @@ async fn a_leader_transfers_leadership_on_sigterm() -> Outcome<()> {
     let arguments = [&LONG_TIMEOUTS[..], &["--handover-timeout-ms", "60000"]].concat();
     let mut cluster = Cluster::start(3, &arguments).await?;
     let old = cluster.wait_for_leader(&[0, 1, 2]).await?;
-    let term = cluster.cluster_view(old).await?.map_or(0, |seen| seen.term);
+    let term = cluster.status(old).await?.term;
     cluster.process(old).signal(Signal::TERM)?;
     let rest: Vec<usize> = (0..3).filter(|node| *node != old).collect();
     let new = cluster.wait_for_leader(&rest).await?;
     assert_ne!(new, old);
     // A leadership transfer takes exactly one election. An election timeout would cause a pre-vote, and votes could
     // split.
-    let seen = cluster.cluster_view(new).await?;
-    assert_eq!(seen.map(|seen| seen.term), Some(term + 1));
+    assert_eq!(cluster.status(new).await?.term, term + 1);
     let status = cluster.process(old).wait_for_exit(WAIT_TIMEOUT).await?;
     assert!(status.success(), "the leader ended with {}", describe(status));
     write(&cluster, "after", 10).await
@@ -239,31 +238,28 @@ async fn a_node_behind_the_truncated_log_gets_a_snapshot() -> Outcome<()> {
         ["--overlay-bytes", "4194304"],
         ["--log-segment-bytes", "9437184"],
         ["--log-margin-bytes", "9437184"],
+        ["--request-timeout-ms", "20000"],
     ];
     let small = small.concat();
     let mut cluster = Cluster::start(3, &small).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     let behind = (leader + 1) % 3;
-    let missed_from = cluster.cluster_view(behind).await?.map_or(0, |seen| seen.last_index);
+    let missed_from = cluster.status(behind).await?.last_index;
     cluster.kill(behind)?;
     let filler = "x".repeat(1_000_000);
     let mut number = 0;
-    eventually("the log to be released", WAIT_TIMEOUT, async || {
+    while cluster.status(leader).await?.first_index <= missed_from + 1 {
+        assert!(number < 200, "the log was not released after {number} MB");
         let body = format!("{{\"value\":\"{number} {filler}\"}}");
         cluster.request_ok(leader, Request::put(&format!("/filler-{}", number % 10), &body)).await?;
         number += 1;
-        let first = cluster.cluster_view(leader).await?.map_or(0, |seen| seen.first_index);
-        Ok((first > missed_from + 1).then_some(()))
-    })
-    .await?;
+    }
     cluster.restart(behind)?;
     cluster.wait_until_ready(behind).await?;
     cluster.wait_until_digests_agree().await?;
-    let seen = cluster
-        .cluster_view(behind)
-        .await?
-        .map(|seen| (seen.role, seen.phase, seen.first_index > missed_from + 1));
-    assert_eq!(seen, Some((Role::Follower, Phase::Running, true)), "its log must begin after the gap");
+    let seen = cluster.status(behind).await?;
+    assert_eq!((seen.role, seen.phase), (Role::Follower, Phase::Running));
+    assert!(seen.first_index > missed_from + 1, "its log must begin after the gap");
     // The node has persisted the snapshot that it received.
     cluster.kill(behind)?;
     cluster.restart(behind)?;
@@ -278,7 +274,7 @@ async fn a_node_without_headroom_on_its_disk_acknowledges_nothing_and_loses_noth
     cluster.wait_until_all_are_ready().await?;
     write(&cluster, "before", 20).await?;
     let full = cluster.wait_for_leader(&[0, 1, 2]).await?;
-    let had = cluster.cluster_view(full).await?.map_or(0, |seen| seen.store.applied_index);
+    let had = cluster.status(full).await?.store.applied_index;
     cluster.kill(full)?;
     let rest = cluster.running();
     cluster.wait_for_leader(&rest).await?;
@@ -296,7 +292,7 @@ async fn a_node_without_headroom_on_its_disk_acknowledges_nothing_and_loses_noth
         },
     )
     .await?;
-    let stuck_at = cluster.cluster_view(full).await?.map_or(0, |seen| seen.store.applied_index);
+    let stuck_at = cluster.status(full).await?.store.applied_index;
     for number in 0..20 {
         let body = format!("{{\"value\":{number}}}");
         cluster.request_ok(rest[number % 2], Request::put(&format!("/without-{number}"), &body)).await?;
@@ -304,7 +300,7 @@ async fn a_node_without_headroom_on_its_disk_acknowledges_nothing_and_loses_noth
     // The node with the full disk still serves its existing data, but accepts no new writes.
     let item: Item = cluster.request_ok(full, Request::get("/before-0?consistency=stale")).await?.json()?;
     assert_eq!(item.version, 1);
-    let seen = cluster.cluster_view(full).await?.map_or(0, |seen| seen.store.applied_index);
+    let seen = cluster.status(full).await?.store.applied_index;
     assert_eq!(seen, stuck_at, "it accepted entries without space for them");
 
     // Restart the node with enough free disk space.

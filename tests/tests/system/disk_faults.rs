@@ -37,7 +37,7 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
-    let term = cluster.cluster_view(leader).await?.map(|seen| seen.term);
+    let term = cluster.status(leader).await?.term;
     let slow = (leader + 1) % NODES;
     // Stall for longer than any election timeout. A node that is waiting for its disk must not conclude that the leader
     // has failed.
@@ -48,18 +48,14 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     let took = started.elapsed();
     assert!(took < 10 * stall, "60 writes took {took:?}: they waited for the slow disk");
     // Confirm that the disk really stalls: the node does not apply entries that it has not synced.
-    let behind = cluster.cluster_view(slow).await?.map_or(0, |seen| seen.store.applied_index);
-    let ahead = cluster.cluster_view(leader).await?.map_or(0, |seen| seen.store.applied_index);
+    let behind = cluster.status(slow).await?.store.applied_index;
+    let ahead = cluster.status(leader).await?.store.applied_index;
     assert!(behind < ahead, "the slow node is at {behind}, the leader at {ahead}: its disk is not slow");
     cluster.disk(slow).heal()?;
     cluster.wait_until_digests_agree().await?;
     verify(&cluster, &all, "slow", 60).await?;
     for node in all {
-        assert_eq!(
-            cluster.cluster_view(node).await?.map(|seen| seen.term),
-            term,
-            "node {node} is in a different term"
-        );
+        assert_eq!(cluster.status(node).await?.term, term, "node {node} is in a different term");
     }
     Ok(())
 }
@@ -86,13 +82,13 @@ async fn the_slow_request_log_attributes_a_slow_disk_to_commit() -> Outcome<()> 
 /// The leader must wait for its disk without blocking the engine's event loop.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_serves_reads_while_a_write_waits_for_its_disk() -> Outcome<()> {
-    // The engine and the client handlers share a thread, and the disk stall is too short to make the leader step down.
+    // The engine and the client handlers share a thread, and the test ends before the leader steps down.
     let arguments =
         ["--client-threads", "0", "--election-timeout-ms", "10000", "--request-timeout-ms", "20000"];
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &arguments).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     write(&cluster, &[leader], "quick", 10).await?;
-    cluster.disk(leader).stall(Duration::from_secs(4))?;
+    cluster.disk(leader).stall(Duration::from_secs(600))?;
     let read = async {
         // Wait until a follower has the write, which proves that the write is in progress on the stalled leader.
         eventually("another node to have the write", WAIT_TIMEOUT, async || {
@@ -202,7 +198,7 @@ async fn large_values_slow_disks_and_busy_cpus_cause_no_election() -> Outcome<()
     let cluster = Cluster::start_on(Disks::Faulty, NODES, &TIMEOUTS).await?;
     let all = [0, 1, 2];
     let leader = cluster.wait_for_leader(&all).await?;
-    let term = cluster.cluster_view(leader).await?.map(|seen| seen.term);
+    let term = cluster.status(leader).await?.term;
     for node in all {
         cluster.disk(node).stall(Duration::from_millis(400))?;
     }
@@ -233,11 +229,7 @@ async fn large_values_slow_disks_and_busy_cpus_cause_no_election() -> Outcome<()
     }
     cluster.wait_until_digests_agree().await?;
     for node in all {
-        assert_eq!(
-            cluster.cluster_view(node).await?.map(|seen| seen.term),
-            term,
-            "node {node} is in a different term"
-        );
+        assert_eq!(cluster.status(node).await?.term, term, "node {node} is in a different term");
     }
     Ok(())
 }
@@ -252,7 +244,7 @@ async fn slow_and_hung_disks_show_in_status_readiness_and_the_log() -> Outcome<(
     cluster.disk(slow).stall(Duration::from_millis(300))?;
     cluster.disk(hung).stall(Duration::from_secs(600))?;
     let faults = [format!("slot {slow} at "), format!("slot {hung} at ")];
-    eventually("one warning for each disk", Duration::from_secs(30), async || {
+    eventually("one warning for each disk", 3 * WAIT_TIMEOUT, async || {
         let log = cluster.process(leader).log();
         let warnings =
             |fault: &String| log.lines().filter(|it| it.contains("WARN") && it.contains(fault)).count();

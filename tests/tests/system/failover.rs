@@ -2,14 +2,16 @@
 //! write.
 
 use balsa_client::Client;
-use balsa_client::failover::{self, LeaderProbe, Striker};
-use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
+use balsa_client::failover::{self, LeaderProbe, Plan, Striker};
+use balsa_tests::cluster::{Cluster, LONG_TIMEOUTS, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use balsa_tests::leader_stop::{LeaderStopper, StopMethod, plan};
 
 async fn strike(how: StopMethod) -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
-    let plan = plan(&cluster);
+    // The load is open-loop. At its default rate, this unoptimized process falls behind on a busy machine, and then cannot
+    // read even the response to a readiness probe in time. The acceptance tests check the default rate and timeout.
+    let plan = Plan { writes_per_second: 25, reads_per_second: 25, timeout: WAIT_TIMEOUT, ..plan(&cluster) };
     let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, how)).await;
     let report = report.context("finish the failover test")?;
     println!("{report}");
@@ -31,7 +33,7 @@ async fn a_terminated_leader_is_replaced_without_client_errors() -> Outcome<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_probe_tells_a_handover_from_a_crash() -> Outcome<()> {
-    let mut cluster = Cluster::start(3, &[]).await?;
+    let mut cluster = Cluster::start(3, &LONG_TIMEOUTS).await?;
     let client = Client::builder().endpoints(plan(&cluster).endpoints).build().context("build a client")?;
     let probe_leader = async || {
         let leader = eventually("a leader", WAIT_TIMEOUT, async || {

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn from_one_to_five_and_back_and_no_client_notices() -> Outcome<()> {
-    let output = run(&Options { rounds: 1, load: Load { per_second: 40, clients: 4 } }).await?;
+    let output =
+        run(&Options { rounds: 1, load: Load { per_second: 40, clients: 4, timeout: WAIT_TIMEOUT } }).await?;
     println!("{output}");
     Ok(())
 }
@@ -68,13 +69,13 @@ async fn a_removed_node_rejects_requests_and_names_the_members() -> Outcome<()> 
     cluster.wait_for_voters(1, 2).await?;
 
     // After a restart, the removed node rejoins without causing an election among the other nodes.
-    let term = cluster.cluster_view(0).await?.map(|seen| seen.term);
+    let term = cluster.status(0).await?.term;
     cluster.process(2).signal(Signal::TERM)?;
     assert!(cluster.process(2).wait_for_exit(WAIT_TIMEOUT).await?.success());
     cluster.restart(2)?;
     cluster.wait_for_voters(0, 3).await?;
     assert_ne!(cluster.identity(2).await?, old);
-    assert_eq!(cluster.cluster_view(0).await?.map(|seen| seen.term), term);
+    assert_eq!(cluster.status(0).await?.term, term);
     cluster.wait_until_digests_agree().await.map(|_| ())
 }
 

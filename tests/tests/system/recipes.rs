@@ -80,10 +80,8 @@ async fn a_lock_is_lost_when_its_session_ends_or_its_ttl_expires() -> Outcome<()
     // Block the only thread for longer than the lock's TTL, so that the client can neither renew the lock nor notice
     // its expiry.
     let short = Duration::from_millis(300);
-    let (begun, lock) = (Instant::now(), client.lock("l").ttl(short).await.context("lock")?);
-    while begun.elapsed() < 3 * short {
-        std::hint::spin_loop();
-    }
+    let lock = client.lock("l").ttl(short).await.context("lock")?;
+    std::thread::sleep(3 * short);
     assert!(lock.is_lost());
     Ok(())
 }

@@ -21,7 +21,7 @@ async fn a_recovered_survivor_keeps_its_data_and_other_nodes_rejoin() -> Outcome
     };
     let first = cluster.request_ok(0, once).await?.text();
     cluster.wait_until_digests_agree().await?;
-    let old = cluster.cluster_view(2).await?.and_then(|seen| seen.cluster);
+    let old = cluster.status(2).await?.cluster;
 
     cluster.kill_all()?;
     cluster.wipe(0)?; // Node 0 loses its disk, while node 1 keeps a disk that belongs to the old cluster.

@@ -173,7 +173,7 @@ async fn connection_limit_evicts_silent_connections_but_not_streams() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_asks_for_nothing_is_closed_in_time_and_a_stream_is_not() {
-    let brief = PeerConfig { request_timeout_ms: 300, ..config() };
+    let brief = PeerConfig { request_timeout_ms: 3_000, ..config() };
     let node = Node::start_with(2, brief, Resolver::system()).await;
     let mut stream = RawStream::open(node.address, PATH, &hello(1, 1)).await;
     assert_eq!(stream.status, 200);

@@ -4,7 +4,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::Instant;
 
 use balsa_store::command::{
     self, AcquireLock, Clear, Command, CommandResult, Compact, Conditional, Delete, DeleteRange, EtcdDelete,
@@ -15,7 +14,7 @@ use balsa_store::command::{
 use balsa_store::{LockStatus, MemoryRows, Store, StoreConfig};
 use bytes::Bytes;
 
-use crate::common::{command, put, text};
+use crate::common::{command, cpu_time, put, text};
 
 struct Bench {
     row_store: MemoryRows,
@@ -479,9 +478,9 @@ fn long_queues_and_cleared_keys_do_not_slow_down_later_requests() {
     const MANY: u32 = 20_000;
     let mut bench = Bench::new();
     let mut seconds = |what: &mut dyn FnMut(&mut Bench, u32)| {
-        let started = Instant::now();
+        let started = cpu_time();
         (0..MANY).for_each(|number| what(&mut bench, number));
-        started.elapsed().as_secs_f64()
+        (cpu_time() - started).as_secs_f64()
     };
     let lock = |name: String| {
         Operation::AcquireLock(AcquireLock {

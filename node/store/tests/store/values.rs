@@ -4,7 +4,6 @@
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
 
 use balsa_store::command::{
     Clear, Command, CommandResult, Condition, ConditionKind, Delete, DeleteRange, EtcdDelete, EtcdOpKind,
@@ -15,7 +14,7 @@ use balsa_store::{ALL_KEYS, Order, Scan, Store, StoreConfig, Values, command};
 use bytes::Bytes;
 
 use crate::common::probe::Probe;
-use crate::common::{command, put, text, with_key};
+use crate::common::{command, cpu_time, put, text, with_key};
 
 const VALUE_BYTES: usize = 10_000;
 
@@ -257,13 +256,14 @@ fn a_historical_page_scans_newer_keys_once() {
     write(&mut bench, "a");
     bench.store.flush().unwrap();
     let revision = bench.store.position().revision;
-    let started = Instant::now();
+    let started = cpu_time();
     write(&mut bench, "z");
-    let writing = started.elapsed();
+    let writing = cpu_time() - started;
     let scan = Scan::new(Bound::Unbounded, Bound::Unbounded);
     let count = bench.store.reader().view().count_at(revision, scan, usize::MAX).unwrap();
     assert_eq!(count.keys, KEYS + 20);
-    assert!(started.elapsed() < 50 * writing, "{:?}, of that {writing:?} to write", started.elapsed());
+    let total = cpu_time() - started;
+    assert!(total < 50 * writing, "{total:?}, of that {writing:?} to write");
 }
 
 #[test]

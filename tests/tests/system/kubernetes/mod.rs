@@ -96,8 +96,8 @@ async fn a_removal_that_would_lose_the_quorum_waits() -> Outcome<()> {
     .await?;
     api.state().replicas = 2;
     looks(&api, ENOUGH).await?;
-    let seen = cluster.cluster_view(0).await?.map(|seen| seen.members.len());
-    assert_eq!(seen, Some(3), "without slot 2, only one of two would answer");
+    let seen = cluster.status(0).await?.members.len();
+    assert_eq!(seen, 3, "without slot 2, only one of two would answer");
     cluster.restart(1)?;
     cluster.wait_for_voters(0, 2).await?;
     Ok(())
@@ -268,7 +268,7 @@ async fn pre_stop_transfers_leadership_and_awaits_removal_only_on_scale_down() -
         assert!(output.contains("has handed over leadership"), "{output}");
         let (took, wait) = (started.elapsed(), Duration::from_secs(wait_s));
         assert!((wait..wait + Duration::from_secs(5)).contains(&took), "{took:?} instead of {wait:?}");
-        assert_ne!(cluster.cluster_view(2).await?.map(|seen| seen.role), Some(Role::Leader));
+        assert_ne!(cluster.status(2).await?.role, Role::Leader);
         cluster.wait_for_voters(0, 3).await?;
     }
     api.state().silent = false;

@@ -11,6 +11,8 @@ use balsa_store::command::{
     self, Clear, Command, Compact, Delete, IdempotencyKey, Operation, Put, RequestId, SessionRequest,
 };
 use bytes::Bytes;
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
 
 /// Small limits that short histories can reach.
 pub(crate) fn small_config() -> StoreConfig {
@@ -31,6 +33,11 @@ pub(crate) fn small_config() -> StoreConfig {
         lock_limit: 6,
         lock_bytes_limit: 40,
     }
+}
+
+/// Returns the CPU time of this thread, which does not depend on how busy the machine is.
+pub(crate) fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
 }
 
 pub(crate) fn text(text: &str) -> Bytes {
