@@ -158,10 +158,10 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     release.lose_volume(0, WAIT_TIMEOUT).await?;
     let name = format!("{NAME}-0");
     let waits = async || -> Outcome<Option<()>> {
-        let seen = release.cluster_view(&name).await.ok();
-        let founded =
-            seen.and_then(|seen| seen.waiting_for).is_some_and(|waits| waits.contains("bootstrapped here"));
-        Ok(founded.then_some(()))
+        // A node without data does not know the roles, so it shows its status only to an administrator. The command
+        // fails, because there is no leader.
+        let status = namespace.kubectl(&["exec", &name, "--", "/balsa", "status"]).await;
+        Ok(status.is_err_and(|failure| failure.0.contains("bootstrapped here")).then_some(()))
     };
     eventually("the node with the blank disk to report why it does not found a cluster", WAIT_TIMEOUT, waits)
         .await?;
