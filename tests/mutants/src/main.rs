@@ -108,6 +108,7 @@ fn run(arguments: &Arguments) -> Result<(bool, String), String> {
     for (_, mutant) in switchable.iter().filter(|(number, _)| !viable.contains(number)) {
         report.set(&mutant.key, Outcome::Unviable);
     }
+    report.save()?;
     let trials = measure(tests)?;
     println!("built, and all tests pass without a mutant, after {} s", begun.elapsed().as_secs());
 

@@ -25,9 +25,10 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// Creates a trial (a test group with a CPU time limit) whose duration has not been measured yet.
+    /// Creates a trial (a test group with a CPU time limit) whose duration has not been measured yet. Its limits
+    /// leave room for a busy machine.
     pub(crate) fn new(test: TestGroup) -> Trial {
-        Trial { test, cpu_seconds_max: 120, healthy: Duration::ZERO }
+        Trial { test, cpu_seconds_max: 600, healthy: WAIT_MAX }
     }
 
     /// Returns a copy of this trial that keeps its time limits but runs the test group `test`.
