@@ -1,9 +1,10 @@
 //! Table tests of authorization in both APIs: the permissions of each request, the keys that a response may name, and
-//! long-lived requests whose caller loses its permission.
+//! the loss of a permission during a long-lived request.
 
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
-use crate::server::eventually;
+use crate::server::{EngineMode, eventually};
+use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::command::{Operation, Put, lease_of_id};
 use balsa_wire::base64;
 use futures_util::future::join_all;
@@ -227,7 +228,7 @@ impl Loss {
     }
 }
 
-/// A request whose response is read piece by piece.
+/// A request in progress, with the part of its response that has been read.
 struct OpenRequest {
     socket: TcpStream,
     received: String,
@@ -348,5 +349,46 @@ async fn a_waiter_that_loses_its_permission_does_not_get_the_lock() {
         for loss in Loss::OF_READ.into_iter().filter(|loss| *loss != Loss::TokenExpired) {
             check(line, Some(loss)).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_request_raises_the_feature_level_only_if_level_3_cannot_authorize_it() {
+    for (name, tokens, line, level) in [
+        ("web", 1, r#"POST /v1/locks/a/1 {"wait":"1s"}"#, 3),
+        ("web", 2, r#"POST /v1/locks/a/1 {"wait":"1s"}"#, 4),
+        ("web", 2, "POST /v1/locks/a/1", 3),
+        ("web", 1, r#"POST /v1/leases {"ttl":"1m"}"#, 3),
+        ("anonymous", 1, r#"POST /v1/leases {"ttl":"1m"}"#, 4),
+    ] {
+        let closed = SecureServer::start().await;
+        let callers = join_all((0..tokens).map(|_| sign_in(&closed, name, "lock=a/"))).await;
+        let status = send(&closed, &callers[0], line).await.status;
+        assert_eq!((status, closed.server.store.view().position().level()), (200, level), "{name}: {line}");
+    }
+}
+
+/// An authenticated caller may have been granted the permission by an entry that this node has not seen.
+#[tokio::test]
+async fn without_a_quorum_only_anonymous_callers_are_denied() {
+    for (name, status) in [("anonymous", 401), ("web", 503)] {
+        let closed = SecureServer::start().await;
+        let caller = sign_in(&closed, name, "read=a/").await;
+        closed.server.set_mode(EngineMode::Unavailable(Unavailable::NoLeader));
+        for line in ["GET /b", "GET /b?consistency=stale", "DELETE /b"] {
+            assert_eq!(send(&closed, &caller, line).await.status, status, "{name}: {line}");
+        }
+    }
+}
+
+/// The store does not authorize these requests again, so a role that may have been revoked must not be enough.
+#[tokio::test]
+async fn without_current_roles_only_the_cluster_key_can_change_the_cluster() {
+    let closed = SecureServer::start().await;
+    let by_role = sign_in(&closed, "ops", "admin=").await;
+    closed.server.set_mode(EngineMode::FailsReads(ReadError::NotConfirmed));
+    for line in ["POST /v1/cluster/transfer-leadership", "DELETE /v1/cluster/members/00000000000000ab"] {
+        assert_eq!(send(&closed, &by_role, line).await.status, 503, "{line}");
+        assert_eq!(send(&closed, &closed.admin, line).await.status, 200, "{line}");
     }
 }

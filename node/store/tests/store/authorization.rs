@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use balsa_store::access::{ROLES_MAX, end_of_prefix};
 use balsa_store::command::Permission::{self, Admin, Lock, Read, Write};
 use balsa_store::command::{
     self, AcquireLock, AddToken, Caller, Command, CommandResult, CompareTarget, Comparison, Conditional,
@@ -18,11 +19,12 @@ use crate::common::{clear, compact, delete, put, text};
 type Grants<'a> = &'a [(Permission, &'a str)];
 
 const ALL_DATA: Grants<'_> = &[(Read, ""), (Write, ""), (Lock, "")];
+const POD: &str = "kubernetes:shop/web";
 const TOKEN_TTL_MS: u64 = 1_000;
 const LEASE_TTL_MS: u64 = 60_000;
 
 /// A store with authentication enabled. The callers `web` and `other` start with [`ALL_DATA`], and each has one token
-/// whose ID is its name.
+/// with its name as the ID.
 struct Fixture {
     store: Store,
     now_ms: u64,
@@ -403,7 +405,6 @@ fn a_denial_reveals_neither_an_unreadable_key_nor_the_lease_of_another_caller() 
 #[test]
 fn a_waiter_gets_the_lock_only_if_it_is_still_authorized() {
     type Change = fn(&mut Fixture);
-    const POD: &str = "kubernetes:shop/web";
     let table: [(&str, Change, bool); _] = [
         ("web", |it| it.allow("web", &[(Lock, "a"), (Write, "b")]), true),
         ("web", |it| it.allow("web", &[(Lock, "b"), (Write, "")]), false),
@@ -505,4 +506,46 @@ fn only_requests_that_level_3_cannot_authorize_need_level_4() {
             Operation::OpenSession(OpenSession {})
         });
     }
+}
+
+#[test]
+fn roles_and_tokens_survive_a_restart() {
+    let mut fixture = Fixture::at_level(EFFECTS_LEVEL);
+    fixture.allow("web", &[(Read, "a")]);
+    fixture.run("root", revoke_token("other"));
+    fixture.store.flush().unwrap();
+    let view = Store::open(fixture.store.row_store(), StoreConfig::default()).unwrap().reader().view();
+    let access = view.access();
+    assert_eq!(Vec::from_iter(access.roles().keys()), ["admin", "anonymous", "other", "web"]);
+    assert_eq!(Vec::from_iter(access.tokens().keys()), ["web"]);
+    assert_eq!(access.rights_of("web").rules(), [Rule { prefix: "a".into(), can: vec![Read as i32] }]);
+}
+
+#[test]
+fn at_the_limit_on_roles_only_existing_ones_can_be_changed() {
+    let mut fixture = Fixture::at_level(EFFECTS_LEVEL);
+    let put_role =
+        |name: &str| Operation::PutRole(PutRole { name: name.into(), role: Some(Role::default()) });
+    for number in fixture.view().access().roles().len()..ROLES_MAX {
+        fixture.run("root", put_role(&number.to_string()));
+    }
+    assert!(matches!(fixture.apply("root", put_role("new")), CommandResult::LimitReached(_)));
+    assert!(matches!(fixture.apply("root", put_role("web")), CommandResult::AccessChanged(_)));
+}
+
+#[test]
+fn each_placeholder_of_a_prefix_expands_only_for_service_accounts() {
+    for (prefix, expanded) in [("{namespace}/", "shop/"), ("{account}/", "web/")] {
+        for (name, key, is_allowed) in [(POD, expanded, true), (POD, prefix, false), ("web", prefix, false)] {
+            let mut fixture = Fixture::at_level(EFFECTS_LEVEL);
+            fixture.allow(name, &[(Write, prefix)]);
+            assert_eq!(fixture.denial(name, put(key, "1")).is_none(), is_allowed, "{name} {key}");
+        }
+    }
+}
+
+#[test]
+fn the_end_of_a_prefix_skips_bytes_that_cannot_be_incremented() {
+    assert_eq!(end_of_prefix(b"a\xff"), Some(text("b")));
+    assert_eq!(end_of_prefix(b"\xff"), None);
 }
