@@ -1,6 +1,6 @@
 //! Builds the test binaries of a source tree, and extracts error locations if the build fails.
 
-use crate::packages::PACKAGES;
+use crate::packages::{PACKAGES, Package};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -105,7 +105,7 @@ fn build_targets(targets: &str, tree: &Path, packages: &[&str]) -> Result<Vec<Te
                 let Some(folder) = manifest_path.parent() else { continue };
                 let package = PACKAGES.iter().find(|package| folder.ends_with(package.folder));
                 if let Some(package) = package {
-                    tests.extend(groups(package.name, &target.name, &executable, folder));
+                    tests.extend(groups(package, &target.name, &executable, folder));
                 }
             }
             Ok(Line::CompilerMessage { message }) if message.level.starts_with("error") => {
@@ -126,20 +126,22 @@ fn build_targets(targets: &str, tree: &Path, packages: &[&str]) -> Result<Vec<Te
     Err(errors)
 }
 
-/// Lists the tests of a binary, grouped by top-level module.
-fn groups(package: &'static str, target: &str, executable: &Path, folder: &Path) -> Vec<TestGroup> {
+/// Lists the selected tests of a binary, grouped by top-level module.
+fn groups(package: &Package, target: &str, executable: &Path, folder: &Path) -> Vec<TestGroup> {
     let mut command = Command::new(executable);
     command.args(["--list", "--format=terse"]);
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "{command:?}: {}", output.status);
     let listing = String::from_utf8_lossy(&output.stdout);
     let mut modules: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for test in listing.lines().filter_map(|line| line.strip_suffix(": test")) {
+    for test in
+        listing.lines().filter_map(|line| line.strip_suffix(": test")).filter(|test| package.runs(test))
+    {
         let module = test.split_once("::").map_or(target, |(module, _)| module);
         modules.entry(module).or_default().push(test.to_owned());
     }
     let group = |(name, tests): (&str, Vec<String>)| TestGroup {
-        package,
+        package: package.name,
         target: target.to_owned(),
         name: name.to_owned(),
         tests,

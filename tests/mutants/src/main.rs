@@ -226,17 +226,11 @@ impl BuildTrees<'_> {
     }
 }
 
-/// Returns whether this test group is run against each mutant.
-fn is_selected(test: &TestGroup) -> bool {
-    let package = PACKAGES.iter().find(|package| package.name == test.package);
-    package.is_some_and(|package| package.runs(&test.name))
-}
-
 /// Times each package's test groups without a mutant, and sorts them fastest first. All of them must pass, because a
 /// failing test would appear to catch every mutant.
 fn measure(tests: Vec<TestGroup>) -> Result<Vec<Trial>, String> {
     let mut trials = Vec::new();
-    for test in tests.into_iter().filter(is_selected) {
+    for test in tests {
         let name = format!("{} of {}", test.name, test.package);
         let trial = Trial::new(test).measured().ok_or(format!("without a mutant, the tests {name} fail"))?;
         println!("{name}: {:.2} s", trial.healthy.as_secs_f64());

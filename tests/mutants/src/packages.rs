@@ -13,7 +13,7 @@ pub(crate) struct Package {
     tests: Tests,
 }
 
-/// A selection of top-level test modules. The others take too long for each mutant, or depend on the disk.
+/// A selection of tests, by the start of their paths. The others take too long for each mutant, or depend on the disk.
 enum Tests {
     AllExcept(&'static [&'static str]),
     Only(&'static [&'static str]),
@@ -42,7 +42,7 @@ pub(crate) const PACKAGES: &[Package] = &[
         functions: &[("node/store/src/store/leases.rs", &["may_use", "usable_lease"])],
         tests: Tests::AllExcept(&[
             "concurrency",
-            "row_stores",
+            "row_store",
             "full_disk",
             "small_disk",
             "life",
@@ -59,7 +59,7 @@ pub(crate) const PACKAGES: &[Package] = &[
             ("node/src/etcd/key_watch.rs", &["authorized_view"]),
             ("node/src/etcd/leases.rs", &["keep_one"]),
             ("node/src/etcd/queue.rs", &["check", "check_read"]),
-            ("node/src/etcd/watch.rs", &["current_revision", "reauthorize"]),
+            ("node/src/etcd/watch.rs", &["reauthorize"]),
             ("node/src/http/leases.rs", &["get"]),
             ("node/src/http/locks.rs", &["get"]),
             ("node/src/http/watch.rs", &["is_still_authorized", "span"]),
@@ -94,7 +94,7 @@ pub(crate) const PACKAGES: &[Package] = &[
             ),
             ("node/src/service/locks.rs", &["release_if_revoked"]),
         ],
-        tests: Tests::Only(&["access", "authorization", "etcd", "tls"]),
+        tests: Tests::Only(&["access", "authorization", "etcd::leases", "etcd::watches::each_watch", "tls"]),
     },
 ];
 
@@ -103,11 +103,11 @@ impl Package {
         Package { name, folder, files, functions: &[], tests: Tests::AllExcept(&[]) }
     }
 
-    /// Returns whether the tests of a top-level module are run against each mutant.
-    pub(crate) fn runs(&self, module: &str) -> bool {
+    /// Returns whether a test is run against each mutant.
+    pub(crate) fn runs(&self, test: &str) -> bool {
         match self.tests {
-            Tests::AllExcept(modules) => !modules.contains(&module),
-            Tests::Only(modules) => modules.contains(&module),
+            Tests::AllExcept(paths) => !paths.iter().any(|path| test.starts_with(path)),
+            Tests::Only(paths) => paths.iter().any(|path| test.starts_with(path)),
         }
     }
 
