@@ -204,7 +204,7 @@ async fn a_node_that_hangs_leaves_time_to_keep_a_lease_by_another() {
     let session = client.session(Duration::from_secs(6)).await.unwrap();
     tokio::select! {
         () = session.lost() => panic!("{:?}", stub.heads()),
-        () = stub.asked(5) => assert!(!session.is_lost()),
+        () = stub.asked(6) => assert!(!session.is_lost()),
     }
 }
 
