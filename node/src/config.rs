@@ -244,6 +244,9 @@ settings! {
         /// Maximum age of the history, in milliseconds of cluster time. Older revisions are compacted automatically. 0
         /// means no age limit [default: 0]
         history_age_ms: u64 = 0, "BALSA_HISTORY_AGE_MS", "MS";
+        /// Time within which the background scrub verifies all files of the store, in milliseconds. 0 turns the scrub off
+        /// [default: 86400000]
+        scrub_interval_ms: u64 = 86_400_000, "BALSA_SCRUB_INTERVAL_MS", "MS";
         /// Size at which the store's overlay (its memtable) is flushed to disk, in bytes [default: 16777216]
         overlay_bytes: usize = 16 << 20, "BALSA_OVERLAY_BYTES", "BYTES";
         /// Size of each segment file of the Raft log, in bytes [default: 16777216]
@@ -342,9 +345,10 @@ settings! {
         handover_timeout_ms: u64 = 2_000, "BALSA_HANDOVER_TIMEOUT_MS", "MS";
         /// Time that a node waits for requests in flight to finish during shutdown, in milliseconds [default: 6000]
         drain_timeout_ms: u64 = 6_000, "BALSA_DRAIN_TIMEOUT_MS", "MS";
-        /// Highest feature level (version of the replicated commands) that this node accepts. The cluster raises its
-        /// level when a write first needs it and all members accept it. After that, members cannot be downgraded to a
-        /// build without that level. Set a lower value to keep a downgrade possible [default: 4]
+        /// Highest feature level (version of the replicated commands) that this node accepts. A new cluster starts at
+        /// the highest level that all members accept, and an existing one raises its level when a write first needs it.
+        /// After that, members cannot be downgraded to a build without that level. Set a lower value to keep a downgrade
+        /// possible [default: 5]
         feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
     }
 

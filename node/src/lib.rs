@@ -16,6 +16,7 @@ pub mod routes;
 
 mod roles;
 
+mod fair;
 mod http_call;
 mod pace;
 

@@ -56,6 +56,9 @@ enum Command {
         /// ID of the new cluster, as 16 hexadecimal digits, for tools that record the ID in advance. Random by default
         #[arg(long, value_name = "ID", value_parser = parse_cluster)]
         new_cluster: Option<u64>,
+        /// Recover even if the store has a damaged file, in order to salvage the other data
+        #[arg(long)]
+        allow_damage: bool,
     },
     /// Restore a backup or an etcd snapshot into an empty data directory, as a new single-node cluster
     Restore(RestoreArgs),
@@ -95,7 +98,9 @@ fn main() -> ExitCode {
     let outcome = match command {
         Command::Serve(args) => serve(*args),
         Command::PreStop(args) => pre_stop(*args),
-        Command::Recover { repair, json, new_cluster } => recover(repair, json, new_cluster),
+        Command::Recover { repair, json, new_cluster, allow_damage } => {
+            recover(repair, json, new_cluster, allow_damage)
+        }
         Command::Restore(args) => restore(args),
         Command::SetAside(args) => set_aside(&args),
         Command::ClearAside(args) => clear_aside(&args),
@@ -205,8 +210,12 @@ fn parse_cluster(text: &str) -> Result<u64, String> {
     }
 }
 
-fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>) -> anyhow::Result<()> {
-    let config = Config::from_settings(Settings { data: Some(args.data.clone()), ..Settings::default() });
+fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>, allow_damage: bool) -> anyhow::Result<()> {
+    let config = Config::from_settings(Settings {
+        scrub_interval_ms: allow_damage.then_some(0),
+        data: Some(args.data.clone()),
+        ..Settings::default()
+    });
     let recovery = repair::recover(&config, args.yes, new_cluster);
     let report = match recovery {
         recovery if !json => recovery.map(|recovery| recovery.to_string()).map_err(Into::into),

@@ -99,6 +99,8 @@ single_series! {
     disk_available_bytes: IntGauge = gauge "balsa_disk_available_bytes" "Free bytes on the data directory's disk.";
     disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are nearly full, writes that need space are rejected.";
     storage_full: IntGauge = gauge "balsa_storage_full" "1 if this node knows that the cluster rejects writes that need space, otherwise 0.";
+    store_damaged: IntGauge = gauge "balsa_store_damaged" "1 if this node's store has a damaged file, so that it serves no reads until it is repaired, otherwise 0.";
+    store_repairs: IntCounter = counter "balsa_store_repairs_total" "Times that this node has replaced its damaged store with a copy from the leader.";
     flush_waits: IntGauge = gauge "balsa_flush_waits" "1 if a flush of the store is waiting for disk space, so that this node accepts no writes, otherwise 0.";
     revision: IntGauge = gauge "balsa_revision" "The store's revision.";
     log_bytes: IntGauge = gauge "balsa_log_size_bytes" "Bytes of the log on disk.";

@@ -10,8 +10,8 @@ use balsa_engine::EngineConfig;
 use balsa_engine::boot::BootConfig;
 use balsa_log::LogConfig;
 use balsa_peer::PeerConfig;
-use balsa_store::StoreConfig;
 use balsa_store::access::ANONYMOUS;
+use balsa_store::{DiskOptions, StoreConfig};
 use balsa_tls::PeerTls;
 use balsa_wire::address::host_and_port;
 use balsa_wire::verdict::Place;
@@ -154,6 +154,15 @@ impl Config {
             history_revisions: self.history_revisions,
             history_age_ms: self.history_age_ms,
             ..StoreConfig::default()
+        }
+    }
+
+    /// Returns the settings of the store's files.
+    pub fn row_store(&self) -> DiskOptions {
+        DiskOptions {
+            quota_bytes: (self.quota_bytes > 0).then_some(self.quota_bytes),
+            scrub_interval: (self.scrub_interval_ms > 0)
+                .then(|| Duration::from_millis(self.scrub_interval_ms)),
         }
     }
 

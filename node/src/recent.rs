@@ -252,6 +252,7 @@ mod tests {
             version: None,
             feature_level: None,
             impairment: None,
+            is_damaged: false,
             is_low_on_disk: false,
             heard_ms_ago: None,
             free_bytes: Some(7),

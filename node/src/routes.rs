@@ -1,5 +1,7 @@
 //! The route table of the HTTP API: the path, the methods and the required access of each route.
 
+use balsa_store::command::Priority;
+
 macro_rules! routes {
     ($($name:ident $path:literal $methods:literal,)*) => {
         /// A route of the HTTP API. The set is fixed, so that it can be a metric label.
@@ -110,5 +112,35 @@ impl Route {
             Route::Whoami => Access::Authenticated,
             _ => Access::AnyPermission,
         }
+    }
+
+    /// Returns the priority class of a request, which decides whether an overloaded node still serves it.
+    pub fn priority(self, method: &str) -> Option<Priority> {
+        match (self, method) {
+            // The holder of a lock reads it to confirm that it still holds it.
+            (Route::KeepAlive, "POST") | (Route::Lock, "GET") => Some(Priority::Renewal),
+            (Route::Lease | Route::Lock, "DELETE") | (Route::Sessions, "POST") => Some(Priority::Release),
+            (
+                Route::Cluster
+                | Route::Compact
+                | Route::Members
+                | Route::Member
+                | Route::Promote
+                | Route::TransferLeadership
+                | Route::Roles
+                | Route::Role
+                | Route::Tokens
+                | Route::Token,
+                _,
+            ) => Some(Priority::Administration),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a normalized path has the fixed parts of this route.
+    pub fn matches(self, path: &str) -> bool {
+        let (before, after) = self.around_variable();
+        let variable = path.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
+        variable.is_some_and(|variable| variable.is_empty() == (before == self.label()))
     }
 }

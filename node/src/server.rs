@@ -39,7 +39,8 @@ use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::request::Unavailable;
 use balsa_log::{DiskDir, RealDisk};
 use balsa_peer::{LocalIdentity, PeerHub};
-use balsa_store::{DiskRows, StoreError};
+use balsa_raft::{Index, Term};
+use balsa_store::{StoreError, open_or_rebuild};
 use cluster_key::{ClusterKey, close_when_all_have_it};
 use listeners::{Listeners, Queues};
 use std::fmt::Display;
@@ -279,6 +280,8 @@ async fn start(
         published: listeners.published.clone(),
         removed: told_removed,
         fatal: listeners.fatal.clone(),
+        // The bootstrap entries have the first term, and any election raises it.
+        is_new_cluster: booted.raft.term() == Term(1) && booted.raft.term_at(Index(1)) == Some(Term(1)),
         tick: config.tick(),
         runtime: tokio::runtime::Handle::current(),
         snapshots: config.snapshots(incarnation),
@@ -335,15 +338,12 @@ async fn open(
     boot_config: &BootConfig,
 ) -> Result<boot::Booted, ServeError> {
     let state_folder = config.data.join("state");
-    let (folder, boot_config, quota_bytes) = (folder.clone(), boot_config.clone(), config.quota_bytes);
+    let (folder, boot_config, options) = (folder.clone(), boot_config.clone(), config.row_store());
     let opening = tokio::task::spawn_blocking(move || {
         let started = Instant::now();
-        let state = DiskRows::open(&state_folder).map_err(StoreError::from)?;
-        if quota_bytes > 0 {
-            state.set_quota(quota_bytes);
-        }
+        let state = open_or_rebuild(&state_folder, options).map_err(StoreError::from)?;
         let store_ms = started.elapsed().as_millis() as u64;
-        let booted = boot::open(&folder, Arc::new(state), &boot_config)?;
+        let booted = boot::open(&folder, state, &boot_config)?;
         let replay_ms = started.elapsed().as_millis() as u64 - store_ms;
         tracing::info!(store_ms, replay_ms, applied = %booted.raft.applied_index(), last = %booted.raft.last_index(), "store and log are open");
         Ok::<_, BootError>(booted)

@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 72] = [
+const KNOWN: [&str; 73] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
@@ -68,6 +68,7 @@ const KNOWN: [&str; 72] = [
     "RESTORE_ALLOW_EMPTY",
     "RESTORE_FROM",
     "ROLES",
+    "SCRUB_INTERVAL_MS",
     "SLOT",
     "SNAPSHOT_BYTES_PER_SECOND",
     "SNAPSHOT_PATIENCE_MS",

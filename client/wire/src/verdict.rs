@@ -5,6 +5,8 @@
 //! the CLI, the console and the kubectl plugin display it. Each finding is named after the corresponding Prometheus
 //! alert.
 
+mod damage;
+
 use crate::address::host_and_port;
 use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase};
 use crate::duration::spoken;
@@ -116,7 +118,7 @@ pub struct Standing {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Diagnostics {
-    /// The faults of members that still respond.
+    /// The faults of members that still respond. A member with a damaged store may have a second fault, which is listed first.
     #[serde(default)]
     pub faults: Vec<MemberFault>,
     /// The size of the responding node's store on disk, in bytes.
@@ -150,9 +152,11 @@ pub enum Fault {
     Partitioned,
     /// The member's median disk sync takes at least 100 ms.
     DiskSlow,
+    /// The member's store has a damaged file. The member acknowledges writes, but serves no reads and cannot lead.
+    StoreDamaged = 6,
     /// A fault that this build does not know, sent by a newer node.
     #[serde(other)]
-    Other,
+    Other = 5,
 }
 
 impl Fault {
@@ -165,6 +169,7 @@ impl Fault {
             Fault::Behind => "responds but lacks writes that are several seconds old",
             Fault::Partitioned => "reaches the leader but not every other voter",
             Fault::DiskSlow => "has a slow disk: most syncs take over 100 ms",
+            Fault::StoreDamaged => "has a damaged store and serves no reads",
             Fault::Other => "has a fault that this version does not know",
         }
     }
@@ -225,6 +230,9 @@ pub fn assess(
         }
         Phase::Stopping => ("This node is stopping.", "Send requests to another node.".to_owned()),
         Phase::Running | Phase::Other => {
+            if let Some(assessment) = damage::without_intact_copy(seen, standing, diagnostics, place) {
+                return assessment;
+            }
             let (verdict, mut findings) = match seen.leader {
                 Some(_) => with_leader(seen, standing, diagnostics, place),
                 None => without_leader(seen, standing, diagnostics, place),
@@ -257,11 +265,7 @@ fn without_leader(
 ) -> (Verdict, Vec<Finding>) {
     let all = voters(seen).count();
     let needed = all / 2 + 1;
-    let is_reached = |member: &&Member| {
-        let heard = standing.iter().find(|standing| standing.id == member.id);
-        Some(&member.id) == seen.node.as_ref()
-            || heard.and_then(|standing| standing.heard_ms_ago).is_some_and(|ms| ms < REACHED_MS)
-    };
+    let is_reached = |member: &&Member| is_reached(seen, standing, member);
     let reached = voters(seen).filter(is_reached).count();
     let mut findings = fault_findings(seen, diagnostics, place, Tone::Bad, "BalsaNoLeader");
     if all == 0 || reached >= needed {
@@ -320,6 +324,11 @@ fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<
     (Verdict::new(Tone::Bad, "This node knows no leader.", text), vec![finding])
 }
 
+/// Returns whether a member is the responding node, or was heard from recently.
+fn is_reached(seen: &ClusterAnswer, standing: &[Standing], member: &Member) -> bool {
+    Some(&member.id) == seen.node.as_ref() || heard_ago(standing, member).is_some_and(|ms| ms < REACHED_MS)
+}
+
 fn heard_ago(standing: &[Standing], member: &Member) -> Option<u64> {
     standing.iter().find(|standing| standing.id == member.id)?.heard_ms_ago
 }
@@ -339,10 +348,11 @@ impl VoterCounts {
     fn of(seen: &ClusterAnswer, diagnostics: &Diagnostics) -> VoterCounts {
         let all = voters(seen).count();
         let healthy = voters(seen).filter(|member| member.health == Health::Healthy).count();
-        let is_partitioned = |member: &&Member| {
-            member.health != Health::Healthy && diagnostics.fault_of(member) == Some(Fault::Partitioned)
+        let still_acknowledges = |member: &&Member| {
+            member.health != Health::Healthy
+                && matches!(diagnostics.fault_of(member), Some(Fault::Partitioned | Fault::StoreDamaged))
         };
-        let acknowledging = healthy + voters(seen).filter(is_partitioned).count();
+        let acknowledging = healthy + voters(seen).filter(still_acknowledges).count();
         VoterCounts { all, needed: all / 2 + 1, acknowledging, healthy }
     }
 
@@ -459,10 +469,12 @@ fn fault_findings(
     tone: Tone,
     code: &str,
 ) -> Vec<Finding> {
-    let finding = |member: &Member| {
-        let fault = diagnostics.fault_of(member)?;
+    let finding = |found: &MemberFault| {
+        let fault = found.fault;
+        let member = seen.members.iter().find(|member| member.id == found.id)?;
         let (code, tone) = match fault {
             Fault::DiskSlow => ("BalsaFsyncSlow", Tone::Warning),
+            Fault::StoreDamaged => (damage::CODE, tone),
             _ if member.membership != MembershipKind::Voter => ("BalsaMemberLags", Tone::Warning),
             _ => (code, tone),
         };
@@ -471,6 +483,7 @@ fn fault_findings(
             Fault::DiskStalled | Fault::DiskSlow => "Check the device, and what else uses it.",
             Fault::Behind => "If it does not catch up, its disk or network is too slow.",
             Fault::Partitioned => "Check the network between the peer addresses.",
+            Fault::StoreDamaged => damage::advice(seen),
             Fault::Other => "See its log.",
         };
         Some(Finding {
@@ -485,7 +498,7 @@ fn fault_findings(
             },
         })
     };
-    seen.members.iter().filter_map(finding).collect()
+    diagnostics.faults.iter().filter_map(finding).collect()
 }
 
 fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: &[Finding]) -> Verdict {

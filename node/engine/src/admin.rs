@@ -70,9 +70,6 @@ pub(super) struct AdminRequests<T: Tickets> {
 /// The maximum number of pending administrative requests.
 const MAX_ADMIN_REQUESTS: usize = 64;
 
-/// A member counts as caught up if it is at most this many entries behind the leader's commit index.
-const NEARLY_ALL_ENTRIES: u64 = 256;
-
 /// The delay before retrying an administrative request that found another membership change in progress, in ms.
 const BUSY_RETRY_MS: u64 = 50;
 
@@ -86,6 +83,10 @@ pub(super) struct CatchUpTarget {
 }
 
 impl CatchUpTarget {
+    fn index(&self) -> Option<Index> {
+        self.older.or(self.newer.map(|(_, index)| index))
+    }
+
     fn note(&mut self, now_ms: u64, interval_ms: u64, committed: Index) {
         match self.newer {
             Some((at_ms, _)) if now_ms < at_ms + interval_ms => {}
@@ -283,7 +284,8 @@ impl<T: Tickets> Engine<T> {
 
     /// Samples the commit index that a member must reach for [`Engine::is_fit`] to count it as caught up.
     pub(super) fn note_committed(&mut self) {
-        if self.raft.is_leader() {
+        // A new leader's commit index may be far too low until it has committed an entry of its own term.
+        if self.raft.is_leader() && self.raft.term_at(self.raft.commit_index()) == Some(self.raft.term()) {
             self.catch_up_target.note(self.now_ms, self.config.alive_ms / 2, self.raft.commit_index());
         } else {
             self.catch_up_target = CatchUpTarget::default();
@@ -293,9 +295,12 @@ impl<T: Tickets> Engine<T> {
     /// As leader, returns whether a member could take part in a quorum now: it responds, has caught up, and has no
     /// disabling fault such as a full disk.
     pub(super) fn is_fit(&self, id: NodeId) -> bool {
+        let target = self.catch_up_target.index().unwrap_or(self.raft.last_index());
+        // The target may be older than a learner, which must also have everything that was written before it was added.
+        let is_learner = self.raft.membership().learners.contains(&id);
+        let target = if is_learner { target.max(self.raft.membership_index()) } else { target };
         let keeps_up = |peer: balsa_raft::PeerStatus| {
-            peer.matched.0 + NEARLY_ALL_ENTRIES >= self.raft.commit_index().0
-                || self.catch_up_target.older.is_some_and(|index| peer.matched >= index)
+            peer.matched >= target && peer.matched.next() >= self.raft.first_index()
         };
         if self.impairment(id).is_some_and(Impairment::is_disabling) {
             return false;
@@ -354,7 +359,7 @@ impl<T: Tickets> Engine<T> {
             return self.reject_unsafe_change(&reason);
         }
         if id == self.config.id {
-            return match self.raft.transfer_leadership(None) {
+            return match self.raft.transfer_leadership(self.successor()) {
                 Ok(_) => Decision::HandingOver,
                 Err(error) => Decision::Rejected(AdminResult::Refused(error.to_string())),
             };
@@ -379,7 +384,12 @@ impl<T: Tickets> Engine<T> {
         if to == Some(self.config.id) {
             return Decision::Done;
         }
-        match self.raft.transfer_leadership(to) {
+        if let Some(damaged) = to.filter(|to| self.repair_index(*to).is_some()) {
+            return Decision::Rejected(AdminResult::Refused(format!(
+                "{damaged} cannot lead until its damaged store is repaired"
+            )));
+        }
+        match self.raft.transfer_leadership(to.or_else(|| self.successor())) {
             Ok(_) => Decision::Transferring,
             Err(error) => Decision::Rejected(AdminResult::Refused(error.to_string())),
         }

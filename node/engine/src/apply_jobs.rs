@@ -34,7 +34,7 @@ pub enum ApplyJob<T: Tickets> {
     Sweep,
     /// Renew the store's read view, so that data files replaced by compaction can be deleted.
     RenewView,
-    /// Flush all applied state for a backup, unless a flush is already running.
+    /// Flush all applied state for a backup or a repair, unless a flush is already running.
     FlushAll,
     /// Open a snapshot for a peer, unless one is already being sent to it.
     BeginSnapshot {
@@ -180,12 +180,14 @@ pub enum JobError {
 pub struct StoreWriter {
     stage: ApplyStage,
     incoming: IncomingSnapshot,
+    /// Whether the engine has been told that the store is damaged.
+    is_damage_reported: bool,
 }
 
 impl StoreWriter {
     /// Creates the store's writer, which takes ownership of the apply stage.
     pub fn new(stage: ApplyStage) -> StoreWriter {
-        StoreWriter { stage, incoming: IncomingSnapshot::default() }
+        StoreWriter { stage, incoming: IncomingSnapshot::default(), is_damage_reported: false }
     }
 
     /// Returns the stage that applies committed entries to the store.
@@ -201,6 +203,18 @@ impl StoreWriter {
     /// Returns whether a snapshot is being received.
     pub fn is_receiving(&self) -> bool {
         self.incoming.is_under_way()
+    }
+
+    /// Returns the event that reports a damaged store, once for each time that it is damaged. Every job checks for damage, and
+    /// the driver must do so at startup.
+    pub fn report_damage<T: Tickets>(&mut self) -> Option<Event<T>> {
+        let damage = self.stage.store().damage().filter(|_| !self.is_damage_reported)?;
+        tracing::error!(
+            damage,
+            "the store is damaged: this node serves no reads until it has a copy from an intact member"
+        );
+        self.is_damage_reported = true;
+        Some(Event::StoreDamaged { applied: Index(self.store().applied_index()) })
     }
 
     /// Applies entries from the front of `committed` until one might need a disk read. Never blocks. Call this only
@@ -223,10 +237,15 @@ impl StoreWriter {
         job: ApplyJob<T>,
         begin_snapshot: impl FnOnce(&Store, NodeId) -> Index,
     ) -> Result<Outcome<T>, JobError> {
+        if let Some(event) = self.report_damage() {
+            return Ok(Outcome { event: Some(event), next: Some(job), ..Outcome::default() });
+        }
         match job {
             ApplyJob::Apply(committed) => {
                 let applied = self.stage.apply(committed)?;
-                self.incoming.handle_applied(applied.index);
+                if let Some(index) = applied.index {
+                    self.incoming.handle_applied(index);
+                }
                 Ok(self.applied(applied))
             }
             ApplyJob::Flushed(index) => {
@@ -280,8 +299,10 @@ impl StoreWriter {
                 if !self.stage.install(&meta, staged)? {
                     return Ok(Outcome { receipt, ..Outcome::default() });
                 }
+                let was_damaged = std::mem::take(&mut self.is_damage_reported);
                 let (time_ms, hints) = (self.store().time_ms(), self.store().leader_hints());
                 Ok(Outcome {
+                    next: was_damaged.then(|| ApplyJob::Apply(self.stage.take_deferred())),
                     published: Some(Published::Snapshot),
                     event: Some(Event::SnapshotInstalled { meta, time_ms, hints }),
                     receipt,
@@ -292,7 +313,11 @@ impl StoreWriter {
     }
 
     fn applied<T: Tickets>(&mut self, applied: Applied<T>) -> Outcome<T> {
-        let Applied { answers, messages, index, hints, moved_places } = applied;
+        let Applied { answers, messages, index, moved_places } = applied;
+        let Some(index) = index else {
+            return Outcome { answers, messages, event: self.report_damage(), ..Outcome::default() };
+        };
+        let hints = self.store().leader_hints();
         Outcome {
             published: Some(Published::Entries(moved_places)),
             answers,

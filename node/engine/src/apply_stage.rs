@@ -10,9 +10,9 @@ use super::request::WriteError;
 use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
 use balsa_log::{DiskDir, durable_file};
 use balsa_raft::ready::SnapshotMeta;
-use balsa_raft::{EntryKind, Index, NodeId};
+use balsa_raft::{Entry, EntryKind, Index, NodeId};
 use balsa_store::command::Reply;
-use balsa_store::{ApplyError, LeaderHints, StagedSnapshot, Store, StoreError};
+use balsa_store::{ApplyError, StagedSnapshot, Store, StoreError};
 use std::collections::VecDeque;
 use std::io;
 
@@ -45,6 +45,8 @@ pub struct ApplyStage {
     checkpoints: [Option<Checkpoint>; DIGEST_INTERVALS.len()],
     folder: DiskDir,
     headroom_bytes: u64,
+    /// Committed entries that wait for the repair of the store. The Raft core limits the size of unapplied entries.
+    deferred: Vec<Entry>,
 }
 
 /// An error from installing a snapshot. The node must stop.
@@ -75,19 +77,30 @@ pub struct Applied<T: Tickets> {
     pub answers: Vec<(T::Write, Result<Reply, WriteError>)>,
     /// Responses for writes that peers forwarded.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// The index of the last applied entry.
-    pub index: Index,
-    /// The store's hints about maintenance that a leader should propose.
-    pub hints: LeaderHints,
+    /// The index of the last applied entry, or `None` if nothing was published because the store is damaged.
+    pub index: Option<Index>,
     /// The lock requests whose state changed in this batch of entries; see [`Store::take_changed_lock_requests`].
     pub moved_places: Vec<u64>,
+}
+
+impl<T: Tickets> Applied<T> {
+    /// Tells the caller of a committed write that its result is unknown.
+    fn fail(&mut self, origin: Option<Origin<T>>, why: &'static str) {
+        match origin {
+            Some(Origin::Local(ticket)) => self.answers.push((ticket, Err(WriteError::Unknown { why }))),
+            Some(Origin::Peer { node, id }) => {
+                self.messages.push((node, PeerMessage::ForwardReply { id, result: ForwardResult::Unknown }))
+            }
+            None => {}
+        }
+    }
 }
 
 impl ApplyStage {
     /// Creates the apply stage for an open store in the data directory `folder`. Snapshots are received only while the
     /// disk has more than `headroom_bytes` free, so that they cannot use up the space that the log and flushes need.
     pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
-        ApplyStage { store, checkpoints: Default::default(), folder, headroom_bytes }
+        ApplyStage { store, checkpoints: Default::default(), folder, headroom_bytes, deferred: Vec::new() }
     }
 
     /// Returns whether the disk has enough free space to receive more snapshot data.
@@ -133,25 +146,15 @@ impl ApplyStage {
         committed: &mut VecDeque<Committed<T>>,
         reach: Reach,
     ) -> Result<Applied<T>, ApplyError> {
-        let mut answers = Vec::new();
-        let mut messages = Vec::new();
-        while let Some(Committed { entry, origin }) = committed.pop_front() {
+        let mut applied =
+            Applied { answers: Vec::new(), messages: Vec::new(), index: None, moved_places: Vec::new() };
+        while self.store.damage().is_none()
+            && let Some(Committed { entry, origin }) = committed.pop_front()
+        {
             if entry.index.0 <= self.store.applied_index() {
                 // A snapshot that was installed while this log entry was queued already includes the entry, so this
                 // node does not know the result of the entry's write.
-                match origin {
-                    Some(Origin::Local(ticket)) => {
-                        let error = WriteError::Unknown {
-                            why: "a snapshot was installed in place of the write's entry",
-                        };
-                        answers.push((ticket, Err(error)));
-                    }
-                    Some(Origin::Peer { node, id }) => {
-                        messages
-                            .push((node, PeerMessage::ForwardReply { id, result: ForwardResult::Unknown }));
-                    }
-                    None => {}
-                }
+                applied.fail(origin, "a snapshot was installed in place of the write's entry");
                 continue;
             }
             if entry.kind != EntryKind::Command {
@@ -159,21 +162,23 @@ impl ApplyStage {
                 self.maybe_note_digest(entry.index);
                 continue;
             }
-            let reply = match reach {
-                Reach::Disk => self.store.apply(entry.index.0, &entry.data)?,
-                Reach::Memory => match self.store.apply_in_memory(entry.index.0, &entry.data)? {
-                    Some(reply) => reply,
-                    None => {
-                        committed.push_front(Committed { entry, origin });
-                        break;
-                    }
-                },
+            let result = match reach {
+                Reach::Disk => self.store.apply(entry.index.0, &entry.data).map(Some),
+                Reach::Memory => self.store.apply_in_memory(entry.index.0, &entry.data),
+            };
+            let reply = match result {
+                Err(ApplyError::Store { source, .. }) if source.is_damage() => None,
+                result => result?,
+            };
+            let Some(reply) = reply else {
+                committed.push_front(Committed { entry, origin });
+                break;
             };
             self.maybe_note_digest(entry.index);
             match origin {
-                Some(Origin::Local(ticket)) => answers.push((ticket, Ok(reply))),
+                Some(Origin::Local(ticket)) => applied.answers.push((ticket, Ok(reply))),
                 Some(Origin::Peer { node, id }) => {
-                    messages.push((
+                    applied.messages.push((
                         node,
                         PeerMessage::ForwardReply { id, result: ForwardResult::Applied(reply) },
                     ));
@@ -181,10 +186,26 @@ impl ApplyStage {
                 None => {}
             }
         }
+        if self.store.damage().is_some() {
+            // The state may include half of an entry, so it is not published.
+            for Committed { entry, origin } in committed.drain(..) {
+                applied.fail(origin, "the leader's store is damaged");
+                self.deferred.push(entry);
+            }
+            return Ok(applied);
+        }
         self.store.publish();
-        let index = Index(self.store.applied_index());
-        let moved_places = self.store.take_changed_lock_requests();
-        Ok(Applied { answers, messages, index, hints: self.store.leader_hints(), moved_places })
+        applied.index = Some(Index(self.store.applied_index()));
+        applied.moved_places = self.store.take_changed_lock_requests();
+        Ok(applied)
+    }
+
+    /// Returns the entries that could not be applied while the store was damaged.
+    pub fn take_deferred<T: Tickets>(&mut self) -> VecDeque<Committed<T>> {
+        std::mem::take(&mut self.deferred)
+            .into_iter()
+            .map(|entry| Committed { entry, origin: None })
+            .collect()
     }
 
     fn maybe_note_digest(&mut self, index: Index) {

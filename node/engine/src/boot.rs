@@ -141,8 +141,10 @@ pub fn create_after(
 /// Recovers a node from a data directory that [`create`] initialized.
 pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Result<Booted, BootError> {
     let (mut log, mut recovered) = Log::open(log_folder(folder), config.log.clone(), identity(config))?;
-    let store = Store::open(state, config.store.clone())?;
-    let applied = Index(store.applied_index());
+    let store = Store::open_for_repair(state, config.store.clone())?;
+    // A store that could not be loaded needs a snapshot from which the log continues.
+    let is_unloaded = store.damage().is_some() && store.applied_index() == 0;
+    let applied = if is_unloaded { recovered.start.index } else { Index(store.applied_index()) };
     if reset_log_to_installed_snapshot(folder, applied, &mut recovered)? {
         log.append(&balsa_log::LogWrite {
             hard_state: Some(recovered.hard_state),

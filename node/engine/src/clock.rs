@@ -70,6 +70,14 @@ impl ClusterClock {
         self.seen_ms = now_ms;
     }
 
+    /// Records the cluster time at a committed index, and keeps the timestamps of later entries.
+    pub fn advance_to(&mut self, index: Index, time_ms: u64) {
+        self.committed(index);
+        if let Some((_, oldest_ms)) = self.logged.front_mut() {
+            *oldest_ms = time_ms.max(*oldest_ms);
+        }
+    }
+
     /// Estimates the current cluster time, for display. A follower extrapolates from the newest timestamp in its log.
     pub fn estimate(&self, now_ms: u64) -> u64 {
         match &self.leading {

@@ -122,6 +122,11 @@ pub enum Event<T: Tickets> {
         /// The store's hints about maintenance that a leader should propose, computed from the installed snapshot.
         hints: LeaderHints,
     },
+    /// The store has a damaged file, and applies no more entries until it has installed a snapshot.
+    StoreDamaged {
+        /// The index of the last applied entry, or 0 if the store could not be loaded.
+        applied: Index,
+    },
     /// The driver has measured disk usage.
     Space(Space),
     /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or still be
@@ -167,6 +172,8 @@ pub enum Effect<T: Tickets> {
         /// removed while offline.
         returned: bool,
     },
+    /// Flush all applied state, unless a flush is already running.
+    Flush,
     /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.
     BeginSnapshot {
         /// The peer that needs the snapshot.

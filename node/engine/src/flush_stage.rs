@@ -49,7 +49,8 @@ impl FlushStage {
     }
 
     /// Runs the current flush, and returns the index up to which the store is now durable. Returns `None` if the disk
-    /// is full; call again after [`FLUSH_RETRY_MS`]. After an error, the node must stop.
+    /// is full; call again after [`FLUSH_RETRY_MS`]. After an error, the node must stop, unless the store is damaged
+    /// ([`StoreError::is_damage`]): the flush is then dropped, and a repair replaces its state.
     pub fn run(&mut self) -> Result<Option<u64>, StoreError> {
         let Some(job) = self.job.take() else { unreachable!("no flush was begun") };
         match job.run() {
@@ -70,7 +71,10 @@ impl FlushStage {
                 self.job = Some(job);
                 Ok(None)
             }
-            Err(error) => Err(error),
+            Err(error) => {
+                self.room.set(false);
+                Err(error)
+            }
         }
     }
 }

@@ -140,7 +140,13 @@ impl<T: Tickets> Engine<T> {
             self.health.syncs.sample(self.now_ms, self.now_ms - since_ms);
         }
         let disconnected = self.other_members().difference(&self.connected).copied().collect();
-        let report = SelfReport { disk: self.own_disk_fault(), disconnected };
+        let repair_index = self.repair_index(self.config.id);
+        // A leader of an older build knows nothing about damage, and must not count this member as healthy.
+        let disk = match self.own_disk_fault() {
+            None | Some(Impairment::DiskSlow) if repair_index.is_some() => Some(Impairment::Behind),
+            fault => fault,
+        };
+        let report = SelfReport { disk, disconnected, repair_index };
         if report != self.health.own {
             self.health.own = report;
             self.introduce_to_all();
@@ -164,7 +170,8 @@ impl<T: Tickets> Engine<T> {
         let disk = self.disk_fault(id);
         let Some(view) = &self.health.leading else { return disk };
         let partitioned_since_ms = view.partitioned_since_ms.get(&id);
-        if disk.is_some_and(Impairment::is_disabling) {
+        // Status counts a damaged member as acknowledging writes, so a fault that prevents that comes first.
+        if disk.is_some_and(|fault| fault.is_disabling() && fault != Impairment::StoreDamaged) {
             disk
         } else if self.is_behind(view, id) {
             Some(Impairment::Behind)
@@ -175,15 +182,24 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
+    /// Returns the latest health report of this node or a connected one.
+    pub(super) fn report_of(&self, id: NodeId) -> Option<&SelfReport> {
+        if id == self.config.id {
+            return Some(&self.health.own);
+        }
+        self.health.reports.get(&id).filter(|_| self.connected.contains(&id))
+    }
+
     fn is_behind(&self, view: &LeaderView, id: NodeId) -> bool {
         self.raft.peer_status(id).is_some_and(|peer| peer.matched < view.overdue)
     }
 
     fn disk_fault(&self, id: NodeId) -> Option<Impairment> {
-        if id == self.config.id {
-            return self.health.own.disk;
+        let report = self.report_of(id)?;
+        match report.disk {
+            Some(Impairment::Behind) if report.repair_index.is_some() => Some(Impairment::StoreDamaged),
+            fault => fault,
         }
-        self.health.reports.get(&id).filter(|_| self.connected.contains(&id))?.disk
     }
 
     fn own_disk_fault(&self) -> Option<Impairment> {

@@ -1,12 +1,12 @@
 //! Feature levels: the replicated version number that determines which commands may appear in the log.
 //!
 //! Each node reports the highest level that it supports in its first message on a connection. The leader raises the
-//! cluster's level only when a write first needs it, and only if every voter and learner supports it. Each of them must
-//! be connected, and must have sent a message on that connection since the leader was elected. The level never
+//! level of a new cluster at once, and later only when a write first needs it. Every voter and learner must support the
+//! level, be connected, and have sent a message on that connection since the leader was elected. The level never
 //! decreases.
 //!
 //! A write that needs a higher level waits while the raise is still possible, and is rejected as soon as a member is
-//! known not to support it. A cluster that uses no new feature can therefore always roll back to an older build.
+//! known not to support it. An upgraded cluster that uses no new feature can therefore always roll back to an older build.
 
 use super::event::{Effect, Tickets};
 use super::request::{Unavailable, WriteError};
@@ -28,6 +28,16 @@ pub(super) struct Levels {
     /// On a follower, when it last forwarded a write that needs a higher feature level. Forwarding is how the leader
     /// learns that the level is needed.
     asked_ms: Option<u64>,
+    initial: Option<InitialLevel>,
+}
+
+/// The level at which a new cluster starts.
+#[derive(Clone, Copy, Debug)]
+enum InitialLevel {
+    /// Some initial member has not reported its level yet.
+    Unknown,
+    /// The highest level that all initial members support.
+    Known(u32),
 }
 
 /// The minimum interval between a follower's requests for a higher feature level, in ms.
@@ -36,7 +46,7 @@ const ASK_INTERVAL_MS: u64 = 100;
 impl Levels {
     /// Creates the feature level state from the store's hints at startup.
     pub(super) fn new(hints: LeaderHints) -> Levels {
-        Levels { hints, raising: None, wanted: FIRST_LEVEL, asked_ms: None }
+        Levels { hints, raising: None, wanted: FIRST_LEVEL, asked_ms: None, initial: None }
     }
 }
 
@@ -75,6 +85,29 @@ impl<T: Tickets> Engine<T> {
         self.levels.asked_ms = None;
     }
 
+    /// Declares that the cluster has just been bootstrapped, and should start at the highest level that all members support.
+    pub fn start_at_highest_level(&mut self) {
+        self.levels.initial = Some(InitialLevel::Unknown);
+    }
+
+    /// As leader of a new cluster, raises the feature level once all members have reported theirs.
+    pub(super) fn maybe_want_initial_level(&mut self) {
+        let level = match self.levels.initial {
+            None => None,
+            Some(InitialLevel::Known(level)) => Some(level),
+            Some(InitialLevel::Unknown) => self
+                .directory
+                .members
+                .iter()
+                .map(|member| self.reported_level(NodeId(member.id)))
+                .min()
+                .flatten(),
+        };
+        let Some(level) = level else { return };
+        self.levels.initial = (level > self.level()).then_some(InitialLevel::Known(level));
+        self.propose_level(level);
+    }
+
     /// As leader, records that a write needs this feature level, and tries to raise the cluster to it.
     pub(super) fn want_level(&mut self, needed: u32) {
         self.levels.wanted = self.levels.wanted.max(needed);
@@ -84,7 +117,10 @@ impl<T: Tickets> Engine<T> {
     /// As leader, proposes the feature level that writes need, if all members support it. First waits until all entries
     /// from earlier terms are applied, because one of them may already have raised the level.
     pub(super) fn maybe_raise_level(&mut self) {
-        let level = self.levels.wanted;
+        self.propose_level(self.levels.wanted);
+    }
+
+    fn propose_level(&mut self, level: u32) {
         if level <= self.level() || !self.raft.is_leader() || self.levels.raising.is_some() {
             return;
         }
@@ -116,9 +152,10 @@ impl<T: Tickets> Engine<T> {
         self.reported_build(id).map(|build| build.feature_level.max(FIRST_LEVEL))
     }
 
-    /// Returns whether a command needs a higher feature level than the cluster has.
+    /// Returns whether a command needs a higher feature level than the cluster has. A damaged store no longer follows the
+    /// level, so its node leaves the check to an intact leader.
     pub(super) fn lacks_level(&self, command: &[u8]) -> bool {
-        command::level_of(command) > self.level()
+        command::level_of(command) > self.level() && !self.is_damaged()
     }
 
     /// Handles a write that needs a higher feature level than the cluster has. Rejects it if a member is known not to

@@ -36,6 +36,7 @@ pub mod log_stage;
 mod members;
 pub mod message;
 mod reads;
+mod repair;
 pub mod request;
 pub mod safety;
 pub mod snapshot_frame;
@@ -60,6 +61,7 @@ use crate::levels::Levels;
 use crate::members::Members;
 use crate::message::PeerMessage;
 use crate::reads::Reads;
+use crate::repair::Repair;
 use crate::snapshots::OutgoingSnapshots;
 use crate::status::{ClusterId, Phase, Role, Status};
 use crate::storage::Storage;
@@ -166,6 +168,7 @@ pub struct Engine<T: Tickets> {
     levels: Levels,
     storage: Storage,
     health: Health,
+    repair: Repair,
     expiry: Expiry,
     /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest first.
     awaiting_persist: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
@@ -174,6 +177,8 @@ pub struct Engine<T: Tickets> {
     admins: AdminRequests<T>,
     catch_up_target: CatchUpTarget,
     snapshots_out: OutgoingSnapshots,
+    /// The log index up to which the store is durable, and at which its snapshots are taken.
+    durable: Index,
     /// The log index of the store's second-newest flush. Log entries up to this index may be dropped.
     flushed_before: Index,
     /// The log index of the pending proposal to compact the store's history. At most one is pending.
@@ -218,6 +223,7 @@ impl<T: Tickets> Engine<T> {
             levels: Levels::new(hints),
             storage: Storage::default(),
             health: Health::default(),
+            repair: Repair::default(),
             expiry: Expiry::default(),
             awaiting_persist: VecDeque::new(),
             writes: Writes::new(last_id),
@@ -225,6 +231,7 @@ impl<T: Tickets> Engine<T> {
             admins: AdminRequests::new(last_id),
             catch_up_target: CatchUpTarget::default(),
             snapshots_out: OutgoingSnapshots::default(),
+            durable: applied,
             flushed_before: Index::ZERO,
             compacting: None,
             leader_changes: 0,
@@ -279,6 +286,7 @@ impl<T: Tickets> Engine<T> {
             Event::SnapshotInstalled { meta, time_ms, hints } => {
                 self.handle_snapshot_installed(meta, time_ms, hints);
             }
+            Event::StoreDamaged { applied } => self.handle_store_damaged(applied),
             Event::Space(space) => self.handle_space(space),
             Event::DiskProbed { took_ms } => self.health.disk_probed(self.now_ms, took_ms),
             Event::Stop => self.handle_stop(),
@@ -287,6 +295,7 @@ impl<T: Tickets> Engine<T> {
 
     /// Ends a batch of events, and returns the batch's effects in the order in which they must be executed.
     pub fn finish(&mut self) -> Vec<Effect<T>> {
+        self.maybe_want_initial_level();
         self.dispatch_waiting_writes();
         self.dispatch_waiting_admins();
         self.request_read_index();
@@ -315,6 +324,7 @@ impl<T: Tickets> Engine<T> {
             self.broadcast_progress();
             self.note_committed();
             self.forget_snapshots_done();
+            self.advance_repairs();
             self.maybe_promote();
             self.maybe_raise_level();
             self.maybe_transfer_for_disk_space();
@@ -329,6 +339,9 @@ impl<T: Tickets> Engine<T> {
             PeerMessage::Raft(message) => {
                 if message.from != from || message.to != self.config.id {
                     return; // drop a message whose sender or recipient does not match the connection
+                }
+                if self.must_drop(&message) {
+                    return;
                 }
                 let sender_term = message.term;
                 // Only an append message carries the leader's true commit index. In a heartbeat, the commit index is
@@ -461,6 +474,7 @@ impl<T: Tickets> Engine<T> {
             }
         }
         self.flushed_before = index;
+        self.durable = self.durable.max(index);
     }
 
     fn handle_stop(&mut self) {
@@ -473,7 +487,7 @@ impl<T: Tickets> Engine<T> {
         if self.raft.is_leader() {
             // Ignore a failed leadership transfer: if no member can take over, the shutdown continues at the handover
             // deadline.
-            let _ = self.raft.transfer_leadership(None);
+            let _ = self.raft.transfer_leadership(self.successor());
         }
     }
 
@@ -640,7 +654,7 @@ impl<T: Tickets> Engine<T> {
             last_index: self.raft.last_index(),
             commit_index: self.raft.commit_index(),
             applied_index: self.applied,
-            caught_up: self.is_caught_up(),
+            caught_up: self.is_caught_up() && !self.is_damaged(),
             feature_level: self.level(),
             cluster_time_ms: self.clock.estimate(self.now_ms),
             storage_full: self.storage_full().map(str::to_owned),

@@ -492,6 +492,7 @@ impl<T: Tickets> Engine<T> {
             match_index: standing.map(|it| it.matched),
             active: if is_disabled { Some(false) } else { standing.map(|it| it.alive) },
             impairment,
+            is_damaged: impairment == Some(Impairment::StoreDamaged) || self.repair_index(id).is_some(),
             version: build.map(|build| build.version.clone()),
             feature_level: self.reported_level(id),
             is_low_on_disk: self.is_low_on_disk(id),

@@ -12,10 +12,13 @@ use super::status::{ClusterId, EtcdAddress, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
 use balsa_store::FEATURE_LEVEL;
-use balsa_store::command::Reply;
+use balsa_store::command::{self, Reply};
 use bytes::Bytes;
 use prost::Message as _;
 use std::sync::LazyLock;
+
+/// The size limit of the reply to a write with priority.
+const SMALL_REPLY_BYTES: usize = 64;
 
 /// A message between two engines.
 #[derive(Clone, PartialEq, Debug)]
@@ -96,6 +99,18 @@ impl PeerMessage {
     /// numerous, so the transport queues them separately.
     pub fn is_request(&self) -> bool {
         matches!(self, PeerMessage::Forward { .. } | PeerMessage::ForwardReply { .. })
+    }
+
+    /// Returns whether this is a forwarded write with priority, or a response small enough to belong to one. Such a message uses
+    /// the queue of the protocol messages if the queue of requests is full.
+    pub fn has_priority(&self) -> bool {
+        match self {
+            PeerMessage::Forward { command, .. } => command::priority_of(command).is_some(),
+            PeerMessage::ForwardReply { result: ForwardResult::Applied(reply), .. } => {
+                reply.encoded_len() <= SMALL_REPLY_BYTES
+            }
+            _ => false,
+        }
     }
 }
 
@@ -210,6 +225,7 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
                 free_bytes: *free_bytes,
                 disk: impairment_to_wire(report.disk),
                 disconnected: report.disconnected.iter().map(|id| id.0).collect(),
+                repair_index: report.repair_index.map(|index| index.0),
             })
         }
         PeerMessage::Standing { members } => wire::Kind::Standing(wire::Standing {
@@ -294,6 +310,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             report: SelfReport {
                 disk: impairment_from_wire(m.disk),
                 disconnected: m.disconnected.into_iter().map(NodeId).collect(),
+                repair_index: m.repair_index.map(Index),
             },
         },
         wire::Kind::Standing(m) => PeerMessage::Standing {
@@ -347,6 +364,7 @@ fn impairment_to_wire(impairment: Option<Impairment>) -> u32 {
         Some(Impairment::Behind) => 3,
         Some(Impairment::Partitioned) => 4,
         Some(Impairment::DiskSlow) => 5,
+        Some(Impairment::StoreDamaged) => 6,
     }
 }
 
@@ -357,6 +375,7 @@ fn impairment_from_wire(code: u32) -> Option<Impairment> {
         3 => Some(Impairment::Behind),
         4 => Some(Impairment::Partitioned),
         5 => Some(Impairment::DiskSlow),
+        6 => Some(Impairment::StoreDamaged),
         _ => None,
     }
 }

@@ -59,6 +59,9 @@ impl<T: Tickets> Reads<T> {
 impl<T: Tickets> Engine<T> {
     /// Admits a linearizable read from a local client, or rejects it if too many reads are pending.
     pub(super) fn handle_read(&mut self, ticket: T::Read, deadline_ms: u64) {
+        if self.is_damaged() {
+            return self.effects.push(Effect::ReplyRead(ticket, Err(Unavailable::Damaged.into())));
+        }
         if self.reads.count >= self.config.max_reads {
             let error = Unavailable::Overloaded { what: "too many pending reads" }.into();
             return self.effects.push(Effect::ReplyRead(ticket, Err(error)));
@@ -204,11 +207,20 @@ impl<T: Tickets> Engine<T> {
 
     /// Fails the reads that are waiting for a leader, because this node has been removed from the cluster.
     pub(super) fn reject_reads_as_removed(&mut self, ask: &str) {
-        let refused = std::mem::take(&mut self.reads.arrived);
-        self.reads.count -= refused.len();
-        for read in refused {
-            let error = Unavailable::Removed { ask: ask.to_string() }.into();
-            self.effects.push(Effect::ReplyRead(read.ticket, Err(error)));
+        self.reject_arrived_reads(&Unavailable::Removed { ask: ask.to_string() });
+    }
+
+    /// Fails all pending reads, because the store is damaged.
+    pub(super) fn reject_reads_as_damaged(&mut self) {
+        self.retry_batches(|_, _| true);
+        self.reads.arrived.extend(std::mem::take(&mut self.reads.confirmed).into_values().flatten());
+        self.reject_arrived_reads(&Unavailable::Damaged);
+    }
+
+    fn reject_arrived_reads(&mut self, reason: &Unavailable) {
+        self.reads.count -= self.reads.arrived.len();
+        for read in self.reads.arrived.drain(..) {
+            self.effects.push(Effect::ReplyRead(read.ticket, Err(reason.clone().into())));
         }
     }
 

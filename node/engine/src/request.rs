@@ -72,6 +72,9 @@ pub enum Unavailable {
         /// The name of the queue limit that caused the request to be rejected.
         what: &'static str,
     },
+    /// This node's store is damaged.
+    #[error("this node's store is damaged; use another node, and see `balsa status`")]
+    Damaged,
     /// This node is stopping.
     #[error("the node is stopping")]
     Stopping,

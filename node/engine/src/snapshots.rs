@@ -13,6 +13,7 @@ use super::snapshot_frame::Offer;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId, PeerState, SnapshotDecision, SnapshotOutcome, Term};
 use balsa_store::LeaderHints;
+use balsa_store::command::{self, Priority};
 use std::collections::BTreeMap;
 
 /// While a peer catches up from a snapshot and the log has reached half of its retention limit, writes are throttled to
@@ -23,14 +24,16 @@ const REMAINING_LOG_FILL_S: usize = 30;
 const WHOLE_LOG_FILL_MAX_S: usize = 1_024;
 /// The burst allowance of the write throttle, expressed as microseconds of writing at the throttled rate.
 const BURST_US: u64 = 100_000;
+/// Writes up to this size are throttled separately, because one large write can use up the allowance of many seconds.
+const SMALL_WRITE_BYTES: usize = 4 << 10;
 
 /// The outgoing snapshots, by peer. Empty unless this node is the leader.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingSnapshots {
     by_peer: BTreeMap<NodeId, SnapshotState>,
-    /// The write throttle's clock, in microseconds: the time at which the writes accepted so far would finish at the
-    /// throttled rate.
-    paced_until_us: u64,
+    /// The write throttle's clock for each class of writes, in microseconds: the time at which the writes accepted so
+    /// far would finish at the throttled rate.
+    paced_until_us: [u64; 4],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,12 +56,19 @@ impl<T: Tickets> Engine<T> {
     /// Starts a snapshot that the Raft core has requested for a peer. If too many snapshots are in progress, the
     /// request fails, and the core repeats it when it next hears from the peer.
     pub(super) fn begin_snapshot(&mut self, to: NodeId) {
-        if self.snapshots_out.under_way() >= self.config.max_snapshots {
+        if self.is_damaged() || self.snapshots_out.under_way() >= self.config.max_snapshots {
             self.raft.handle_snapshot_sent(to, SnapshotOutcome::Failed);
             return;
         }
         self.snapshots_out.by_peer.insert(to, SnapshotState { index: None, arrived: false });
         self.effects.push(Effect::BeginSnapshot { to });
+    }
+
+    /// Starts a snapshot for a peer with a damaged store, unless one is being sent to it.
+    pub(super) fn begin_repair_snapshot(&mut self, to: NodeId) {
+        if self.snapshots_out.by_peer.get(&to).is_none_or(|out| out.arrived) {
+            self.begin_snapshot(to);
+        }
     }
 
     /// Starts streaming to a peer the snapshot that the store has opened at log index `index`, or drops the snapshot if
@@ -136,9 +146,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns whether a write of `bytes` bytes must be rejected for now (backpressure), so that the log is not
-    /// compacted before a snapshot's receiver has caught up.
-    pub(super) fn is_throttled_for_snapshots(&mut self, bytes: usize) -> bool {
+    /// Returns whether a write must be rejected for now (backpressure), so that the log is not compacted before a snapshot's
+    /// receiver has caught up. Renewals always pass: a lost lease is worse than a repeated snapshot.
+    pub(super) fn is_throttled_for_snapshots(&mut self, command: &[u8]) -> bool {
         let hold = self.config.log_hold_bytes;
         let left = hold.saturating_sub(self.log_bytes());
         if left == 0 || left > hold / 2 || !self.snapshots_out.by_peer.keys().any(|id| self.is_alive(*id)) {
@@ -146,21 +156,32 @@ impl<T: Tickets> Engine<T> {
         }
         let per_second = (left / REMAINING_LOG_FILL_S).max(hold / WHOLE_LOG_FILL_MAX_S).max(1) as u64;
         let now_us = self.now_ms * 1_000;
-        let from_us = self.snapshots_out.paced_until_us.max(now_us);
+        let [release, administration, small, large] = &mut self.snapshots_out.paced_until_us;
+        let paced_until_us = match command::priority_of(command) {
+            Some(Priority::Renewal) => return false,
+            Some(Priority::Release) => release,
+            Some(Priority::Administration) => administration,
+            None if command.len() <= SMALL_WRITE_BYTES => small,
+            None => large,
+        };
+        let from_us = now_us.max(*paced_until_us);
         if from_us > now_us + BURST_US {
             return true;
         }
-        self.snapshots_out.paced_until_us = from_us + bytes as u64 * 1_000_000 / per_second;
+        *paced_until_us = from_us + command.len() as u64 * 1_000_000 / per_second;
         false
     }
 
     /// Lets the Raft core decide whether to accept a snapshot that a peer offers.
     pub(super) fn handle_snapshot_offered(&mut self, from: NodeId, term: Term, offer: Offer) {
         self.leader_commit = self.leader_commit.max(offer.meta.index);
+        let repairs = self.repair_index(self.config.id).is_some_and(|needed| offer.meta.index >= needed);
         let decision = match self.raft.offer_snapshot(from, term, &offer.meta) {
             SnapshotDecision::Wanted => OfferDecision::Accept,
-            SnapshotDecision::Stale if offer.meta.index <= self.raft.commit_index() => OfferDecision::Held,
-            SnapshotDecision::Stale => OfferDecision::Refuse,
+            SnapshotDecision::Stale if offer.meta.index > self.raft.commit_index() => OfferDecision::Refuse,
+            // The log has the snapshot's entries, but a damaged store cannot apply them.
+            SnapshotDecision::Stale if repairs => OfferDecision::Accept,
+            SnapshotDecision::Stale => OfferDecision::Held,
         };
         self.effects.push(Effect::ReplyOffer { from, offer, decision });
     }
@@ -178,5 +199,7 @@ impl<T: Tickets> Engine<T> {
             self.release_applied_reads();
             self.status_changed = true;
         }
+        self.durable = index;
+        self.finish_repair(index, time_ms);
     }
 }

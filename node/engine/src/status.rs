@@ -87,6 +87,8 @@ pub struct MemberStatus {
     pub active: Option<bool>,
     /// The member's fault, such as a full or slow disk, if it has one and is not known to be unresponsive.
     pub impairment: Option<Impairment>,
+    /// Whether the member's store is damaged, even if `impairment` names a more pressing fault.
+    pub is_damaged: bool,
     /// The software version that the member last reported.
     pub version: Option<String>,
     /// The highest feature level that the member last reported supporting.
@@ -130,6 +132,7 @@ pub struct Status {
     /// The highest index that this node's store has applied.
     pub applied_index: Index,
     /// Whether this node has applied every entry that was committed when it first heard from a leader after startup.
+    /// Always `false` while its store is damaged.
     pub caught_up: bool,
     /// The cluster's feature level as of this node's applied index.
     pub feature_level: u32,
@@ -189,6 +192,8 @@ impl Status {
 /// A disk, replication or connection problem of a cluster member that still responds to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Impairment {
+    /// The member's store has a damaged file. The member still acknowledges entries, but cannot serve reads or lead.
+    StoreDamaged,
     /// The member's disk has no space for log entries.
     DiskFull,
     /// The member's disk syncs fail, or take too long for an election to finish.
@@ -216,4 +221,7 @@ pub struct SelfReport {
     pub disk: Option<Impairment>,
     /// The members to which the node has no connection.
     pub disconnected: BTreeSet<NodeId>,
+    /// Set if the node's store is damaged: the lowest index of a snapshot that repairs it. Older builds neither send nor read
+    /// this field.
+    pub repair_index: Option<Index>,
 }

@@ -227,7 +227,7 @@ impl<T: Tickets> Engine<T> {
         let fit = others.filter(|id| {
             self.raft.membership().is_voter(*id) && self.connected.contains(id) && self.is_alive(*id)
         });
-        let with_space = fit.filter(|id| !self.is_low_on_disk(*id));
+        let with_space = fit.filter(|id| !self.is_low_on_disk(*id) && self.repair_index(*id).is_none());
         let next = with_space.max_by_key(|id| self.raft.peer_status(*id).map(|peer| peer.matched));
         if next.is_some() && self.raft.transfer_leadership(next).is_ok() {
             tracing::info!(

@@ -6,6 +6,7 @@ mod membership;
 mod own;
 mod promises;
 mod reads;
+mod repair;
 mod storage;
 mod writes;
 

@@ -76,7 +76,8 @@ impl<T: Tickets> Writes<T> {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Admits a write from a local client, or rejects it if too many writes are pending.
+    /// Admits a write from a local client, or rejects it if too many writes are pending. The limit is twice as high for a
+    /// write with priority.
     pub(super) fn handle_write(
         &mut self,
         ticket: T::Write,
@@ -84,7 +85,11 @@ impl<T: Tickets> Engine<T> {
         repeatable: bool,
         deadline_ms: u64,
     ) {
-        if self.writes.len() >= self.config.max_writes {
+        if self.lacks_intact_voter() {
+            return self.effects.push(Effect::ReplyWrite(ticket, Err(Unavailable::Damaged.into())));
+        }
+        let (pending, max) = (self.writes.len(), self.config.max_writes);
+        if pending >= max && (pending >= 2 * max || command::priority_of(&command).is_none()) {
             let error = Unavailable::Overloaded { what: "too many pending writes" }.into();
             return self.effects.push(Effect::ReplyWrite(ticket, Err(error)));
         }
@@ -107,6 +112,8 @@ impl<T: Tickets> Engine<T> {
         let Some(write) = write else { return };
         match self.route_to_leader() {
             LeaderRoute::Here => self.propose_local(write),
+            // A damaged leader accepts no writes, so wait for its successor.
+            LeaderRoute::Peer(leader) if self.repair_index(leader).is_some() => self.writes.wait(write),
             LeaderRoute::Peer(leader) => {
                 let id = self.writes.forwarded.take_id();
                 let message = PeerMessage::Forward { id, command: write.command.clone() };
@@ -122,7 +129,7 @@ impl<T: Tickets> Engine<T> {
             let error = write.failure(WriteError::StorageFull { why });
             return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
-        if self.is_throttled_for_snapshots(write.command.len()) {
+        if self.is_throttled_for_snapshots(&write.command) {
             let error = write.failure(
                 Unavailable::Overloaded { what: "writes are throttled while a member catches up" }.into(),
             );
@@ -146,8 +153,15 @@ impl<T: Tickets> Engine<T> {
 
     /// Proposes a command as a new Raft log entry, with the current cluster time as its timestamp.
     pub(super) fn propose_stamped(&mut self, command: Bytes) -> Result<(Term, Index), ProposeError> {
-        let stamp = self.clock.stamp(self.now_ms);
-        self.raft.propose(command::stamp(command, stamp))
+        if self.is_damaged() {
+            return Err(ProposeError::Transferring);
+        }
+        let command = command::stamp(command, self.clock.stamp(self.now_ms));
+        if self.raft.is_overloaded_by(command.len()) && command::priority_of(&command).is_some() {
+            self.raft.propose_with_priority(command)
+        } else {
+            self.raft.propose(command)
+        }
     }
 
     /// Proposes a maintenance operation that has no client. Returns the entry's index if the Raft core accepted the
@@ -171,7 +185,7 @@ impl<T: Tickets> Engine<T> {
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::StorageFull(why) };
             return self.effects.push(Effect::Send { to: from, message });
         }
-        let proposed = if self.is_throttled_for_snapshots(command.len()) {
+        let proposed = if self.is_throttled_for_snapshots(&command) {
             Err(ProposeError::Overloaded)
         } else {
             self.propose_stamped(command)

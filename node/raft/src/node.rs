@@ -102,6 +102,8 @@ pub struct Raft {
     pub(crate) elapsed: u32,
     /// The number of ticks after which the election timer expires.
     pub(crate) timeout: u32,
+    /// Whether this node campaigns only as a last resort ([`Raft::set_last_resort`]).
+    pub(crate) is_last_resort: bool,
     random: SplitMix64,
     /// The term and ReadIndex round number of the last heartbeat that this node replied to.
     pub(crate) last_heartbeat_reply: (Term, u64),
@@ -166,6 +168,7 @@ impl Raft {
             heard: None,
             elapsed: 0,
             timeout: 0,
+            is_last_resort: false,
             random: SplitMix64::seed_from_u64(seed),
             last_heartbeat_reply: (Term(0), 0),
             disconnected: BTreeSet::new(),
@@ -304,6 +307,12 @@ impl Raft {
     pub fn handle_applied(&mut self, index: Index) {
         self.log.applied_to(index);
         self.check();
+    }
+
+    /// Makes this node campaign only after several election timeouts without a leader, for a node that could not serve as one.
+    /// It must campaign eventually, because it may be the only reachable voter that has all committed entries.
+    pub fn set_last_resort(&mut self, is_last_resort: bool) {
+        self.is_last_resort = is_last_resort;
     }
 
     /// Compacts the in-memory log by dropping all entries up to `to`, which must be applied. The durable log is the

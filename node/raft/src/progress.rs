@@ -182,7 +182,10 @@ impl Progress {
         self.next = self.next.max(self.matched.next());
         match self.state {
             State::Probe { .. } => self.become_replicate(),
-            State::Snapshot { .. } if self.matched >= compacted => self.become_replicate(),
+            State::Snapshot { .. } if self.matched >= compacted => {
+                self.become_replicate();
+                self.request_append();
+            }
             State::Snapshot { .. } => {}
             State::Replicate => {
                 while let Some((_, bytes)) = self.inflight.pop_front_if(|(last, _)| *last <= index) {
@@ -241,6 +244,12 @@ impl Progress {
             self.state = State::Probe { waiting: true };
             self.moved_at = now;
         }
+    }
+
+    /// Schedules an append even if there are no new entries. Only an append carries the leader's true commit index, which a
+    /// follower needs in order to know that it has caught up.
+    pub(crate) fn request_append(&mut self) {
+        self.empty_append_due = true;
     }
 
     /// Falls back from pipelining appends to probing the follower's log, because the appends in flight may have been

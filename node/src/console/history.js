@@ -30,12 +30,14 @@ async function changes(key, from) {
     const found = [];
     try {
       for await (const { kind, data } of watch(String(target))) {
+        if (kind === 'compacted') throw Object.assign(new Error(kind), { problem: JSON.parse(data) });
+        if (kind === 'progress' && JSON.parse(data).revision >= until) return { changes: found.reverse(), until, oldest };
         if (kind !== 'put' && kind !== 'delete') continue;
         const members = Object.fromEntries(parts(data));
         const before = members.prev && members.prev !== 'null' ? item(members.prev) : null;
         found.push({ revision: Number(members.revision), item: kind === 'put' ? item(data) : null, before });
       }
-      return { changes: found.reverse(), until, oldest };
+      throw new Error('the watch ended early');
     } catch (error) {
       const compacted = /** @type {any} */ (error).problem?.oldest_revision;
       if (!compacted || from > compacted) throw error;

@@ -21,7 +21,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) const FRAME_BYTES_MAX: u32 = 16 << 10;
 
 /// A client's stream, whose requests have either a valid `:authority` or none.
-pub(super) struct AuthorityFilter<S> {
+pub struct AuthorityFilter<S> {
     stream: S,
     /// Bytes that the server can read.
     output: BytesMut,
@@ -30,7 +30,8 @@ pub(super) struct AuthorityFilter<S> {
 }
 
 impl<S> AuthorityFilter<S> {
-    pub(super) fn new(stream: S) -> AuthorityFilter<S> {
+    /// Wraps a connection from which nothing has been read yet.
+    pub fn new(stream: S) -> AuthorityFilter<S> {
         AuthorityFilter { stream, output: BytesMut::new(), rewriter: Some(Box::default()) }
     }
 }

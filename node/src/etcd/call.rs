@@ -6,9 +6,14 @@ use crate::service::{
     AccessError, Authorization, Caller, Consistency, Credentials, RequestContext, RequestSummary,
 };
 use balsa_store::View;
-use balsa_store::command::{CommandResult, EtcdTxn, Operation};
+use balsa_store::command::{CommandResult, EtcdTxn, EtcdTxnDone, LeaseRevoked, Operation};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How long a serializable read waits for the writes that this node has acknowledged on other connections.
+const OTHER_WRITES_WAIT: Duration = Duration::from_millis(250);
 
 /// The gRPC metadata key in which etcd's clients send their authentication token.
 const TOKEN: HeaderName = HeaderName::from_static("token");
@@ -37,16 +42,28 @@ pub(super) struct Call {
     /// Whether the client wants the call to fail when this node has no leader.
     pub(super) needs_leader: bool,
     has_written: AtomicBool,
+    /// The revision of the connection's last write.
+    last_write: Arc<AtomicU64>,
 }
 
 impl Call {
-    pub(super) fn new(context: RequestContext, port_offset: i32, needs_leader: bool) -> Call {
-        Call { context, port_offset, needs_leader, has_written: AtomicBool::new(false) }
+    pub(super) fn new(
+        context: RequestContext,
+        port_offset: i32,
+        needs_leader: bool,
+        last_write: Arc<AtomicU64>,
+    ) -> Call {
+        Call { last_write, context, port_offset, needs_leader, has_written: AtomicBool::new(false) }
     }
 
     /// Creates the call state for the next request on a gRPC stream, with the same caller as the stream.
     pub(super) fn next_request(&self) -> Call {
-        Call::new(self.context.next_request(), self.port_offset, self.needs_leader)
+        Call::new(
+            self.context.next_request(),
+            self.port_offset,
+            self.needs_leader,
+            Arc::clone(&self.last_write),
+        )
     }
 
     /// Records one request of a stream in the metrics and logs. The router records the stream as a whole.
@@ -72,9 +89,14 @@ impl Call {
         })
     }
 
+    /// Returns the newest revision that this node has applied or acknowledged, for a response that contains no keys.
+    pub(super) fn newest_revision(&self) -> u64 {
+        self.context.view().revision().max(self.context.service.acknowledged_revision.load(Ordering::Relaxed))
+    }
+
     /// Ensures that the store's revision is above 0, because etcd's clients take revision 0 for "unknown".
     pub(super) async fn ensure_revision(&self) -> Result<(), EtcdError> {
-        if self.context.view().revision() == 0 {
+        if self.context.view().revision() == 0 && !self.context.service.is_damaged() {
             let first = EtcdTxn { revision_min: 1, ..EtcdTxn::default() };
             Box::pin(self.context.write(None, Operation::EtcdTxn(first))).await?;
             Box::pin(self.context.confirm_read()).await?;
@@ -97,6 +119,13 @@ impl Call {
         may: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<View, EtcdError> {
         self.ensure_revision().await?;
+        if consistency == Consistency::Stale {
+            // An etcd member applies a write before it responds. A lagging follower keeps that promise only within a connection.
+            let context = &self.context;
+            context.wait_for_write(self.last_write.load(Ordering::Relaxed), context.deadline()).await?;
+            let acknowledged = context.service.acknowledged_revision.load(Ordering::Relaxed);
+            let _ = context.wait_for_write(acknowledged, context.trace.started + OTHER_WRITES_WAIT).await;
+        }
         self.context.prepare_read_if(consistency, &may).await?;
         Ok(self.context.view_if(may)?)
     }
@@ -104,11 +133,19 @@ impl Call {
     /// Passes a write through admission control and executes it. `size` is the request's size in bytes.
     pub(super) async fn apply(&self, operation: Operation, size: usize) -> Result<CommandResult, EtcdError> {
         self.ensure_revision().await?;
-        let _permit = self.context.admit(size)?;
+        let _permit = self.context.admit_as(operation.priority(), size)?;
         self.has_written.store(true, Ordering::Relaxed);
         let (result, _) = self.context.write(None, operation).await?;
-        if let CommandResult::NoLease(missing) = &result {
-            Box::pin(self.context.check_lease_owner(missing.lease)).await?;
+        match &result {
+            CommandResult::NoLease(missing) => {
+                Box::pin(self.context.check_lease_owner(missing.lease)).await?
+            }
+            CommandResult::EtcdTxn(EtcdTxnDone { revision, .. })
+            | CommandResult::LeaseRevoked(LeaseRevoked { revision, .. }) => {
+                self.last_write.fetch_max(*revision, Ordering::Relaxed);
+                self.context.service.acknowledged_revision.fetch_max(*revision, Ordering::Relaxed);
+            }
+            _ => {}
         }
         Ok(result)
     }

@@ -5,11 +5,11 @@ use super::authority::{AuthorityFilter, FRAME_BYTES_MAX};
 use super::delayed_acks::DelayedAcks;
 use super::router::{Client, Router, router};
 use crate::service::{
-    self, ClientStream, Connection, ConnectionHandler, ConnectionInfo, ListenerState, Service, Spawn,
-    may_warn,
+    self, CLOSE_TIMEOUT, ClientStream, Connection, ConnectionHandler, ConnectionInfo, ListenerState, Service,
+    Spawn, may_warn,
 };
 use balsa_tls::Protocols;
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use hyper::Version;
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::rt::Executor;
@@ -98,6 +98,15 @@ struct EtcdApi {
     builder: auto::Builder<SpawnExecutor>,
 }
 
+impl EtcdApi {
+    fn client(&self, stream: &ClientStream) -> Client {
+        // Other nodes do not use the etcd port, so the cluster key grants no permissions on it.
+        let connection = ConnectionInfo { node_key: None, ..stream.info() };
+        let name = self.service.tls.as_ref().and_then(|tls| tls.name_in(stream.certificates()));
+        Client { connection, last_write: Arc::default(), certificate_name: name.map(Into::into) }
+    }
+}
+
 impl ConnectionHandler for EtcdApi {
     const PROTOCOLS: Protocols = Protocols::Http1AndHttp2;
 
@@ -106,13 +115,11 @@ impl ConnectionHandler for EtcdApi {
         let limits = &self.service.connection_limits;
         let certificates = stream.certificates().to_vec();
         let certificate_name = || self.service.tls.as_ref()?.name_in(&certificates);
-        // Other nodes do not use the etcd port, so the cluster key grants no permissions on it.
-        let connection = ConnectionInfo { node_key: None, ..stream.info() };
-        let client = Client { connection, certificate_name: certificate_name().map(Into::into) };
+        let client = self.client(&stream);
         let is_certified = client.certificate_name.is_some();
         if !is_certified && !certificates.is_empty() && may_warn() {
             tracing::warn!(
-                from = connection.peer_address.map(tracing::field::display),
+                from = client.connection.peer_address.map(tracing::field::display),
                 "a client's certificate does not authenticate it: it has no common name (CN), or is no longer valid"
             );
         }
@@ -164,11 +171,16 @@ impl ConnectionHandler for EtcdApi {
     }
 
     async fn reject(&self, stream: ClientStream, read_timeout: Duration) {
-        let has_request = &Notify::new();
-        let service = service_fn(move |request| {
+        let (has_request, is_served, client) =
+            (&Notify::new(), &AtomicBool::new(false), self.client(&stream));
+        let service = service_fn(move |request: hyper::Request<_>| {
             has_request.notify_one();
+            if self.router.has_priority(request.uri()) {
+                is_served.store(true, Ordering::Relaxed);
+                return self.router.respond(request, client.clone()).boxed();
+            }
             let router = Arc::clone(&self.router);
-            async move { router.reject(request).await }
+            async move { router.reject(request).await }.boxed()
         });
         let mut http =
             pin!(self.builder.serve_connection(TokioIo::new(AuthorityFilter::new(stream)), service));
@@ -178,6 +190,8 @@ impl ConnectionHandler for EtcdApi {
             () = sleep(read_timeout) => {}
         }
         http.as_mut().graceful_shutdown();
-        let _ = http.await;
+        if timeout(CLOSE_TIMEOUT, http.as_mut()).await.is_err() && is_served.load(Ordering::Relaxed) {
+            let _ = http.await;
+        }
     }
 }

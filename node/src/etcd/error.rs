@@ -122,7 +122,7 @@ impl From<EtcdTxnError> for EtcdError {
         match error {
             EtcdTxnError::RejectReason(why) => why.into(),
             EtcdTxnError::NoLease(_) => EtcdError::no_lease(),
-            EtcdTxnError::Store(error) => Error::Store(error.to_string()).into(),
+            EtcdTxnError::Store(error) => Error::from(error).into(),
         }
     }
 }
@@ -132,6 +132,7 @@ impl From<EtcdTxnError> for EtcdError {
 impl From<Error> for EtcdError {
     fn from(error: Error) -> EtcdError {
         let unavailable = |why: &Unavailable| match why {
+            Unavailable::Damaged => (Code::Unavailable, "this member's store is damaged"),
             Unavailable::NoLeader => (Code::Unavailable, "no leader"),
             Unavailable::Overloaded { .. } => (Code::ResourceExhausted, "too many requests"),
             Unavailable::Stopping | Unavailable::Removed { .. } => (Code::Unavailable, "server stopped"),

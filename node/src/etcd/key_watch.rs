@@ -30,10 +30,13 @@ pub(super) enum Wakeup {
 impl KeyWatch {
     /// Starts to watch the changes after the revision `after`.
     pub(super) fn new(call: &Call, filter: Filter, after: u64) -> Result<KeyWatch, EtcdError> {
-        let mut registration = call.context.service.hub.register(filter).map_err(|error| match error {
-            RegisterError::Closed => EtcdError::stopped(),
-            full => EtcdError { code: Code::ResourceExhausted, ..Error::from(full).into() },
-        })?;
+        let mut registration =
+            call.context.service.hub.register(call.context.trace.holder(), filter).map_err(|error| {
+                match error {
+                    RegisterError::Closed => EtcdError::stopped(),
+                    full => EtcdError { code: Code::ResourceExhausted, ..Error::from(full).into() },
+                }
+            })?;
         Ok(KeyWatch {
             cursor: registration.cursor(after),
             failures: registration.head().failures,
@@ -46,7 +49,7 @@ impl KeyWatch {
         self.cursor = self.registration.cursor(revision);
     }
 
-    /// Waits for the next change. Fails if the node stops or is removed, or the caller no longer passes the permission check `may`.
+    /// Waits for the next change. Fails if the node stops, is removed or damaged, or the caller no longer passes the permission check `may`.
     pub(super) async fn next(
         &mut self,
         call: &Call,
@@ -59,7 +62,7 @@ impl KeyWatch {
             let next = self.registration.next(&mut self.cursor, &head);
             // Authorize after taking the events, so that none is newer than the roles that allow it.
             let view = authorized_view(call, &may)?;
-            if service.is_stopping() || head.failures > self.failures {
+            if service.is_stopping() || view.damage().is_some() || head.failures > self.failures {
                 return Err(EtcdError::stopped());
             }
             match next {
@@ -67,12 +70,15 @@ impl KeyWatch {
                 Next::Behind => {
                     let mut cursor = std::mem::replace(&mut self.cursor, self.registration.cursor(0));
                     let read;
-                    (read, self.cursor) =
-                        service.read_for_watcher(move || (cursor.read_history(&view), cursor)).await?;
+                    (read, self.cursor) = service
+                        .read_for_watcher(call.context.trace.holder(), move || {
+                            (cursor.read_history(&view), cursor)
+                        })
+                        .await?;
                     match read {
                         Ok(()) => {}
                         Err(HistoryError::Compacted { .. }) => return Ok(Wakeup::Compacted),
-                        Err(error) => return Err(Error::Store(error.to_string()).into()),
+                        Err(error) => return Err(Error::from(error).into()),
                     }
                 }
                 Next::Wait => {

@@ -144,7 +144,11 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
     let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true }), 0).await? {
         CommandResult::Compacted(_) if is_late => Err(RejectReason::Compacted.into()),
-        CommandResult::Compacted(_) => Ok(Done { header: call.header(newest) }),
+        CommandResult::Compacted(_) => {
+            // A follower catches up, so that it serves no compacted revision afterwards. The compaction has succeeded either way.
+            let _ = call.context.confirm_read().await;
+            Ok(Done { header: call.header(newest) })
+        }
         other => Err(EtcdError::from_reply(other)),
     }
 }
@@ -168,7 +172,7 @@ pub(super) async fn write(
         return Err(Error::KeyTooLong { bytes: longest, limit_bytes }.into());
     }
     if returns_values(&steps) {
-        call.context.service.check_response_budget()?;
+        call.context.service.check_response_budget(call.context.trace.holder())?;
     }
     steps.each(&mut |step| match &step.kind {
         Some(EtcdOpKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {

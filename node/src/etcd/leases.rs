@@ -11,8 +11,8 @@ use crate::service::Error;
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_store::access::{ALL, Scope};
 use balsa_store::command::{
-    CommandResult, GrantLease, KeepLease, Operation, Permission, RevokeLease, is_client_lease_id, lease_id,
-    lease_of_id,
+    CommandResult, GrantLease, KeepLease, Operation, Permission, Priority, RevokeLease, is_client_lease_id,
+    lease_id, lease_of_id,
 };
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(super) async fn grant(
     let grant = GrantLease { ttl_ms: seconds.unsigned_abs() * 1_000, number };
     match call.apply(Operation::GrantLease(grant), 0).await? {
         CommandResult::LeaseActive(lasts) => Ok(LeaseGrantResponse {
-            header: call.header(call.context.view().revision()),
+            header: call.header(call.newest_revision()),
             ID: lease_id(lasts.lease),
             TTL: seconds,
             error: String::new(),
@@ -120,20 +120,27 @@ async fn keep_one(
         }
         other => return Err(EtcdError::from_reply(other)),
     };
-    let header = call.header(call.context.view().revision());
+    let header = call.header(call.newest_revision());
     Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: ttl_ms.div_ceil(1_000).cast_signed() })
 }
 
-/// Renews a lease. An error ends the keep-alive stream for all its leases, so a renewal bypasses admission control and
-/// is retried until its deadline. Renewal is idempotent, so a retry is safe even if an earlier attempt was applied.
+/// Renews a lease. An error ends the keep-alive stream for all its leases, so a renewal is retried until its
+/// deadline. Renewal is idempotent, so a retry is safe even if an earlier attempt was applied.
 async fn renew(call: &Call, lease: u64) -> Result<CommandResult, Error> {
     loop {
-        match call.context.write(None, Operation::KeepLease(KeepLease { lease })).await {
-            Err(Error::Write(
-                WriteError::Unavailable(Unavailable::Overloaded { .. })
-                | WriteError::Unknown { .. }
-                | WriteError::Overwritten,
-            )) if Instant::now() + RETRY_BACKOFF < call.context.deadline() => {}
+        let attempt = async {
+            let _permit = call.context.admit_as(Some(Priority::Renewal), 0)?;
+            call.context.write(None, Operation::KeepLease(KeepLease { lease })).await
+        };
+        match attempt.await {
+            Err(
+                Error::WritesOverloaded(_)
+                | Error::Write(
+                    WriteError::Unavailable(Unavailable::Overloaded { .. })
+                    | WriteError::Unknown { .. }
+                    | WriteError::Overwritten,
+                ),
+            ) if Instant::now() + RETRY_BACKOFF < call.context.deadline() => {}
             written => return Ok(written?.0),
         }
         tokio::time::sleep(RETRY_BACKOFF).await;

@@ -27,6 +27,7 @@ const DEACTIVATE: i32 = 2;
 // The types of alarms.
 const NONE: i32 = 0;
 const NO_SPACE: i32 = 1;
+const CORRUPT: i32 = 2;
 
 /// Handles etcd's `Status`, which reports this node's Raft state and store size.
 pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, EtcdError> {
@@ -34,16 +35,17 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
     let status = call.context.status();
     let size = call.context.service.store_size();
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
+    let corrupt = corrupt_alarms(&status).map(|alarm| format!("memberID:{} alarm:CORRUPT ", alarm.memberID));
     let full = no_space_alarm(&status).map(|alarm| format!("memberID:{} alarm:NOSPACE ", alarm.memberID));
     Ok(StatusResponse {
-        header: call.header(call.context.view().revision()),
+        header: call.header(call.newest_revision()),
         version: VERSION.to_owned(),
         dbSize: size.total_bytes.cast_signed(),
         leader: status.leader.map_or(0, |leader| leader.0),
         raftIndex: status.commit_index.0,
         raftTerm: status.term.0,
         raftAppliedIndex: status.applied_index.0,
-        errors: no_leader.into_iter().chain(full).collect(),
+        errors: no_leader.into_iter().chain(full).chain(corrupt).collect(),
         dbSizeInUse: size.in_use_bytes.cast_signed(),
         isLearner: status.role == Role::Learner,
         storageVersion: STORAGE_VERSION.to_owned(),
@@ -57,12 +59,22 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
     call.ensure_revision().await?;
     let status = call.context.status();
     let alarms = match (request.action, request.alarm, &status.storage_full) {
-        (GET, NONE | NO_SPACE, _) => no_space_alarm(&status).into_iter().collect(),
+        (GET, kind, _) => no_space_alarm(&status)
+            .into_iter()
+            .chain(corrupt_alarms(&status))
+            .filter(|alarm| kind == NONE || kind == alarm.alarm)
+            .collect(),
+        (DEACTIVATE, CORRUPT, _) if corrupt_alarms(&status).next().is_some() => {
+            return Err(EtcdError::plain(
+                Code::FailedPrecondition,
+                "the CORRUPT alarm clears automatically once the store is repaired",
+            ));
+        }
         (DEACTIVATE, NO_SPACE, Some(why)) => {
             let message = format!("the NOSPACE alarm clears automatically once there is space: {why}");
             return Err(EtcdError::plain(Code::FailedPrecondition, message));
         }
-        (GET | DEACTIVATE, _, _) | (ACTIVATE, NONE, _) => Vec::new(),
+        (DEACTIVATE, _, _) | (ACTIVATE, NONE, _) => Vec::new(),
         (ACTIVATE, _, _) => {
             return Err(EtcdError::plain(
                 Code::Unimplemented,
@@ -71,13 +83,19 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
         }
         _ => return Err(EtcdError::invalid("invalid alarm action")),
     };
-    Ok(AlarmResponse { header: call.header(call.context.view().revision()), alarms })
+    Ok(AlarmResponse { header: call.header(call.newest_revision()), alarms })
 }
 
 /// Returns the alarm for full storage, if it is active. It is attributed to the leader, which rejects the writes.
 fn no_space_alarm(status: &Status) -> Option<AlarmMember> {
     let member = status.leader.or(status.node).filter(|_| status.storage_full.is_some())?;
     Some(AlarmMember { memberID: member.0, alarm: NO_SPACE })
+}
+
+/// Returns an alarm for each member with a damaged store.
+fn corrupt_alarms(status: &Status) -> impl Iterator<Item = AlarmMember> {
+    let damaged = status.members.iter().filter(|member| member.is_damaged);
+    damaged.map(|member| AlarmMember { memberID: member.id.0, alarm: CORRUPT })
 }
 
 /// Handles etcd's `Defragment` by doing nothing, because disk space is reclaimed automatically.
@@ -118,5 +136,5 @@ pub(super) async fn move_leader(call: Arc<Call>, request: MoveLeaderRequest) -> 
     }
     call.context.audit();
     call.context.admin(AdminRequest::TransferLeadership { to: Some(to) }).await?;
-    Ok(Done { header: call.header(call.context.view().revision()) })
+    Ok(Done { header: call.header(call.newest_revision()) })
 }

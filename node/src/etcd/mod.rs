@@ -36,9 +36,11 @@ mod range;
 mod require_leader;
 mod router;
 mod snapshot;
+mod stream_body;
 mod txn_size;
 mod watch;
 
+pub use authority::AuthorityFilter;
 pub use connection::serve;
 pub(crate) use leases::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
 pub(crate) use members::with_port_offset;

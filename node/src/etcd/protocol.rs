@@ -1,13 +1,14 @@
 //! The two encodings of etcd's messages: gRPC, and the JSON gateway.
 //!
 //! Unary messages are decoded and encoded here, so that their bytes count against the node's limits for as long as they
-//! are in memory. gRPC streams use tonic's codec.
+//! are in memory. Streams of gRPC requests use tonic's codec.
 
 use super::call::Call;
-use super::error::{ErrorBody, EtcdError};
+use super::error::EtcdError;
 use super::json;
 use super::messages::TxnRequest;
 use super::metrics::StreamEnd;
+use super::stream_body::{self, StreamResponse};
 use super::{require_leader, txn_size};
 use crate::service::{Error, IncompleteResponse, LARGE_MULTIPLEXED_BYTES, WritePermit};
 use axum::Json;
@@ -16,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::write::MultiGzDecoder;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
-use http_body_util::{BodyExt, BodyStream, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Serialize;
@@ -27,7 +28,7 @@ use std::io::Write;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::codec::{BufferSettings, CompressionEncoding, EncodeBody};
+use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -62,14 +63,6 @@ impl<M: Message> UnaryResponse for M {
     fn respond(self, protocol: Protocol, call: &Call) -> Result<Response, EtcdError> {
         protocol.unary_response(call, &self)
     }
-}
-
-/// One line of a streaming response from the JSON gateway.
-#[derive(Serialize)]
-#[serde(rename_all = "lowercase")]
-enum StreamLine<M> {
-    Result(M),
-    Error(ErrorBody),
 }
 
 /// The encoding of a call: gRPC or the JSON gateway.
@@ -161,7 +154,12 @@ impl Protocol {
     pub(super) fn unary_response(self, call: &Call, message: &impl Message) -> Result<Response, EtcdError> {
         let counted = |bytes: Vec<u8>| {
             let service = &call.context.service;
-            let tracked = service.track_response(bytes.into(), LARGE_MULTIPLEXED_BYTES, call.has_written());
+            let tracked = service.track_response(
+                call.context.trace.holder(),
+                bytes.into(),
+                LARGE_MULTIPLEXED_BYTES,
+                call.has_written(),
+            );
             tracked.inspect(|bytes| service.metrics.etcd_sent_bytes.inc_by(bytes.len() as u64))
         };
         if self == Protocol::Gateway {
@@ -191,28 +189,18 @@ impl Protocol {
 
     /// Encodes a streaming response. With the JSON gateway, each message is a line. The stream breaks if the node's
     /// memory budget for responses is exhausted, and the client reconnects.
-    pub(super) async fn stream_response<A: Message>(self, call: &Call, responses: Messages<A>) -> Response {
+    pub(super) async fn stream_response<A: StreamResponse>(
+        self,
+        call: &Call,
+        responses: Messages<A>,
+    ) -> Response {
         let end = StreamEnd::default();
         let mut responses = end.observe(call, require_leader::end_when_lost(call, responses)).peekable();
         // If no message is ready within `HEAD_WAIT`, the response headers are sent without one.
         let _ = tokio::time::timeout(HEAD_WAIT, Pin::new(&mut responses).peek()).await;
         end.attach(self.response(match self {
-            Protocol::Grpc => {
-                let (encoder, responses) =
-                    (ProstCodec::<A, A>::raw_encoder(buffer()), responses.map_err(Status::from));
-                let body = EncodeBody::new_server(encoder, responses, None, Default::default(), None);
-                counted(call, BodyStream::new(body.map_err(axum::Error::new)))
-            }
-            Protocol::Gateway => {
-                let line = |result: Result<A, EtcdError>| {
-                    let line =
-                        result.map_or_else(|error| StreamLine::Error(error.to_json()), StreamLine::Result);
-                    let mut bytes = serde_json::to_vec(&line).map_err(axum::Error::new)?;
-                    bytes.push(b'\n');
-                    Ok(Frame::data(bytes.into()))
-                };
-                counted(call, responses.map(line))
-            }
+            Protocol::Grpc => counted(call, stream_body::grpc(responses)),
+            Protocol::Gateway => counted(call, stream_body::lines(responses)),
         }))
     }
 
@@ -245,11 +233,11 @@ fn counted(
     call: &Call,
     frames: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static,
 ) -> Body {
-    let service = Arc::clone(&call.context.service);
+    let (service, holder) = (Arc::clone(&call.context.service), call.context.trace.holder());
     Body::new(StreamBody::new(frames.map(move |frame| {
         match frame?.into_data() {
             Ok(bytes) => service
-                .track_response(bytes, LARGE_MULTIPLEXED_BYTES, false)
+                .track_response(holder, bytes, LARGE_MULTIPLEXED_BYTES, false)
                 .map(Frame::data)
                 .map_err(axum::Error::new),
             Err(trailers) => Ok(trailers),
@@ -257,8 +245,7 @@ fn counted(
     })))
 }
 
-/// Returns the buffer settings for a gRPC stream. The buffer starts small, because most messages are, and up to 32 KiB
-/// of messages are sent together.
+/// Returns the buffer settings for a gRPC stream. The buffer starts small, because most messages are.
 fn buffer() -> BufferSettings {
     BufferSettings::new(256, 32 << 10)
 }

@@ -11,8 +11,8 @@ use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::protocol::{Protocol, UnaryResponse};
 use crate::service::{Error, LongRead};
 use axum::response::Response;
-use balsa_store::RangeCursor;
 use balsa_store::command::{EtcdOpKind, EtcdOpResultKind, EtcdTxn, Select};
+use balsa_store::{EtcdTxnError, RangeCursor};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use std::iter::once;
@@ -124,6 +124,7 @@ impl Iterator for Pages {
     fn next(&mut self) -> Option<Self::Item> {
         Some(match self.0.next_page().transpose()? {
             Ok(items) => Ok(items.into_iter().map(|(key, value)| key_and_value(key, &value)).collect()),
+            Err(EtcdTxnError::Store(error)) => Err(error.into()),
             Err(error) => Err(Error::Store(error.to_string())),
         })
     }

@@ -6,6 +6,7 @@ use super::error::EtcdError;
 use super::metrics::{self, CountedCall};
 use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
 use super::require_leader::{self, needs_leader};
+use super::stream_body::StreamResponse;
 use super::txn_size::body_bytes_max;
 use super::{auth, concurrency, health, kv, leases, maintenance, members, range, snapshot, watch};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
@@ -25,6 +26,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tonic::Code;
 use tower::ServiceExt;
 use tracing::Instrument;
@@ -40,10 +42,24 @@ const UNIMPLEMENTED: [([&str; 2], &str, &str); 6] = [
     (["/etcdserverpb.Auth/", "/v3/auth/"], "roles", "balsa role"),
 ];
 
+/// The methods that are served on a connection beyond the connection limit: renewals, releases and administration.
+const PRIORITY_METHODS: [&str; 8] = [
+    "LeaseKeepAlive",
+    "LeaseRevoke",
+    "DeleteRange",
+    "Unlock",
+    "Resign",
+    "Authenticate",
+    "Compact",
+    "MoveLeader",
+];
+
 /// The client at the other end of a connection.
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) connection: ConnectionInfo,
+    /// The revision of the connection's last write.
+    pub(super) last_write: Arc<AtomicU64>,
     /// The common name in the client's verified certificate.
     pub(super) certificate_name: Option<Arc<str>>,
 }
@@ -82,6 +98,11 @@ impl Router {
             }
             None => Either::Right(self.others.clone().oneshot(request).boxed()),
         }
+    }
+
+    /// Returns whether a request is served even on a connection that exceeds the connection limit.
+    pub(super) fn has_priority(&self, uri: &Uri) -> bool {
+        self.calls.get(uri.path()).is_some_and(|route| route.has_priority)
     }
 
     /// Responds to a request on a connection that exceeds the connection limit.
@@ -227,7 +248,7 @@ impl RouterBuilder {
     }
 
     /// Adds the routes of a streaming gRPC method.
-    fn stream<Q: Message, A: Message>(
+    fn stream<Q: Message, A: StreamResponse>(
         self,
         kind: EtcdCall,
         paths: &'static str,
@@ -266,6 +287,9 @@ impl RouterBuilder {
                 path,
                 protocol: Protocol::of(path),
                 kind,
+                has_priority: grpc_path
+                    .rsplit_once('/')
+                    .is_some_and(|(_, method)| PRIORITY_METHODS.contains(&method)),
                 series: Arc::clone(&series),
                 needs_permission,
                 handler,
@@ -288,6 +312,7 @@ struct Route {
     path: &'static str,
     protocol: Protocol,
     kind: EtcdCall,
+    has_priority: bool,
     series: Arc<EtcdMethodSeries>,
     needs_permission: bool,
     handler: Handler,
@@ -345,7 +370,8 @@ impl Route {
             context.count_if_anonymous();
             context.authorize(Permission::Anything, Scope::Any).await?;
         }
-        let call = Arc::new(Call::new(context, self.port_offset, needs_leader));
+        let call =
+            Arc::new(Call::new(context, self.port_offset, needs_leader, Arc::clone(&client.last_write)));
         let response = (self.handler)(self.protocol, Arc::clone(&call), body);
         // Other calls can have effects that `Call::has_written` does not report, such as a leadership transfer.
         if needs_leader && matches!(self.kind, Range | Put | Delete | Txn | Lease) {

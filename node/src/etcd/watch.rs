@@ -12,15 +12,17 @@
 //! A stream that does not require a leader stays open without a quorum. Periodic progress notifications pause, because
 //! each needs a quorum's confirmation.
 
+mod reply;
+
 use super::call::Call;
 use super::error::EtcdError;
-use super::kv::{key_and_value, span};
-use super::messages::{Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::kv::span;
+use super::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use super::protocol::Messages;
 use super::require_leader;
 use crate::service::{Caller, Error};
 use crate::watch::hub::STOPPING;
-use crate::watch::{self, ChangedWatches, EventKind, Filter, Head, Keys, Multiplex, RegisterError, Step};
+use crate::watch::{self, ChangedWatches, Filter, Head, Keys, Multiplex, RegisterError, Step};
 use balsa_engine::status::Phase;
 use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
@@ -29,6 +31,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Fuse, FutureExt};
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
+use reply::WatchReply;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
@@ -43,7 +46,7 @@ const REQUESTS_BYTES: usize = 32 << 10;
 const NO_WATCH: i64 = -1;
 
 /// Serves a watch stream until the client disconnects, or an error makes the client move to another node.
-pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchReply> {
     let mut head = call.context.service.hub.subscribe();
     let seen = *head.borrow_and_update();
     let session = Box::new(Session {
@@ -70,7 +73,7 @@ struct Session {
     call: Arc<Call>,
     requests: stream::Fuse<Messages<WatchRequest>>,
     /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a response.
-    responses: VecDeque<WatchResponse>,
+    responses: VecDeque<WatchReply>,
     multiplex: Multiplex,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
@@ -109,12 +112,12 @@ struct Watch {
 
 impl Session {
     /// Returns the next watch response, or `None` if the client has closed its side of the stream and no watch is left.
-    async fn next(&mut self) -> Result<Option<WatchResponse>, EtcdError> {
+    async fn next(&mut self) -> Result<Option<WatchReply>, EtcdError> {
         while self.responses.is_empty() {
             match self.multiplex.next(self.call.context.service.hub.ring()) {
                 // When the stream is ending, drop a watch that is still catching up, so that it does not delay the
                 // failover of the other watches.
-                Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.remove(id),
+                Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.abandon(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
                 Some(step) => self.carry_out(step)?,
                 None if self.requests.is_done() && self.watches.is_empty() => break,
@@ -221,11 +224,11 @@ impl Session {
                 if !response.canceled {
                     start = Start::Local;
                 }
-                self.responses.push_back(WatchResponse { created: true, ..response });
+                self.responses.push_back(WatchResponse { created: true, ..response }.into());
             } else if let Some(cancel) = request.cancel_request {
                 self.cancel(cancel.watch_id, 0, "");
             } else if request.progress_request.is_some() && !self.watches.is_empty() {
-                self.multiplex.request_stream_progress(self.call.context.view().revision());
+                self.multiplex.request_stream_progress(self.call.newest_revision());
             }
         }
         Ok(())
@@ -241,15 +244,16 @@ impl Session {
             Ok(parse_create) => parse_create,
             Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
-        let registration = match self.call.context.service.hub.register(filter) {
-            Ok(registration) => registration,
-            Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
-            Err(full) => {
-                let full = Error::from(full);
-                self.call.context.service.count_rejection(&full.report());
-                return Ok(self.canceled(NO_WATCH, &full.to_string()));
-            }
-        };
+        let registration =
+            match self.call.context.service.hub.register(self.call.context.trace.holder(), filter) {
+                Ok(registration) => registration,
+                Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
+                Err(full) => {
+                    let full = Error::from(full);
+                    self.call.context.service.count_rejection(&full.report());
+                    return Ok(self.canceled(NO_WATCH, &full.to_string()));
+                }
+            };
         let call = self.call.next_request();
         let newest = current_revision(&call, &span, start).await;
         call.finish("/etcdserverpb.Watch/Watch", newest.as_ref().err());
@@ -307,8 +311,12 @@ impl Session {
         let (hub, view) = (service.hub.clone(), service.view());
         let steps;
         (steps, self.multiplex) = service
-            .read_for_watcher(move || (multiplex.read_history(id, hub.ring(), &view), multiplex))
-            .await?;
+            .read_for_watcher(self.call.context.trace.holder(), move || {
+                (multiplex.read_history(id, hub.ring(), &view), multiplex)
+            })
+            .await
+            // Any other error would make the client give up its watches instead of resuming them.
+            .map_err(|_| EtcdError::stopped())?;
         self.reauthorize()?;
         steps.into_iter().try_for_each(|step| self.carry_out(step))
     }
@@ -316,10 +324,10 @@ impl Session {
     /// Queues the response for a step, unless its watch has been cancelled since.
     fn carry_out(&mut self, step: Step) -> Result<(), EtcdError> {
         match step {
-            Step::Events(id, events) => self.send_events(id, &events),
+            Step::Events(id, events) => self.send_events(id, events),
             Step::Progress(Some(id), _) if !self.watches.contains_key(&id) => {}
             Step::Progress(id, revision) => {
-                self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision))
+                self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision).into())
             }
             // The revision's events are too large to send. Cancel the watch as if that revision were compacted, which
             // makes the client list the keys again.
@@ -341,26 +349,34 @@ impl Session {
         }
         self.news.remove(id);
         self.multiplex.remove(id);
-        self.responses
-            .push_back(WatchResponse { compact_revision: first.cast_signed(), ..self.canceled(id, why) });
+        self.responses.push_back(
+            WatchResponse { compact_revision: first.cast_signed(), ..self.canceled(id, why) }.into(),
+        );
     }
 
     /// Queues watch events as one response, or as fragments if the client accepts fragments.
-    fn send_events(&mut self, id: i64, events: &[Arc<watch::Event>]) {
+    fn send_events(&mut self, id: i64, mut events: Vec<Arc<watch::Event>>) {
         let (Some(watch), Some(last)) = (self.watches.get(&id), events.last()) else { return };
         self.call.context.service.metrics.watch_events.inc_by(events.len() as u64);
-        let (mut response, mut bytes) = (self.response(id, last.revision), 0);
-        response.events.reserve_exact(events.len());
-        for event in events.iter().map(|event| to_etcd_event(event, watch.with_prev)) {
-            let more = if watch.with_fragments { event.encoded_len() } else { 0 };
+        let (context, head) = (&self.call.context, self.response(id, last.revision));
+        let unread = context.service.track_events(context.trace.holder(), &events);
+        let (mut start, mut bytes) = (0, 0);
+        for (at, event) in events.iter().enumerate().filter(|_| watch.with_fragments) {
+            let more = reply::encoded_len(event, watch.with_prev);
             if bytes > 0 && bytes + more > FRAGMENT_BYTES {
-                self.responses.push_back(WatchResponse { fragment: true, ..response });
-                (response, bytes) = (self.response(id, last.revision), 0);
+                let head = WatchResponse { fragment: true, ..head.clone() };
+                self.responses.push_back(WatchReply::new(
+                    head,
+                    events[start..at].to_vec(),
+                    watch.with_prev,
+                    None,
+                ));
+                (start, bytes) = (at, 0);
             }
             bytes += more;
-            response.events.push(event);
         }
-        self.responses.push_back(response);
+        events.drain(..start);
+        self.responses.push_back(WatchReply::new(head, events, watch.with_prev, unread));
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
@@ -385,8 +401,12 @@ async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64,
     let context = &call.context;
     let may_read = |caller: &Caller| caller.check(Permission::Read, span.into());
     // A client cannot resume a watch from revision 0, which means "now".
-    let may_be_stale =
-        || !call.needs_leader && context.status().phase == Phase::Running && context.view().revision() > 0;
+    let may_be_stale = || {
+        !call.needs_leader
+            && context.status().phase == Phase::Running
+            && context.view().revision() > 0
+            && !context.service.is_damaged()
+    };
     if start == Start::AfterReadIndex && !(context.service.is_leader_lost() && may_be_stale()) {
         match call.linearizable_view(may_read).await {
             Err(error) if error.code == Code::Unavailable && may_be_stale() => {}
@@ -416,20 +436,4 @@ fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError
     };
     let leaves_out = |what: i32| create.filters.contains(&what);
     Ok((span, Filter { keys, puts: !leaves_out(0), deletes: !leaves_out(1), prev: create.prev_kv }))
-}
-
-/// Converts a watch event to etcd's `Event` message.
-fn to_etcd_event(event: &watch::Event, with_prev: bool) -> Event {
-    let prev = event.prev.as_ref().and_then(Option::as_ref).filter(|_| with_prev);
-    let prev_kv = prev.map(|value| key_and_value(event.key.clone(), value));
-    match &event.what {
-        EventKind::Put(value) => {
-            Event { r#type: 0, kv: Some(key_and_value(event.key.clone(), value)), prev_kv }
-        }
-        EventKind::Delete => {
-            let mod_revision = event.revision.cast_signed();
-            let gone = KeyValue { key: event.key.clone(), mod_revision, ..KeyValue::default() };
-            Event { r#type: 1, kv: Some(gone), prev_kv }
-        }
-    }
 }

@@ -1,9 +1,10 @@
 //! Access control: `/v1/whoami`, `/v1/roles` and `/v1/tokens`.
 
 use super::body;
+use super::conditions;
 use super::error::HttpError;
 use super::extract::RequestHead;
-use super::headers::Replayed;
+use super::headers::{Etag, Replayed};
 use super::leases::ttl_field;
 use super::query;
 use super::receive::{self, AdmittedWrite};
@@ -13,12 +14,13 @@ use crate::service::{Consistency, Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_store::View;
 use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS};
 use balsa_store::command::{AddToken, CommandResult, Operation, Permission, PutRole, RevokeTokens, Role};
+use balsa_store::{ROLE_CONDITIONS_LEVEL, View};
 use balsa_tls::token::{self, NewToken};
 use balsa_wire::{access as wire, secrets};
 use bytes::Bytes;
+use tokio::sync::MutexGuard;
 
 /// Handles `GET /v1/whoami`, which describes the caller.
 pub(super) async fn whoami(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
@@ -40,7 +42,7 @@ pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Re
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
     let view = context.view_for(Permission::Admin, ALL)?;
     let roles = view.access().roles().iter().map(|(name, role)| roles::write(name, role)).collect();
-    Ok(Json(wire::Roles { roles }).into_response())
+    Ok((etag(&context, &view), Json(wire::Roles { roles })).into_response())
 }
 
 /// Handles `GET /v1/roles/{name}`, which returns one RBAC role.
@@ -50,7 +52,7 @@ pub(super) async fn get_role(context: RequestContext, head: RequestHead) -> Resu
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
     let view = context.view_for(Permission::Admin, ALL)?;
     match view.access().roles().get(name) {
-        Some(role) => Ok(Json(roles::write(name, role)).into_response()),
+        Some(role) => Ok((etag(&context, &view), Json(roles::write(name, role))).into_response()),
         None => Err(HttpError::NoSuchRoute("there is no such role; GET /v1/roles lists them")),
     }
 }
@@ -63,7 +65,7 @@ pub(super) async fn put_role(
 ) -> Result<Response, HttpError> {
     let name = head.name()?.into_owned();
     head.query(&[])?;
-    head.reject_conditions()?;
+    let expected_tag = conditions::for_role(&head.headers)?;
     context.service.check_role_is_editable(&name)?;
     let AdmittedWrite { body, request_id, permit: _permit } =
         receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
@@ -71,12 +73,22 @@ pub(super) async fn put_role(
         "{\"allow\": [{\"prefix\": PREFIX, \"can\": [\"read\", \"write\", \"lock\"]}], \"members\": [NAME]}";
     let request: wire::PutRole = body::parse(&body, expected)?;
     let role = roles::read(&name, request).map_err(HttpError::Field)?;
-    let put = PutRole { name: name.clone(), role: Some(role.clone()) };
+    let _only_change = begin_role_change(&context).await?;
     let before = state_before_change(&context).await?;
+    // Editing a role must not raise the feature level, so in an older cluster this node checks the precondition.
+    let store_checks = before.position().level() >= ROLE_CONDITIONS_LEVEL;
+    let is_retry = before.access().roles().get(&name) == Some(&role);
+    if !store_checks && !is_retry && expected_tag.is_some_and(|tag| tag != roles_tag(&before)) {
+        return Err(Error::RolesChanged.into());
+    }
+    let if_access = expected_tag.filter(|_| store_checks).map(|tag| tag.wrapping_sub(1));
+    let put = PutRole { name: name.clone(), role: Some(role.clone()), if_access };
     let (applied, replayed) = context.write(request_id, Operation::PutRole(put)).await?;
-    let CommandResult::AccessChanged(_) = applied else {
-        return Err(Error::from_reply(applied, replayed).into());
-    };
+    match applied {
+        CommandResult::AccessChanged(_) => {}
+        CommandResult::PreconditionFailed(_) => return Err(Error::RolesChanged.into()),
+        other => return Err(Error::from_reply(other, replayed).into()),
+    }
     log_role_change(&context, &before, &name, Some(&role));
     Ok((Replayed(replayed), Json(roles::write(&name, &role))).into_response())
 }
@@ -94,7 +106,8 @@ pub(super) async fn delete_role(
     if roles::check_name("", &name).is_err() {
         return Err(HttpError::Parameters("invalid role name; GET /v1/roles lists the roles"));
     }
-    let operation = Operation::PutRole(PutRole { name: name.clone(), role: None });
+    let operation = Operation::PutRole(PutRole { name: name.clone(), role: None, if_access: None });
+    let _only_change = begin_role_change(&context).await?;
     let before = state_before_change(&context).await?;
     let (applied, replayed) = receive::write_without_body(&context, &head, body, operation).await?;
     let CommandResult::AccessChanged(changed) = applied else {
@@ -105,6 +118,25 @@ pub(super) async fn delete_role(
     }
     Ok((Replayed(replayed), Json(wire::RoleDeleted { role: name, deleted: changed.existed > 0 }))
         .into_response())
+}
+
+/// Returns the entity tag of all roles, which changes with every change to a role or a token. Like a revision, it is never 0.
+fn roles_tag(view: &View) -> u64 {
+    view.position().access + 1
+}
+
+/// Returns the `ETag` header, unless the client's `If-Match` might reach a member of an older build, which would reject it.
+fn etag(context: &RequestContext, view: &View) -> Option<Etag> {
+    let is_older = |version: &str| ["0.1.", "0.2."].iter().any(|release| version.starts_with(release));
+    let has_older =
+        context.status().members.iter().any(|member| member.version.as_deref().is_some_and(is_older));
+    (!has_older).then(|| Etag(roles_tag(view)))
+}
+
+/// Waits until no other change to a role is in progress on this node.
+async fn begin_role_change(context: &RequestContext) -> Result<MutexGuard<'_, ()>, Error> {
+    context.authorize(Permission::Admin, ALL).await?;
+    Ok(context.service.role_change.lock().await)
 }
 
 /// Returns the store's committed state before an access control change, so that the audit log can describe what

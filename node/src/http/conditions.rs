@@ -64,6 +64,14 @@ pub(super) fn for_write(headers: &HeaderMap) -> Result<Option<Condition>, Condit
     Ok(Some(Condition { kind: Some(kind) }))
 }
 
+/// Parses the precondition of a change to a role: the entity tag of the roles that the client has read.
+pub(super) fn for_role(headers: &HeaderMap) -> Result<Option<u64>, ConditionError> {
+    match for_write(headers)?.and_then(|condition| condition.kind) {
+        Some(ConditionKind::Revision(tag)) => Ok(Some(tag)),
+        _ => reject(headers).map(|()| None),
+    }
+}
+
 /// The conditional headers of a single-key read. Date conditions are ignored, because keys have no modification date
 /// (RFC 9110 section 13.1.3).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

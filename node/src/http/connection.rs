@@ -10,6 +10,7 @@ use super::relay::{self, Handover};
 use super::router::HttpApi;
 use super::{health, path, sse, watch};
 use crate::metrics::Rejected;
+use crate::routes::Route;
 use crate::service::{
     self, CLOSE_TIMEOUT, ClientStream, Connection, ConnectionHandler, Error, ListenerState, Service, Spawn,
 };
@@ -80,7 +81,11 @@ impl ConnectionHandler for HttpApi {
     async fn reject(&self, mut stream: ClientStream, read_timeout: Duration) {
         let mut buffer = [0; REJECT_READ_BYTES];
         let read = timeout(read_timeout, stream.read(&mut buffer)).await;
-        let head = String::from_utf8_lossy(&buffer[..read.map_or(0, |read| read.unwrap_or(0))]);
+        let received = &buffer[..read.map_or(0, |read| read.unwrap_or(0))];
+        let head = String::from_utf8_lossy(received);
+        if has_priority(&head) {
+            return Box::pin(self.serve_one_request(stream, received)).await;
+        }
         let response = match requested_path(&head).as_deref() {
             Some("/livez" | "/healthz") => health::liveness(&self.service).into_response(),
             Some("/v1/watch") if head.to_ascii_lowercase().contains(sse::CONTENT_TYPE) => {
@@ -186,6 +191,21 @@ impl HttpApi {
         }
     }
 
+    /// Serves the request that starts with `received`, and closes the connection.
+    async fn serve_one_request(&self, stream: ClientStream, received: &[u8]) {
+        let activity = Arc::new(Activity::new(stream.info()));
+        let service = service_fn(|mut request: Request<Incoming>| {
+            request.extensions_mut().insert(Arc::clone(&activity));
+            async { Ok::<_, Infallible>(self.respond(request).await) }
+        });
+        let (reader, writer) = tokio::io::split(stream);
+        let io = TokioIo::new(tokio::io::join(received.chain(reader), writer));
+        let mut builder = http1::Builder::new();
+        builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
+        // An error concerns only this client.
+        let _ = builder.serve_connection(io, service).await;
+    }
+
     /// Writes a response without hyper, on a connection where no request was parsed, and closes the connection.
     async fn respond_and_close(&self, stream: &mut ClientStream, response: Response) {
         let (parts, body) = self.add_common_headers(response).into_parts();
@@ -203,6 +223,14 @@ impl HttpApi {
         // The connection is closed whether or not the client receives the response.
         let _ = timeout(CLOSE_TIMEOUT, closing).await;
     }
+}
+
+/// Returns whether the start of a request belongs to a renewal, a release or administration.
+fn has_priority(head: &str) -> bool {
+    let mut words = head.split([' ', '?', '\r']);
+    let (Some(method), Some(target)) = (words.next(), words.next()) else { return false };
+    let path = path::normalize(target, None);
+    Route::ALL.iter().any(|route| route.priority(method).is_some() && route.matches(&path))
 }
 
 /// Returns the normalized path of a GET or HEAD request.

@@ -226,7 +226,7 @@ fn service_code(error: &Error) -> Code {
         | Error::TooManyBackups
         | Error::BackupTimeout
         | Error::TooManyConnections => Code::Overloaded,
-        Error::PreconditionFailed { .. } => Code::PreconditionFailed,
+        Error::PreconditionFailed { .. } | Error::RolesChanged => Code::PreconditionFailed,
         Error::Txn { .. } => Code::InvalidTxn,
         Error::NoLease { .. } => Code::LeaseNotFound,
         Error::LockBusy { .. } => Code::LockBusy,

@@ -30,7 +30,7 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let span = trace.span(method.as_str(), route.label());
 
-    let (mut response, error) = run(&service, request, next).instrument(span.clone()).await;
+    let (mut response, error) = run(&service, &trace, request, next).instrument(span.clone()).await;
 
     let _entered = span.enter();
     let (status, report) = (response.status().as_u16(), error.map(|error| error.report()));
@@ -50,11 +50,16 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
 
 /// Runs a request's handler and post-processes its response. For an error response, also returns the error that caused
 /// it.
-async fn run(service: &Service, mut request: Request, next: Next) -> (Response, Option<Arc<HttpError>>) {
+async fn run(
+    service: &Service,
+    trace: &RequestTrace,
+    mut request: Request,
+    next: Next,
+) -> (Response, Option<Arc<HttpError>>) {
     let is_write = !matches!(*request.method(), Method::GET | Method::HEAD);
     let unread = receive::recover_unread(&mut request);
     let response = next.run(request).await;
-    let mut response = track_size(service, response, is_write).await.into_response();
+    let mut response = track_size(service, trace, response, is_write).await.into_response();
     let Some(error) = response.extensions_mut().remove::<Arc<HttpError>>() else { return (response, None) };
     if is_write {
         response = error.to_response(Some(error.outcome()));
@@ -69,7 +74,12 @@ async fn run(service: &Service, mut request: Request, next: Next) -> (Response, 
 }
 
 /// Counts a large response body against the node's memory budget for responses until the client has read it.
-async fn track_size(service: &Service, response: Response, is_write: bool) -> Result<Response, HttpError> {
+async fn track_size(
+    service: &Service,
+    trace: &RequestTrace,
+    response: Response,
+    is_write: bool,
+) -> Result<Response, HttpError> {
     if response.body().size_hint().exact().is_none_or(|bytes| bytes < LARGE_BYTES as u64) {
         return Ok(response);
     }
@@ -77,7 +87,10 @@ async fn track_size(service: &Service, response: Response, is_write: bool) -> Re
     let (parts, body) = response.into_parts();
     // A body of known size is a single buffer, so collecting it neither waits nor copies.
     let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Error::UnexpectedReply)?;
-    Ok(Response::from_parts(parts, Body::from(service.track_response(bytes, LARGE_BYTES, has_written)?)))
+    Ok(Response::from_parts(
+        parts,
+        Body::from(service.track_response(trace.holder(), bytes, LARGE_BYTES, has_written)?),
+    ))
 }
 
 fn method_label(method: &Method) -> metrics::Method {

@@ -42,7 +42,10 @@ pub(super) async fn read_write<'a>(
 ) -> Result<AdmittedWrite<'a>, HttpError> {
     let id_header = request_id::parse(&head.headers)?;
     let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-    let mut permit = context.admit(announced.unwrap_or(usize::MAX).min(limit_bytes).min(SMALL_BYTES))?;
+    let mut permit = context.admit_as(
+        head.route.priority(head.method.as_str()),
+        announced.unwrap_or(usize::MAX).min(limit_bytes).min(SMALL_BYTES),
+    )?;
     let body =
         read(context, body, limit_bytes, |bytes| permit.grow(bytes).map_err(Error::WritesOverloaded)).await?;
     let request_id =

@@ -8,29 +8,49 @@ use crate::watch::{Event, EventKind, Revision};
 use balsa_wire::history::{CompactedEvent, ProgressEvent};
 use bytes::Bytes;
 use serde::Serialize;
+use std::sync::Arc;
 
 /// The content type of a stream of server-sent events.
 pub(super) const CONTENT_TYPE: &str = "text/event-stream";
 
-/// Encodes the events of a revision as server-sent events. Only the revision's last event has an `id` field.
-pub(super) fn revision(revision: &Revision, with_prev: bool) -> Bytes {
-    let written = |event: &Event| written(event, with_prev);
-    match &revision.events[..] {
-        [only] if revision.is_last => written(only),
-        events => {
-            let mut all = Vec::new();
-            for (at, event) in events.iter().enumerate() {
-                let written = written(event);
-                let is_last = revision.is_last && at + 1 == events.len();
-                let from = if is_last { 0 } else { id_bytes(&written) };
-                all.extend_from_slice(&written[from..]);
-            }
-            all.into()
-        }
+/// The size limit of a frame. The relay copies frames, and must not copy a whole large event for each watcher.
+const FRAME_BYTES: usize = 32 << 10;
+
+/// The events of a revision as server-sent events, in slices of the encoding that all watchers share. Only the revision's last
+/// event has an `id` field.
+#[derive(Default)]
+pub(super) struct Frames {
+    events: std::vec::IntoIter<Arc<Event>>,
+    /// The number of bytes of the first event that have been returned.
+    offset: usize,
+    ends_revision: bool,
+    with_prev: bool,
+}
+
+impl Frames {
+    pub(super) fn new(revision: Revision, with_prev: bool) -> Frames {
+        Frames { events: revision.events.into_iter(), offset: 0, ends_revision: revision.is_last, with_prev }
     }
 }
 
-/// Encodes the events of a revision in advance, so that [`revision`] finds them cached.
+impl Iterator for Frames {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let written = written(self.events.as_slice().first()?, self.with_prev);
+        let has_id = self.ends_revision && self.events.len() == 1;
+        let start = if has_id { self.offset } else { self.offset.max(id_bytes(&written)) };
+        let end = written.len().min(start + FRAME_BYTES);
+        self.offset = end;
+        if end == written.len() {
+            self.events.next();
+            self.offset = 0;
+        }
+        Some(written.slice(start..end))
+    }
+}
+
+/// Encodes the events of a revision in advance, so that [`Frames`] finds them cached.
 pub(super) fn pre_encode(revision: &Revision, with_prev: bool) {
     for event in &revision.events {
         written(event, with_prev);
@@ -93,7 +113,7 @@ fn write(event: &Event, with_prev: bool) -> Bytes {
     }
 }
 
-/// Encodes one server-sent event. Its `id` field is the first line, so that [`revision`] can cut that line off.
+/// Encodes one server-sent event. Its `id` field is the first line, so that [`Frames`] can cut that line off.
 fn encode(id: Option<u64>, name: &str, data: &impl Serialize) -> Bytes {
     let json =
         serde_json::to_vec(data).expect("structs of strings, numbers and parsed JSON always serialize");
@@ -119,6 +139,7 @@ fn id_bytes(written: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
     use balsa_store::command::Value;
     use std::sync::Arc;
 
@@ -136,7 +157,7 @@ mod tests {
 
     fn text(events: Vec<Arc<Event>>, is_last: bool, with_prev: bool) -> String {
         let revision = Revision { revision: events[0].revision, events, is_last };
-        String::from_utf8(super::revision(&revision, with_prev).into()).unwrap()
+        String::from_utf8(self::revision(&revision, with_prev).into()).unwrap()
     }
 
     #[test]
@@ -173,5 +194,10 @@ mod tests {
         assert!(!written.contains('\r'));
         let read: serde_json::Value = serde_json::from_str(&data.join("\n")).unwrap();
         assert_eq!(read["value"], serde_json::json!([1, 2, 3]));
+    }
+
+    fn revision(revision: &Revision, with_prev: bool) -> Bytes {
+        let copy = Revision { events: revision.events.clone(), ..*revision };
+        Frames::new(copy, with_prev).collect::<Vec<_>>().concat().into()
     }
 }

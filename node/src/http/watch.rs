@@ -11,7 +11,8 @@ use super::headers::Revision;
 use super::query::{self, Query};
 use super::relay::Relayed;
 use super::sse;
-use crate::service::{Caller, Error, RequestContext, Service};
+use crate::fair::Holder;
+use crate::service::{Caller, Error, RequestContext, Service, UnreadGuard};
 use crate::watch::{Cursor, Filter, Keys, Next, Registration};
 use axum::Extension;
 use axum::body::Body;
@@ -51,7 +52,7 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     context.authorize(Permission::Read, over(&span)).await?;
     let last_id = last_event_id(&head.headers)?;
     let hub = context.service.hub.clone();
-    let registration = hub.register(filter).map_err(Error::from)?;
+    let registration = hub.register(context.trace.holder(), filter).map_err(Error::from)?;
     // The first progress event claims that the watch is up to date, so a quorum has to confirm the revision.
     context.confirm_read().await?;
     let view = context.view_for(Permission::Read, over(&span))?;
@@ -76,6 +77,9 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         proofs_seen: None,
         last_id_sent,
         has_ended: false,
+        holder: context.trace.holder(),
+        frames: sse::Frames::default(),
+        unread: None,
     };
     let body = Body::from_stream(unfold(Box::new(stream), EventStream::next).map(Ok::<_, Infallible>));
     let headers = [(CONTENT_TYPE, sse::CONTENT_TYPE), (ACCEL_BUFFERING, "no")];
@@ -152,6 +156,11 @@ struct EventStream {
     /// The newest revision that was sent to the client as an event's `id`.
     last_id_sent: u64,
     has_ended: bool,
+    holder: Holder,
+    /// The unsent rest of the current revision.
+    frames: sse::Frames,
+    /// The timeout for sending the current revision, or the current page of history.
+    unread: Option<UnreadGuard>,
 }
 
 /// A range of keys: its inclusive start and its exclusive end.
@@ -186,6 +195,13 @@ impl EventStream {
             return Some((first, self));
         }
         loop {
+            if let Some(frame) = self.frames.next() {
+                return Some((frame, self));
+            }
+            self.frames = sse::Frames::default();
+            if self.cursor.backlog().next().is_none() {
+                self.unread = None;
+            }
             if self.has_ended {
                 return None;
             }
@@ -220,11 +236,16 @@ impl EventStream {
                     }
                     let with_prev = self.cursor.filter().prev;
                     self.service.metrics.watch_events.inc_by(revision.events.len() as u64);
-                    let written = sse::revision(&revision, with_prev);
-                    return Some((written, self));
+                    if self.unread.is_none() {
+                        self.unread = self.service.track_events(self.holder, &revision.events);
+                    }
+                    self.frames = sse::Frames::new(revision, with_prev);
                 }
                 Next::Behind => {
-                    let (cursor, read) = read_history(&self.service, self.cursor).await.ok()?;
+                    self.unread = None; // The client is not to blame for the wait.
+                    let (cursor, read) =
+                        Box::pin(read_history(&self.service, self.holder, self.cursor)).await.ok()?;
+                    self.unread = self.service.track_events(self.holder, cursor.backlog());
                     self.cursor = cursor;
                     match read {
                         Ok(()) => {}
@@ -263,6 +284,7 @@ impl EventStream {
 /// Reads history on the blocking pool, and also encodes the events there, so that large values do not hold up other connections.
 async fn read_history(
     service: &Service,
+    holder: Holder,
     mut cursor: Cursor,
 ) -> Result<(Cursor, Result<(), HistoryError>), Error> {
     let view = service.view();
@@ -271,5 +293,5 @@ async fn read_history(
         cursor.page().for_each(|revision| sse::pre_encode(revision, cursor.filter().prev));
         (cursor, result)
     };
-    service.read_for_watcher(read).await
+    service.read_for_watcher(holder, read).await
 }

@@ -300,7 +300,7 @@ pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
 pub fn enabling_authentication() -> [Bytes; 2] {
     [
         Operation::SetFeatureLevel(SetFeatureLevel { level: ACCESS_LEVEL }),
-        Operation::PutRole(PutRole { name: ANONYMOUS.to_owned(), role: None }),
+        Operation::PutRole(PutRole { name: ANONYMOUS.to_owned(), role: None, if_access: None }),
     ]
     .map(|operation| command::encode(&Command::of(operation)))
 }

@@ -341,6 +341,7 @@ impl RecoveryJob<'_> {
         let folder = &self.0.folder;
         let opened = Log::open(boot::log_folder(folder), self.0.config.log(), names);
         let (_, mut recovered) = opened.map_err(BootError::from)?;
+        self.0.verify_store()?;
         let store = self.0.open_store()?;
         let applied = Index(store.applied_index());
         boot::reset_log_to_installed_snapshot(folder, applied, &mut recovered)?;

@@ -159,6 +159,14 @@ impl RepairDir<'_> {
         Ok(Log::exists(&boot::log_folder(&self.folder)).map_err(BootError::from)?)
     }
 
+    /// Fails if a file of the store is damaged, unless the scrub is off. The new cluster would have no intact copy.
+    pub(super) fn verify_store(&self) -> Result<(), StoreError> {
+        if self.config.row_store().scrub_interval.is_some() {
+            DiskRows::open(&self.folder.path.join("state"))?.verify()?;
+        }
+        Ok(())
+    }
+
     pub(super) fn open_store(&self) -> Result<Store, RepairError> {
         let engine = DiskRows::open(&self.folder.path.join("state")).map_err(StoreError::from)?;
         Ok(Store::open(Arc::new(engine), self.config.store())?)

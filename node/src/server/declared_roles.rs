@@ -28,7 +28,8 @@ pub(super) async fn keep(declared: Roles, tls: PeerTls, handle: Handle, reader: 
         let view = reader.load().view();
         let differs = |(name, role): &(&String, &command::Role)| !is_kept(view.access(), name, role);
         for (name, role) in declared.0.iter().filter(differs) {
-            let put = Operation::PutRole(PutRole { name: name.clone(), role: Some(role.clone()) });
+            let put =
+                Operation::PutRole(PutRole { name: name.clone(), role: Some(role.clone()), if_access: None });
             let caller =
                 Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
             let command = Command { caller: Some(caller), ..Command::of(put) };

@@ -28,7 +28,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Capacity of the engine's queue of client requests. When it is full, requests are rejected.
+/// Capacity of the engine's queue of client requests. When it is full, requests wait until their deadline.
 const REQUEST_QUEUE: usize = 16_384;
 /// Capacity of the engine's queue of peer message batches. When it is full, the node stops reading from peer
 /// connections (backpressure).

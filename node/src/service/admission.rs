@@ -2,7 +2,7 @@
 //!
 //! A write that would exceed a limit is rejected before its body is read. A large write is rejected as soon as its body
 //! begins to arrive. Admission never waits, so an overloaded node responds at once, and uses no memory for writes that
-//! it will reject. The limiter needs two counters and no lock.
+//! it will reject.
 //!
 //! The limit on the number of writes adapts to write latency (additive increase, multiplicative decrease, like TCP). If
 //! more writes arrived than the cluster can handle, the queue would otherwise grow until all responses came too late,
@@ -11,28 +11,35 @@
 //! cause no rejections either, because a rejection costs a quarter of a write, and a client that waits sends nothing
 //! else.
 //!
-//! Invariant: the counters equal the sum of the live [`WritePermit`]s. For a moment they may be higher, so that two
-//! writes racing for the last permit may both be rejected, but they are never lower.
+//! Each [`Priority`] class has a reserve of its own for when the limits are reached. Such writes are small, so only their number
+//! is limited.
 
+use crate::fair::{Budget, Claim, Holder};
 use crate::metrics::{Metrics, Rejected};
+use balsa_store::command::Priority;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The floor of the adaptive limit on writes in flight: this many are allowed however long they take.
 const WRITES_MIN: usize = 1_024;
+// The number of writes in the reserve of each priority class.
+const RENEWALS_RESERVED: usize = 4_096;
+const RELEASES_RESERVED: usize = 1_024;
+const ADMINISTRATION_RESERVED: usize = 64;
 
 /// The limits on writes in flight, and their current use.
 #[derive(Debug)]
 pub(super) struct WriteAdmission {
-    writes: AtomicUsize,
-    bytes: AtomicUsize,
+    /// The number of writes in flight. Its limit adapts to latency, up to `writes_max`.
+    writes: Budget,
+    bytes: Budget,
+    renewals: Budget,
+    releases: Budget,
+    administration: Budget,
     writes_max: usize,
-    bytes_max: usize,
     /// The latency above which a write counts as slow, and lowers the limit on writes in flight.
     slow: Duration,
-    /// The current, adaptive limit on writes in flight; at most `writes_max`.
-    writes_now_max: AtomicUsize,
     opened: Instant,
     /// When the adaptive limit on writes in flight was last lowered, in milliseconds since the limiter was created.
     lowered_ms: AtomicU64,
@@ -42,8 +49,10 @@ pub(super) struct WriteAdmission {
 /// One write's share of the limits on writes in flight. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct WritePermit<'a> {
-    admission: &'a WriteAdmission,
-    bytes: usize,
+    metrics: &'a Metrics,
+    _write: Claim,
+    /// `None` for a write in a reserve.
+    bytes: Option<Claim>,
 }
 
 impl WriteAdmission {
@@ -55,12 +64,14 @@ impl WriteAdmission {
         metrics: Arc<Metrics>,
     ) -> WriteAdmission {
         WriteAdmission {
-            writes: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
+            writes: Budget::with_connection_shares(writes_max),
+            bytes: Budget::with_connection_shares(bytes_max),
+            renewals: Budget::with_connection_shares(RENEWALS_RESERVED),
+            releases: Budget::with_connection_shares(RELEASES_RESERVED),
+            administration: Budget::with_connection_shares(ADMINISTRATION_RESERVED),
             writes_max,
-            bytes_max,
             slow: request_timeout / 2,
-            writes_now_max: AtomicUsize::new(writes_max),
+
             opened: Instant::now(),
             lowered_ms: AtomicU64::new(0),
             metrics,
@@ -69,10 +80,10 @@ impl WriteAdmission {
 
     /// Adjusts the limit on writes in flight according to the latency of a finished write.
     pub(super) fn record_latency(&self, latency: Duration) {
-        let max = self.writes_now_max.load(Ordering::Relaxed);
+        let max = self.writes.limit();
         if latency < self.slow {
             if max < self.writes_max {
-                self.writes_now_max.store(max + 1, Ordering::Relaxed);
+                self.writes.set_limit(max + 1);
             }
             return;
         }
@@ -81,47 +92,52 @@ impl WriteAdmission {
         // Lower the limit on writes in flight only once for all slow writes that were in flight together.
         if now_ms.saturating_sub(lowered_ms) >= self.slow.as_millis() as u64 {
             self.lowered_ms.store(now_ms, Ordering::Relaxed);
-            let in_flight = self.writes.load(Ordering::Relaxed).min(max);
+            let in_flight = self.writes.used().min(max);
             let lowered = (in_flight - in_flight / 4).max(WRITES_MIN.min(self.writes_max));
-            self.writes_now_max.store(lowered.min(max), Ordering::Relaxed);
+            self.writes.set_limit(lowered.min(max));
         }
     }
 
     /// Admits a write whose body has at most `bytes`, or returns the limit that it would exceed.
-    pub(super) fn admit(&self, bytes: usize) -> Result<WritePermit<'_>, Rejected> {
-        if self.writes.fetch_add(1, Ordering::Relaxed) >= self.writes_now_max.load(Ordering::Relaxed) {
-            self.writes.fetch_sub(1, Ordering::Relaxed);
-            return Err(Rejected::WritesInFlight);
-        }
+    pub(super) fn admit(&self, holder: Holder, bytes: usize) -> Result<WritePermit<'_>, Rejected> {
+        let write = self.writes.claim(holder, 1).ok_or(Rejected::WritesInFlight)?;
+        Ok(self.permit(write, Some(self.bytes.claim(holder, bytes).ok_or(Rejected::BytesInFlight)?)))
+    }
+
+    /// Admits a write to the reserve of its priority class.
+    pub(super) fn admit_reserved(&self, holder: Holder, priority: Priority) -> Option<WritePermit<'_>> {
+        let reserve = match priority {
+            Priority::Renewal => &self.renewals,
+            Priority::Release => &self.releases,
+            Priority::Administration => &self.administration,
+        };
+        Some(self.permit(reserve.claim(holder, 1)?, None))
+    }
+
+    fn permit(&self, write: Claim, bytes: Option<Claim>) -> WritePermit<'_> {
         self.metrics.writes_in_flight.inc();
-        let mut admitted = WritePermit { admission: self, bytes: 0 };
-        admitted.grow(bytes)?;
-        Ok(admitted)
+        self.metrics.write_bytes_in_flight.add(gauge(bytes.as_ref().map_or(0, Claim::amount)));
+        WritePermit { metrics: &self.metrics, _write: write, bytes }
     }
 }
 
 impl WritePermit<'_> {
     /// Increases the write's reserved size to `bytes`, if that is more than it was admitted with.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Rejected> {
-        let more = bytes.saturating_sub(self.bytes);
-        if self.admission.bytes.fetch_add(more, Ordering::Relaxed).saturating_add(more)
-            > self.admission.bytes_max
-        {
-            self.admission.bytes.fetch_sub(more, Ordering::Relaxed);
+        let claim = self.bytes.as_mut().ok_or(Rejected::BytesInFlight)?;
+        let more = bytes.saturating_sub(claim.amount());
+        if more > 0 && !claim.grow(more) {
             return Err(Rejected::BytesInFlight);
         }
-        self.admission.metrics.write_bytes_in_flight.add(gauge(more));
-        self.bytes += more;
+        self.metrics.write_bytes_in_flight.add(gauge(more));
         Ok(())
     }
 }
 
 impl Drop for WritePermit<'_> {
     fn drop(&mut self) {
-        self.admission.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.admission.writes.fetch_sub(1, Ordering::Relaxed);
-        self.admission.metrics.writes_in_flight.dec();
-        self.admission.metrics.write_bytes_in_flight.sub(gauge(self.bytes));
+        self.metrics.writes_in_flight.dec();
+        self.metrics.write_bytes_in_flight.sub(gauge(self.bytes.as_ref().map_or(0, Claim::amount)));
     }
 }
 
@@ -135,6 +151,12 @@ mod tests {
 
     const SLOW: Duration = Duration::from_secs(1);
 
+    /// Returns a new connection of one client.
+    fn connection() -> Holder {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Holder::numbered(1, NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+
     #[test]
     fn slow_writes_lower_the_limit_and_fast_ones_raise_it_again() {
         let mut in_flight = WriteAdmission::new(2_000, 100, 2 * SLOW, Arc::new(Metrics::new().unwrap()));
@@ -142,13 +164,13 @@ mod tests {
         in_flight.opened = Instant::now().checked_sub(10 * SLOW).unwrap();
         let count_admitted = |in_flight: &WriteAdmission| {
             let mut permits = Vec::new();
-            while let Ok(permit) = in_flight.admit(0) {
+            while let Ok(permit) = in_flight.admit(connection(), 0) {
                 permits.push(permit);
             }
             permits.len()
         };
         assert_eq!(count_admitted(&in_flight), 2_000);
-        let permits: Vec<_> = (0..1_600).map(|_| in_flight.admit(0).unwrap()).collect();
+        let permits: Vec<_> = (0..1_600).map(|_| in_flight.admit(connection(), 0).unwrap()).collect();
         in_flight.record_latency(SLOW);
         in_flight.record_latency(SLOW); // a concurrent slow write does not lower the limit on writes in flight again
         drop(permits);
@@ -159,7 +181,7 @@ mod tests {
         assert_eq!(count_admitted(&in_flight), 2_000);
         // With few writes in flight and a slow disk, the adaptive limit on writes in flight falls no lower than
         // `WRITES_MIN`.
-        let permits: Vec<_> = (0..20).map(|_| in_flight.admit(0).unwrap()).collect();
+        let permits: Vec<_> = (0..20).map(|_| in_flight.admit(connection(), 0).unwrap()).collect();
         in_flight.lowered_ms.store(0, Ordering::Relaxed);
         in_flight.record_latency(SLOW);
         drop(permits);
@@ -169,17 +191,27 @@ mod tests {
     #[test]
     fn both_limits_hold_and_permits_are_released() {
         let in_flight = WriteAdmission::new(2, 100, 2 * SLOW, Arc::new(Metrics::new().unwrap()));
-        let first = in_flight.admit(60).unwrap();
-        assert_eq!(in_flight.admit(41).unwrap_err(), Rejected::BytesInFlight);
-        let second = in_flight.admit(40).unwrap();
-        assert_eq!(in_flight.admit(0).unwrap_err(), Rejected::WritesInFlight);
+        let first = in_flight.admit(connection(), 60).unwrap();
+        assert_eq!(in_flight.admit(connection(), 41).unwrap_err(), Rejected::BytesInFlight);
+        let second = in_flight.admit(connection(), 40).unwrap();
+        assert_eq!(in_flight.admit(connection(), 0).unwrap_err(), Rejected::WritesInFlight);
         drop(first);
-        let mut third = in_flight.admit(10).unwrap();
+        let mut third = in_flight.admit(connection(), 10).unwrap();
         assert_eq!(third.grow(61).unwrap_err(), Rejected::BytesInFlight);
         third.grow(60).unwrap();
-        assert_eq!(in_flight.bytes.load(Ordering::Relaxed), 100);
+        assert_eq!(in_flight.bytes.used(), 100);
         drop((second, third));
-        assert_eq!(in_flight.writes.load(Ordering::Relaxed), 0);
-        assert_eq!(in_flight.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(in_flight.writes.used(), 0);
+        assert_eq!(in_flight.bytes.used(), 0);
+    }
+
+    #[test]
+    fn a_flood_of_one_priority_class_is_bounded_and_leaves_room_for_others() {
+        let in_flight = WriteAdmission::new(0, 0, SLOW, Arc::new(Metrics::new().unwrap()));
+        let flood: Vec<_> =
+            std::iter::from_fn(|| in_flight.admit_reserved(connection(), Priority::Release)).collect();
+        assert_eq!(flood.len(), RELEASES_RESERVED);
+        assert!(in_flight.admit_reserved(connection(), Priority::Renewal).is_some());
+        assert!(in_flight.admit_reserved(Holder::numbered(2, 0), Priority::Release).is_some());
     }
 }

@@ -9,6 +9,7 @@
 use super::context::RequestContext;
 use super::error::Error;
 use super::state::Service;
+use crate::fair::FairPermit;
 use crate::metrics::Metrics;
 use crate::pace::Pace;
 use balsa_engine::status::Status;
@@ -22,8 +23,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 /// How long the store may take to flush its state before a backup.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,8 +52,7 @@ impl RequestContext {
     pub(crate) async fn start_backup(&self, ending: BackupEnding) -> Result<(Header, BackupStream), Error> {
         let service = &self.service;
         self.authorize(Permission::Read, ALL).await?;
-        let permit =
-            Arc::clone(&service.backups.permits).try_acquire_owned().map_err(|_| Error::TooManyBackups)?;
+        let permit = service.backups.permits.try_acquire(self.trace.holder()).ok_or(Error::TooManyBackups)?;
         self.confirm_read().await?;
         self.view_for(Permission::Read, ALL)?;
         service.stream_backup(ending, Some(permit)).await
@@ -69,9 +69,11 @@ impl Service {
     async fn stream_backup(
         &self,
         ending: BackupEnding,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<FairPermit>,
     ) -> Result<(Header, BackupStream), Error> {
-        let flushed = tokio::time::timeout(FLUSH_TIMEOUT, self.handle.begin_backup()).await;
+        let flushed =
+            tokio::time::timeout(FLUSH_TIMEOUT, self.handle.begin_backup(Instant::now() + FLUSH_TIMEOUT))
+                .await;
         let source = flushed.map_err(|_| Error::BackupTimeout)??;
         let status = self.handle.status();
         let header = describe(&status, &source);
@@ -150,7 +152,7 @@ struct BackupReader {
     ending: BackupEnding,
     pace: Arc<Pace>,
     metrics: Arc<Metrics>,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<FairPermit>,
 }
 
 impl BackupReader {

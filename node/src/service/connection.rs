@@ -1,5 +1,6 @@
 //! A client's connection, plain or with TLS.
 
+use crate::fair::{ConnectionId, Holder};
 use balsa_tls::{ClientTls, FallbackRejected, KeyId, Protocols, Socket};
 use std::io;
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use tokio_rustls::server::TlsStream;
 /// The properties of a connection that matter for authentication and audit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ConnectionInfo {
+    pub(crate) id: ConnectionId,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// The cluster key that the client authenticated with, if the client is another node.
@@ -24,6 +26,13 @@ pub(crate) struct ConnectionInfo {
     pub(crate) is_local: bool,
     /// The client's address.
     pub(crate) peer_address: Option<SocketAddr>,
+}
+
+impl ConnectionInfo {
+    /// Returns the holder to which a principal's requests on this connection are charged.
+    pub(super) fn holder(&self, principal: &str) -> Holder {
+        Holder::new(principal, self.peer_address.map(|address| address.ip()), self.id)
+    }
 }
 
 /// A client's byte stream.
@@ -88,6 +97,7 @@ impl ClientStream {
         let tcp = self.tcp();
         let ends = [tcp.peer_addr(), tcp.local_addr()];
         ConnectionInfo {
+            id: ConnectionId::of(tcp),
             is_encrypted: matches!(self, ClientStream::Tls(..)),
             node_key: if let ClientStream::Tls(_, key) = self { *key } else { None },
             peer_address: ends[0].as_ref().ok().copied(),

@@ -14,9 +14,10 @@ use crate::shell::WriteProgress;
 use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable, WriteError};
 use balsa_engine::status::{Phase, Status};
 use balsa_store::access::{ALL, ANONYMOUS, Scope};
-use balsa_store::command::{self, Command, Operation, Permission, Reply, RequestId, Value};
+use balsa_store::command::{self, Command, Operation, Permission, Priority, Reply, RequestId, Value};
 use balsa_store::{EFFECTS_LEVEL, HistoryError, View};
 use std::pin::pin;
+
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
@@ -81,6 +82,7 @@ impl RequestContext {
             }
             caller => caller?,
         };
+        self.trace.set_principal(self.caller.name());
         Ok(())
     }
 
@@ -134,10 +136,12 @@ impl RequestContext {
 
     /// Creates the context of another request by this caller, for the next message of a stream.
     pub(crate) fn next_request(&self) -> RequestContext {
+        let trace = RequestTrace::start(self.trace.connection);
+        trace.set_principal(self.caller.name());
         RequestContext {
             service: Arc::clone(&self.service),
             caller: self.caller.reauthorized(&self.view()),
-            trace: RequestTrace::start(self.trace.connection),
+            trace,
             timeout: self.timeout,
         }
     }
@@ -211,7 +215,8 @@ impl RequestContext {
     pub(crate) async fn wait_for_lease_cleanup(&self, lease: u64, revision: u64) {
         let published = self.service.hub.published().listen();
         let is_done = |view: View| {
-            (view.revision() >= revision && view.keys_of_lease(lease, 1).is_empty()).then_some(())
+            let is_deleted = view.revision() >= revision && view.keys_of_lease(lease, 1).is_empty();
+            (is_deleted || view.damage().is_some()).then_some(())
         };
         let _ = self.wait_for(self.deadline(), || published.next(), is_done).await;
     }
@@ -291,6 +296,26 @@ impl RequestContext {
         self.confirm_read_by(self.deadline()).await
     }
 
+    /// Waits until this node has applied an acknowledged write. Without a leader the node cannot catch up, and a stale read may
+    /// proceed.
+    pub(crate) async fn wait_for_write(&self, revision: u64, deadline: Instant) -> Result<(), Error> {
+        let reached = |view: View| (view.revision() >= revision || view.damage().is_some()).then_some(());
+        if reached(self.view()).is_some() {
+            return Ok(());
+        }
+        let published = self.service.hub.published().listen();
+        tokio::select! {
+            reached = Box::pin(self.wait_for(deadline, || published.next(), reached)) => {
+                reached.ok_or(ReadError::NotConfirmed.into())
+            }
+            () = Box::pin(self.service.leader_lost()) => Ok(()),
+        }
+    }
+
+    fn check_intact(&self) -> Result<(), ReadError> {
+        if self.service.is_damaged() { Err(Unavailable::Damaged.into()) } else { Ok(()) }
+    }
+
     /// Checks that this node may serve a stale read: its store must belong to a cluster of which it is still a member.
     async fn allow_stale_read(&self) -> Result<(), Error> {
         let status = self.status();
@@ -298,6 +323,7 @@ impl RequestContext {
             // A node that is not a member yet has only an empty placeholder store.
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
+        self.check_intact()?;
         if status.phase == Phase::Removed {
             self.confirm_read().await?; // on a removed node, the ReadIndex fails with an error that names other members
         }
@@ -313,6 +339,9 @@ impl RequestContext {
     /// Waits until the store is recent enough for a linearizable read that starts now, or fails at `deadline`.
     pub(super) async fn confirm_read_by(&self, deadline: Instant) -> Result<(), Error> {
         let _timer = self.trace.time(Stage::ReadIndex);
+        self.check_intact()?;
+        let overloaded = ReadError::from(Unavailable::Overloaded { what: "too many pending reads" });
+        let _claim = self.service.pending_reads.claim(self.trace.holder(), 1).ok_or(overloaded)?;
         match within_grace(deadline, self.service.handle.confirm_read(deadline)).await {
             Ok(confirmed) => Ok(confirmed?),
             Err(Error::EngineTimeout) => Err(ReadError::NotConfirmed.into()),
@@ -323,7 +352,7 @@ impl RequestContext {
     /// Reads one key on the calling thread, or on the blocking pool while the disk is slow.
     pub(crate) async fn read_key(&self, view: &View, key: &str) -> Result<Option<Value>, Error> {
         let _timer = self.trace.time(Stage::Read);
-        self.service.reads.get(view, key, self.deadline()).await
+        self.service.reads.get(view, key, self.trace.holder(), self.deadline()).await
     }
 
     /// Reads a few keys on the calling thread, or on the blocking pool while the disk is slow.
@@ -332,7 +361,7 @@ impl RequestContext {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let _timer = self.trace.time(Stage::Read);
-        self.service.reads.small(self.deadline(), read).await
+        self.service.reads.small(self.trace.holder(), self.deadline(), read).await
     }
 
     /// Reads many keys on the blocking thread pool. The number of concurrent reads of this kind is limited.
@@ -341,7 +370,7 @@ impl RequestContext {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let _timer = self.trace.time(Stage::Read);
-        self.service.history_reads.read_by(self.deadline(), read).await
+        self.service.history_reads.read_by(self.trace.holder(), self.deadline(), read).await
     }
 
     /// Reads on the blocking pool at a revision that may have been compacted. The number of such reads is limited.
@@ -354,7 +383,22 @@ impl RequestContext {
 
     /// Admits a write of `bytes` bytes, or rejects it if too many are in flight.
     pub(crate) fn admit(&self, bytes: usize) -> Result<WritePermit<'_>, Error> {
-        self.service.admission.admit(bytes).map_err(Error::WritesOverloaded)
+        self.service.admission.admit(self.trace.holder(), bytes).map_err(Error::WritesOverloaded)
+    }
+
+    /// Admits a write like [`RequestContext::admit`], or else to the reserve of its priority class.
+    pub(crate) fn admit_as(
+        &self,
+        priority: Option<Priority>,
+        bytes: usize,
+    ) -> Result<WritePermit<'_>, Error> {
+        self.admit(bytes).or_else(|error| {
+            let priority = priority
+                .filter(|priority| *priority != Priority::Administration || self.caller.rights().is_admin());
+            priority
+                .and_then(|priority| self.service.admission.admit_reserved(self.trace.holder(), priority))
+                .ok_or(error)
+        })
     }
 
     /// Proposes a command. Returns the result of applying it, and whether that result was replayed from an earlier,
@@ -374,12 +418,18 @@ impl RequestContext {
         }
         let is_grant = matches!(operation, Operation::GrantLease(_));
         let has_effects = matches!(operation, Operation::RevokeLease(_) | Operation::ReleaseLock(_));
+        let needs_no_record = is_idempotent(&operation);
         let mut command =
             Command { request: self.caller.scope_request_id(request), operation: Some(operation), caller };
         loop {
             let reply = self.propose(&command).await?;
             let missing = match reply.answer.ok_or(Error::UnexpectedReply)? {
                 command::CommandResult::Forbidden(missing) => missing,
+                // Other clients have filled the table of recorded replies, and this command is safe to apply twice.
+                command::CommandResult::ReplyTableFull(_) if needs_no_record && command.request.is_some() => {
+                    command.request = None;
+                    continue;
+                }
                 answer => return Ok((answer, reply.replayed)),
             };
             match &command.operation {
@@ -475,6 +525,18 @@ impl RequestContext {
         }
         self.view_for(Permission::Admin, ALL)?;
         Ok(within_grace(self.deadline(), self.service.handle.admin(request, self.deadline())).await??)
+    }
+}
+
+/// Returns whether repeating an operation with priority cannot undo a later write.
+fn is_idempotent(operation: &Operation) -> bool {
+    match operation {
+        Operation::KeepLease(_)
+        | Operation::RevokeLease(_)
+        | Operation::ReleaseLock(_)
+        | Operation::Compact(_) => true,
+        Operation::RevokeTokens(revoke) => !revoke.id.is_empty(),
+        _ => false,
     }
 }
 

@@ -5,8 +5,8 @@ use super::origin::OriginError;
 use crate::metrics::Rejected;
 use crate::watch::RegisterError;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
-use balsa_store::HistoryError;
 use balsa_store::command::{self, CommandResult};
+use balsa_store::{HistoryError, StoreError};
 use balsa_wire::cluster::Check;
 
 /// The reasons why a well-formed request can fail.
@@ -78,6 +78,9 @@ pub(crate) enum Error {
         /// Set if the failed precondition is the recorded result of an earlier, identical request.
         replayed: bool,
     },
+    /// The precondition of a change to a role did not hold.
+    #[error("the condition does not hold: roles or tokens have changed; read the role again")]
+    RolesChanged,
     /// A part of a transaction is invalid.
     #[error("{path}: {why}")]
     Txn {
@@ -252,12 +255,22 @@ impl Error {
     }
 }
 
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Error {
+        if error.is_damage() {
+            Error::Read(Unavailable::Damaged.into())
+        } else {
+            Error::Store(error.to_string())
+        }
+    }
+}
+
 impl From<HistoryError> for Error {
     fn from(error: HistoryError) -> Error {
         match error {
             HistoryError::Compacted { oldest } => Error::Compacted { oldest },
             HistoryError::Future { newest } => Error::FutureRevision { wanted: newest + 1, newest },
-            HistoryError::Store(error) => Error::Store(error.to_string()),
+            HistoryError::Store(error) => error.into(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Alive means only that the engine's event loop is running: a node that waits for its peers is alive. Ready means that this
 //! node can serve requests, and that a rolling restart may stop the next one: it has caught up, knows a leader, votes if it
-//! is meant to, and can write to its disk.
+//! is meant to, has an intact store, and can write to its disk.
 
 use super::error::Error;
 use super::state::Service;
@@ -18,12 +18,12 @@ impl Service {
 
     /// Runs the readiness checks, and returns their results if all pass.
     pub(crate) fn check_ready(&self) -> Result<Vec<Check>, Error> {
-        let checks = checks(&self.handle.status(), self.metrics.flush_waits.get() != 0);
+        let checks = checks(&self.handle.status(), self.view().damage(), self.metrics.flush_waits.get() != 0);
         if checks.iter().all(|check| check.ok) { Ok(checks) } else { Err(Error::NotReady(checks)) }
     }
 }
 
-fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
+fn checks(status: &Status, damage: Option<&str>, flush_waits: bool) -> Vec<Check> {
     let check = |name: &str, ok: bool, detail: String| Check { name: name.to_owned(), ok, detail };
     let waiting = status.waiting_for.clone();
     let phase = match status.phase {
@@ -46,6 +46,8 @@ fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
     let behind = status.commit_index.0.saturating_sub(status.applied_index.0);
     let caught_up = if status.caught_up {
         format!("has caught up; {behind} committed entries are not applied yet")
+    } else if damage.is_some() {
+        "waits for the repair of its store".to_owned()
     } else {
         format!("has not caught up since it started; {behind} committed entries are not applied yet")
     };
@@ -53,6 +55,7 @@ fn checks(status: &Status, flush_waits: bool) -> Vec<Check> {
     let vote = if awaits_vote { "is not a voter yet" } else { "is not waiting to become a voter" };
     let own = status.members.iter().find(|member| Some(member.id) == status.node);
     let disk_fault = match own.and_then(|member| member.impairment) {
+        _ if damage.is_some() => damage,
         _ if flush_waits => Some("the store is waiting for disk space"),
         Some(Impairment::DiskFull) => Some("the disk is full"),
         Some(Impairment::DiskStalled) => Some("writes to the disk stall or fail"),

@@ -1,5 +1,6 @@
 //! Configurable limits on requests and connections.
 
+use crate::fair::Budget;
 use std::time::Duration;
 
 /// The number of file descriptors reserved for the log, the store, peers and rejected connections.
@@ -30,7 +31,7 @@ pub struct Limits {
     pub backup_bytes_per_second: u64,
     /// Maximum total size of the large responses that clients have not read yet, in bytes; further reads get a 503.
     pub response_bytes: usize,
-    /// How long a client may leave a chunk of a streamed range response unread before the response is cancelled.
+    /// The longest time that a client may leave a response unread while others need its resources.
     pub response_stall: Duration,
     /// How many revisions of history automatic compaction keeps.
     pub history_revisions: u64,
@@ -99,7 +100,7 @@ impl ConnectionLimits {
     pub fn within_open_files(self) -> ConnectionLimits {
         let files = balsa_background::raise_open_files_limit();
         let Some(files) = files.and_then(|files| usize::try_from(files).ok()) else { return self };
-        let connections = self.connections.min(connections_among(files));
+        let connections = self.connections.min(Budget::limit_within(connections_among(files)));
         if connections < self.connections {
             tracing::warn!(
                 open_files_limit = files,

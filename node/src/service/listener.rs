@@ -1,12 +1,13 @@
 //! The accept loop of the client ports: connection limit, TLS detection and graceful shutdown.
 //!
 //! Invariants:
-//! - At most [`ConnectionLimits::connections`](super::ConnectionLimits::connections) connections are open on all ports together.
-//!   An excess connection gets an error in its protocol and is closed, instead of waiting in the backlog.
+//! - At most [`ConnectionLimits::connections`](super::ConnectionLimits::connections) connections are open on all ports together,
+//!   plus a reserve for other addresses. An excess connection gets one response and is closed, instead of waiting in the backlog.
 //! - On shutdown, a listener passes through the [`ListenerState`]s in order.
 
 use super::connection::ClientStream;
 use super::state::Service;
+use crate::fair::{Budget, Claim, ConnectionId, Holder};
 use crate::metrics::Rejected;
 use balsa_tls::{Protocols, Socket};
 use std::convert::Infallible;
@@ -15,7 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// Time limit for sending the last response before a connection closes.
@@ -40,8 +41,8 @@ pub(crate) trait ConnectionHandler: Send + Sync + 'static {
     fn serve(&self, connection: Connection) -> impl Future<Output = ()> + Send;
 
     /// Tells a client that is over the connection limit to try another node. Liveness probes must still succeed:
-    /// otherwise a busy node would be restarted, and its clients would overload the next node. `read_timeout` is how
-    /// long to wait for the request.
+    /// otherwise a busy node would be restarted, and its clients would overload the next node. Renewals, releases and
+    /// administration are served too, for one request timeout. `read_timeout` is how long to wait for the request.
     fn reject(&self, stream: ClientStream, read_timeout: Duration) -> impl Future<Output = ()> + Send;
 }
 
@@ -74,7 +75,7 @@ pub(crate) async fn listen(
 ) {
     let limits = &service.connection_limits;
     let state = watch::Sender::new(ListenerState::Serving);
-    let rejections = Arc::new(Semaphore::new((limits.connections / 4).clamp(16, REJECTIONS_MAX)));
+    let rejections = Budget::new((limits.connections / 4).clamp(16, REJECTIONS_MAX));
     let listener = Arc::new(Listener { service: Arc::clone(&service), handler, rejections });
     tokio::select! {
         () = shutdown => {}
@@ -98,8 +99,8 @@ pub(crate) async fn listen(
 struct Listener<H> {
     service: Arc<Service>,
     handler: H,
-    /// A semaphore that limits how many connections over the connection limit get an error response at once.
-    rejections: Arc<Semaphore>,
+    /// The number of connections over the connection limit that are getting a response.
+    rejections: Budget,
 }
 
 impl<H: ConnectionHandler> Listener<H> {
@@ -112,8 +113,8 @@ impl<H: ConnectionHandler> Listener<H> {
     ) -> Infallible {
         let metrics = &self.service.metrics;
         loop {
-            let stream = match socket.accept().await {
-                Ok((stream, _)) => stream,
+            let (stream, address) = match socket.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) if is_connection_error(&error) => continue,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client's connection");
@@ -122,12 +123,13 @@ impl<H: ConnectionHandler> Listener<H> {
                     continue;
                 }
             };
-            if let Ok(permit) = Arc::clone(&self.service.connections).try_acquire_owned() {
+            let holder = Holder::new("", Some(address.ip()), ConnectionId::of(&stream));
+            if let Some(permit) = self.service.connections.claim(holder, 1) {
                 spawn(Box::pin(Arc::clone(self).serve(stream, state.subscribe(), permit)));
                 continue;
             }
             metrics.reject(Rejected::Connections);
-            if let Ok(permit) = Arc::clone(&self.rejections).try_acquire_owned() {
+            if let Some(permit) = self.rejections.claim(holder, 1) {
                 spawn(Box::pin(Arc::clone(self).reject(stream, permit)));
             }
         }
@@ -137,7 +139,7 @@ impl<H: ConnectionHandler> Listener<H> {
         self: Arc<Self>,
         stream: TcpStream,
         mut state: watch::Receiver<ListenerState>,
-        _permit: OwnedSemaphorePermit,
+        _permit: Claim,
     ) {
         let limits = &self.service.connection_limits;
         self.service.metrics.connections.inc();
@@ -151,18 +153,27 @@ impl<H: ConnectionHandler> Listener<H> {
         if let Some(first) = first
             && let Some(stream) = Box::pin(self.open(stream, first, limits.head_timeout)).await
         {
-            Box::pin(self.handler.serve(Connection { stream, state })).await;
+            let id = stream.info().id;
+            tokio::select! {
+                () = Box::pin(self.handler.serve(Connection { stream, state })) => {}
+                _ = self.service.open_connections.open(id) => {}
+            }
+            self.service.open_connections.close(id);
         }
         self.service.metrics.connections.dec();
     }
 
-    async fn reject(self: Arc<Self>, stream: TcpStream, _permit: OwnedSemaphorePermit) {
+    async fn reject(self: Arc<Self>, stream: TcpStream, _permit: Claim) {
         let (stream, read_timeout) = match peek_first_byte(&stream, REJECT_READ_TIMEOUT).await {
             Some(first) => (self.open(stream, first, CLOSE_TIMEOUT).await, REJECT_READ_TIMEOUT),
             None => (Some(ClientStream::Plain(Socket(stream))), Duration::ZERO),
         };
         if let Some(stream) = stream {
-            let _ = timeout(read_timeout + CLOSE_TIMEOUT, self.handler.reject(stream, read_timeout)).await;
+            let _ = timeout(
+                read_timeout + self.service.limits.request_timeout + CLOSE_TIMEOUT,
+                self.handler.reject(stream, read_timeout),
+            )
+            .await;
         }
     }
 

@@ -132,6 +132,7 @@ impl LockWaiter<'_> {
             LockStatus::Held => Some(Ok(())),
             // A missing lock queue entry counts as gone only once this node has applied the log entry that created it.
             LockStatus::Gone if view.applied_index() >= token => Some(Err(gone())),
+            _ if view.damage().is_some() => Some(Err(WriteError::Unknown { why: UNCONFIRMED }.into())),
             LockStatus::Waits | LockStatus::Gone => {
                 context.service.is_stopping().then_some(Err(WriteError::Unknown { why: if_stopping }.into()))
             }

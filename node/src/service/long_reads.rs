@@ -7,15 +7,18 @@ use super::connection::may_warn;
 use super::context::RequestContext;
 use super::error::Error;
 use super::state::Service;
+use crate::fair::{FairPermit, Holder};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum duration of a long read.
 const DURATION_MAX: Duration = Duration::from_secs(600);
+/// How long a client may leave a chunk unread while other connections wait to start a long read.
+const CONTENDED_STALL: Duration = Duration::from_secs(2);
 
 /// The error that ends the stream of a long read that was cancelled or has failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,21 +29,24 @@ pub(crate) struct IncompleteResponse;
 pub(crate) struct LongRead {
     service: Arc<Service>,
     deadline: Instant,
-    _permit: OwnedSemaphorePermit,
+    holder: Holder,
+    _permit: FairPermit,
 }
 
 impl RequestContext {
     /// Starts a long read. Fails if no permit is available by the request's deadline, or if unread responses exceed
     /// their memory budget.
     pub(crate) async fn start_long_read(&self) -> Result<LongRead, Error> {
-        let acquiring = Arc::clone(&self.service.long_reads).acquire_owned();
-        let Ok(Ok(permit)) = timeout_at(self.deadline().into(), acquiring).await else {
+        let holder = self.trace.holder();
+        let acquiring = self.service.long_reads.acquire(holder);
+        let Ok(permit) = timeout_at(self.deadline().into(), acquiring).await else {
             return Err(Error::ResponsesOverloaded);
         };
-        self.service.check_response_budget()?;
+        self.service.check_response_budget(holder)?;
         Ok(LongRead {
             service: Arc::clone(&self.service),
             deadline: Instant::now() + DURATION_MAX,
+            holder,
             _permit: permit,
         })
     }
@@ -55,7 +61,10 @@ impl LongRead {
         if Instant::now() >= self.deadline {
             return Err(Error::ReadsOverloaded);
         }
-        self.service.history_reads.read_by(self.deadline.into_std(), move || (pages.next(), pages)).await
+        self.service
+            .history_reads
+            .read_by(self.holder, self.deadline.into_std(), move || (pages.next(), pages))
+            .await
     }
 
     /// Streams `chunks` under backpressure. The stream ends with an error unless it has returned every chunk.
@@ -89,8 +98,14 @@ impl LongRead {
     {
         let stall = self.service.limits.response_stall;
         loop {
-            let Ok(reserved) = timeout(stall, sender.reserve()).await else {
-                return Err(format!("the client stopped reading for {stall:?}"));
+            let started = Instant::now();
+            let reserved = loop {
+                if let Ok(reserved) = timeout(CONTENDED_STALL.min(stall), sender.reserve()).await {
+                    break reserved;
+                }
+                if started.elapsed() >= stall || self.service.long_reads.is_contended() {
+                    return Err(format!("the client stopped reading for {:.0?}", started.elapsed()));
+                }
             };
             // A client may cancel its request at any time.
             let Ok(slot) = reserved else { return Ok(()) };
@@ -102,7 +117,7 @@ impl LongRead {
                 slot.send(None);
                 return Ok(());
             };
-            slot.send(Some(self.service.track_chunk(chunk.map_err(|error| error.to_string())?)));
+            slot.send(Some(self.service.track_chunk(self.holder, chunk.map_err(|error| error.to_string())?)));
             chunks = rest;
         }
     }

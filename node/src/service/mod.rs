@@ -6,8 +6,8 @@
 //! 2. `trace` starts the request's span and its clock.
 //! 3. `caller` authenticates the `credentials`, with `local_access` and `service_accounts`. `origin` rejects foreign web pages.
 //! 4. `context` authorizes and performs reads and writes. `locks`, `backup` and `key_hash` build on it.
-//! 5. `admission`, `reads`, `long_reads`, `response_budget`, `limits` and `value_size` bound the resources that requests
-//!    use.
+//! 5. `admission`, `reads`, `long_reads`, `response_budget`, `watch_backlog`, `limits` and `value_size` bound the
+//!    resources that requests use. `unread` takes memory back from clients that have stopped reading.
 //! 6. `state` holds the shared state, and records each finished request in the metrics, the `audit` log and the
 //!    slow-request log. `health` has the liveness and readiness checks, and `store_size` reports the use of storage.
 //!    `leader` detects a lasting loss of the leader.
@@ -38,7 +38,9 @@ mod service_accounts;
 mod state;
 mod store_size;
 mod trace;
+mod unread;
 mod value_size;
+mod watch_backlog;
 
 pub use limits::{ConnectionLimits, Limits};
 pub use listener::Spawn;
@@ -63,4 +65,5 @@ pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use state::BackupReport;
 pub(crate) use trace::{RequestSummary, RequestTrace, SERVER_TIMING};
+pub(crate) use unread::UnreadGuard;
 pub(crate) use value_size::{TXN_BYTES_MAX, TooLarge, unescaped_len};

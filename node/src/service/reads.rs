@@ -13,10 +13,10 @@ use super::error::Error;
 use crate::shell::BLOCKING_THREADS_MAX;
 use balsa_store::View;
 use balsa_store::command::Value;
-use std::sync::Arc;
+
+use crate::fair::{FairPermit, FairSemaphore, Holder};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinError;
 
 /// The measurement window over which the disk waits of reads are added up.
@@ -36,7 +36,8 @@ const OFFLOADED_READS_MAX: usize = 16;
 pub(super) const HISTORY_READS_MAX: usize = 8;
 /// Maximum number of concurrent history reads for watchers that are catching up.
 pub(super) const WATCHER_READS_MAX: usize = 4;
-/// Maximum number of concurrent long reads, each of which pins a view of the store.
+/// Maximum number of concurrent long reads of one client, each of which pins a view of the store. A quarter more is reserved
+/// for other clients.
 pub(super) const LONG_READS_MAX: usize = 8;
 /// Number of blocking pool threads reserved for the disk probe and two snapshot streams.
 const OTHER_BLOCKING_THREADS: usize = 3;
@@ -75,27 +76,29 @@ impl Reads {
         &self,
         view: &View,
         key: &str,
+        holder: Holder,
         deadline: Instant,
     ) -> Result<Option<Value>, Error> {
         let begun = self.epoch.elapsed();
         let found = if self.is_offloading(begun) {
             let (view, key) = (view.clone(), key.to_owned());
-            self.offloaded.read_by(deadline, move || view.get(key.as_bytes())).await?
+            self.offloaded.read_by(holder, deadline, move || view.get(key.as_bytes())).await?
         } else {
             self.timed(begun, || view.get(key.as_bytes()))
         };
-        found.map_err(|error| Error::Store(error.to_string()))
+        Ok(found?)
     }
 
     /// Reads a few keys. A read that is offloaded to the blocking pool waits for a thread until the deadline.
     pub(super) async fn small<T: Send + 'static>(
         &self,
+        holder: Holder,
         deadline: Instant,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let begun = self.epoch.elapsed();
         if self.is_offloading(begun) {
-            self.offloaded.read_by(deadline, read).await
+            self.offloaded.read_by(holder, deadline, read).await
         } else {
             Ok(self.timed(begun, read))
         }
@@ -139,31 +142,32 @@ impl Reads {
 }
 
 /// Limits concurrent reads on threads that may block.
-pub(super) struct Permits(Arc<Semaphore>);
+pub(super) struct Permits(FairSemaphore);
 
 /// A permit for one blocking read. It is held until the read ends, even if the request is cancelled.
 pub(super) struct Permit {
-    _permit: Result<OwnedSemaphorePermit, AcquireError>, // the semaphore is never closed, so this is always `Ok`
+    _permit: FairPermit,
 }
 
 impl Permits {
     /// Creates a limiter that allows `at_once` concurrent reads.
     pub(super) fn new(at_once: usize) -> Permits {
-        Permits(Arc::new(Semaphore::new(at_once)))
+        Permits(FairSemaphore::new(at_once, at_once))
     }
 
     /// Waits for a permit to run one blocking read.
-    pub(super) async fn permit(&self) -> Permit {
-        Permit { _permit: Arc::clone(&self.0).acquire_owned().await }
+    pub(super) async fn permit(&self, holder: Holder) -> Permit {
+        Permit { _permit: self.0.acquire(holder).await }
     }
 
     /// Runs a request's read on the blocking pool. Fails if no permit is available by the request's deadline.
     pub(super) async fn read_by<T: Send + 'static>(
         &self,
+        holder: Holder,
         deadline: Instant,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = tokio::time::timeout_at(deadline.into(), self.permit()).await;
+        let permit = tokio::time::timeout_at(deadline.into(), self.permit(holder)).await;
         let reading = permit.map_err(|_| Error::ReadsOverloaded)?.read(read);
         reading.await.map_err(|panicked| Error::Store(panicked.to_string()))
     }
@@ -190,6 +194,7 @@ fn micros(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::Arc;
     use tokio::time::timeout;
 
     /// Simulates consecutive reads that each wait `each` for the disk. Returns how many reads it takes until reads are
@@ -249,13 +254,15 @@ mod tests {
         let stalled = disk.lock().await;
         let at_once = Duration::ZERO;
         for _ in 0..HISTORY_READS_MAX {
-            let (permit, disk) = (past.permit().await, Arc::clone(&disk));
+            let (permit, disk) = (past.permit(Holder::default()).await, Arc::clone(&disk));
             let asked = timeout(at_once, permit.read(move || drop(disk.blocking_lock()))).await;
             assert!(asked.is_err(), "the read still waits for the disk after its caller has given up");
         }
-        assert!(timeout(at_once, past.permit()).await.is_err(), "all permits are taken");
+        assert!(timeout(at_once, past.permit(Holder::default())).await.is_err(), "all permits are taken");
         drop(stalled);
-        timeout(Duration::from_secs(20), past.permit()).await.expect("a permit, once a read has ended");
+        timeout(Duration::from_secs(20), past.permit(Holder::default()))
+            .await
+            .expect("a permit, once a read has ended");
     }
 
     #[test]

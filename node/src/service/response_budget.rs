@@ -1,9 +1,9 @@
 //! Limits the memory for large responses that clients have not read yet. Otherwise, many clients that do not read could fill
 //! the memory.
 
+use super::unread::{Unread, UnreadGuard};
+use crate::fair::{Budget, Claim, Holder};
 use bytes::Bytes;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The size from which a response counts against the memory budget. Smaller responses need no budget, because the
 /// number of connections is limited.
@@ -15,20 +15,15 @@ pub(crate) const LARGE_MULTIPLEXED_BYTES: usize = 4 << 10;
 /// The memory budget for large responses that clients have not read yet.
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
-    bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    bytes: Budget,
+    unread: Unread,
 }
 
 /// A response body that counts against the memory budget until it is dropped.
 struct Counted {
     body: Bytes,
-    bytes: Arc<AtomicUsize>,
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.bytes.fetch_sub(self.body.len(), Ordering::Relaxed);
-    }
+    _claim: Claim,
+    _unread: UnreadGuard,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -39,46 +34,82 @@ impl AsRef<[u8]> for Counted {
 
 impl ResponseBudget {
     /// Creates a budget of `bytes_max` bytes for unread responses.
-    pub(super) fn new(bytes_max: usize) -> ResponseBudget {
-        ResponseBudget { bytes: Arc::default(), bytes_max }
+    pub(super) fn new(bytes_max: usize, unread: Unread) -> ResponseBudget {
+        ResponseBudget { bytes: Budget::with_connection_shares(bytes_max), unread }
     }
 
-    /// Returns whether unread responses exceed the memory budget. Only responses to writes, and the chunks of long
-    /// reads, are admitted beyond it.
-    pub(super) fn is_overfull(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.bytes_max
+    /// Returns whether unread responses exceed the memory budget or the holder's share. Only responses to writes, and the
+    /// chunks of long reads, are admitted beyond it.
+    pub(super) fn is_overfull(&self, holder: Holder) -> bool {
+        self.claim(holder, 0).is_none()
     }
 
     /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory. Returns
     /// `None` if the body would exceed the budget, unless the request `has_written`: the outcome of a write is always
     /// reported.
-    pub(super) fn count(&self, body: Bytes, large: usize, has_written: bool) -> Option<Bytes> {
-        if body.len() < large {
+    pub(super) fn count(
+        &self,
+        holder: Holder,
+        body: Bytes,
+        large: usize,
+        has_written: bool,
+    ) -> Option<Bytes> {
+        let bytes = body.len();
+        if bytes < large {
             return Some(body);
         }
-        let before = self.bytes.fetch_add(body.len(), Ordering::Relaxed);
-        let is_too_much = before.saturating_add(body.len()) > self.bytes_max;
-        let counted = Counted { body, bytes: Arc::clone(&self.bytes) };
-        (!is_too_much || has_written).then(|| Bytes::from_owner(counted))
+        let claim =
+            self.claim(holder, bytes).or_else(|| has_written.then(|| self.bytes.overdraw(holder, bytes)))?;
+        Some(Bytes::from_owner(Counted {
+            body,
+            _claim: claim,
+            _unread: self.unread.add(holder.connection, bytes),
+        }))
+    }
+
+    /// Claims free memory, or else that of connections which have stopped reading.
+    fn claim(&self, holder: Holder, bytes: usize) -> Option<Claim> {
+        self.bytes.claim(holder, bytes).or_else(|| {
+            let missing = (self.bytes.used() + bytes).saturating_sub(self.bytes.limit());
+            (missing > 0 && self.unread.reclaim(holder.connection, missing))
+                .then(|| self.bytes.overdraw(holder, bytes))
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::unread::OpenConnections;
+    use std::time::Duration;
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    fn read(budget: &ResponseBudget, connection: u64, bytes: usize) -> Option<Bytes> {
+        budget.count(Holder::numbered(1, connection), vec![0; bytes].into(), 10, false)
+    }
 
     #[test]
-    fn unread_responses_use_the_budget_until_they_are_dropped() {
-        let body = Bytes::from(vec![7; LARGE_BYTES]);
-        let out = ResponseBudget::new(4 * body.len());
-        let mut held: Vec<Bytes> =
-            (0..4).map(|_| out.count(body.clone(), LARGE_BYTES, false).unwrap()).collect();
-        assert_eq!(out.count(body.clone(), LARGE_BYTES, false), None);
-        assert!(out.count(body.slice(..LARGE_BYTES - 1), LARGE_BYTES, false).is_some(), "a small one");
-        assert!(out.count(body.clone(), LARGE_BYTES, true).is_some(), "the outcome of a write");
-        held.pop();
-        assert_eq!(out.count(body.clone(), LARGE_BYTES, false).unwrap(), body);
-        drop(held);
-        assert_eq!(out.bytes.load(Ordering::Relaxed), 0);
+    fn only_small_responses_and_those_of_writes_exceed_the_budget() {
+        let budget = ResponseBudget::new(100, Unread::new(OpenConnections::default(), Duration::MAX));
+        let holder = Holder::numbered(1, 1);
+        let unread = [read(&budget, 1, 50).unwrap(), read(&budget, 1, 50).unwrap()];
+        assert!(read(&budget, 1, 10).is_none() && read(&budget, 1, 9).is_some());
+        let written = budget.count(holder, vec![0; 50].into(), 10, true).unwrap();
+        assert!(budget.is_overfull(holder));
+        drop((unread, written));
+        assert!(!budget.is_overfull(holder) && read(&budget, 1, 100).is_some());
+    }
+
+    #[test]
+    fn the_largest_overdue_connection_is_closed_when_another_needs_its_memory() {
+        let connections = OpenConnections::default();
+        let budget = ResponseBudget::new(100, Unread::new(connections.clone(), Duration::ZERO));
+        let mut signals = [1, 2].map(|number| connections.open(Holder::numbered(1, number).connection));
+        let mut closed = || signals.each_mut().map(|signal| signal.try_recv() == Err(TryRecvError::Closed));
+        let _unread = [read(&budget, 1, 20).unwrap(), read(&budget, 2, 60).unwrap()];
+        assert!(read(&budget, 3, 20).is_some());
+        assert_eq!(closed(), [false, false]);
+        assert!(read(&budget, 3, 30).is_some());
+        assert_eq!(closed(), [false, true]);
     }
 }

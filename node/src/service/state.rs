@@ -13,6 +13,8 @@ use super::reads::{HISTORY_READS_MAX, LONG_READS_MAX, Permits, Reads, WATCHER_RE
 use super::response_budget::ResponseBudget;
 use super::service_accounts::ServiceAccounts;
 use super::trace::{RequestSummary, RequestTrace, SlowLog};
+use super::unread::{OpenConnections, Unread};
+use crate::fair::{Budget, FairSemaphore, Holder};
 use crate::metrics::Metrics;
 use crate::pace::Pace;
 use crate::recent::Recent;
@@ -26,9 +28,9 @@ use balsa_wire::verdict::Place;
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
+use tokio::sync::Mutex;
 
 /// The settings of the web console.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,20 +47,23 @@ impl Default for Console {
     }
 }
 
-/// Maximum number of concurrent backups. Each needs a thread, and pins old files of the store.
+/// Maximum number of linearizable reads that wait for the engine. Together with its reserve, it is below the engine's own limit.
+const PENDING_READS_MAX: usize = 49_152;
+/// Maximum number of concurrent backups of one client. Each needs a thread, and pins old files of the store. One more is
+/// reserved for other clients.
 const BACKUPS_MAX: usize = 2;
 
 /// The concurrency and rate limits that all backups of a node share.
 #[derive(Debug)]
 pub(super) struct Backups {
-    pub(super) permits: Arc<Semaphore>,
+    pub(super) permits: FairSemaphore,
     pub(super) pace: Arc<Pace>,
 }
 
 impl Backups {
     fn new(bytes_per_second: u64) -> Backups {
         Backups {
-            permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            permits: FairSemaphore::new(BACKUPS_MAX + 1, BACKUPS_MAX),
             pace: Arc::new(Pace::new(bytes_per_second)),
         }
     }
@@ -152,16 +157,23 @@ pub struct Service {
     pub(crate) cluster_name: Option<String>,
     pub(crate) console: Console,
     pub(super) started: Instant,
-    /// A semaphore with one permit for each client connection, on any port.
-    pub(super) connections: Arc<Semaphore>,
+    /// The number of client connections on all ports.
+    pub(super) connections: Budget,
+    pub(super) open_connections: OpenConnections,
+    pub(super) pending_reads: Budget,
+    /// The highest revision that this node has returned for a write of the etcd API. A follower may not have applied it yet.
+    pub(crate) acknowledged_revision: AtomicU64,
+    /// Held during a change to a role, so that this node can check the change's precondition if the store cannot.
+    pub(crate) role_change: Mutex<()>,
     pub(super) admission: WriteAdmission,
     pub(super) reads: Reads,
     pub(super) history_reads: Permits,
     /// Permits for watchers' history reads. They are separate from `history_reads`, because thousands of watchers may
     /// be catching up, and requests must not queue behind them.
-    watcher_reads: Permits,
+    pub(super) watcher_reads: Permits,
+    pub(super) unread_events: Unread,
     /// A semaphore with one permit for each long read.
-    pub(super) long_reads: Arc<Semaphore>,
+    pub(super) long_reads: FairSemaphore,
     pub(super) backups: Backups,
     /// The state of scheduled backups, if they are enabled.
     pub(crate) scheduled_backups: ArcSwapOption<BackupReport>,
@@ -176,11 +188,14 @@ impl Service {
     /// Creates the service.
     pub fn new(parts: ServiceParts) -> Arc<Service> {
         let limits = &parts.limits;
+        let open_connections = OpenConnections::default();
+        let unread = || Unread::new(open_connections.clone(), limits.response_stall);
         Arc::new(Service {
             started: Instant::now(),
-            connections: Arc::new(Semaphore::new(
-                parts.connection_limits.connections.min(Semaphore::MAX_PERMITS),
-            )),
+            connections: Budget::new(parts.connection_limits.connections),
+            pending_reads: Budget::with_connection_shares(PENDING_READS_MAX),
+            acknowledged_revision: AtomicU64::new(0),
+            role_change: Mutex::default(),
             admission: WriteAdmission::new(
                 limits.writes_in_flight,
                 limits.write_bytes_in_flight,
@@ -190,10 +205,12 @@ impl Service {
             reads: Reads::default(),
             history_reads: Permits::new(HISTORY_READS_MAX),
             watcher_reads: Permits::new(WATCHER_READS_MAX),
-            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            long_reads: FairSemaphore::new(LONG_READS_MAX + LONG_READS_MAX / 4, LONG_READS_MAX),
             backups: Backups::new(limits.backup_bytes_per_second),
             scheduled_backups: ArcSwapOption::empty(),
-            responses: ResponseBudget::new(limits.response_bytes),
+            responses: ResponseBudget::new(limits.response_bytes, unread()),
+            unread_events: unread(),
+            open_connections,
             leader: LeaderMonitor::default(),
             audit: AuditLog::new(),
             slow_log: SlowLog::default(),
@@ -222,6 +239,11 @@ impl Service {
     /// Returns the store's latest published state.
     pub(crate) fn view(&self) -> View {
         self.reader.load().view()
+    }
+
+    /// Returns whether the store is damaged, in which case this node serves no reads.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.view().damage().is_some()
     }
 
     /// Returns the index of the last log entry that changed roles or tokens.
@@ -256,36 +278,28 @@ impl Service {
         self.require_cluster_key()
     }
 
-    /// Reads history for a watcher on the blocking pool. The wait for a permit has no deadline.
-    pub(crate) async fn read_for_watcher<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        let reading = self.watcher_reads.permit().await.read(read);
-        reading.await.map_err(|panicked| Error::Store(panicked.to_string()))
-    }
-
     /// Counts a response body of at least `large` bytes against the response budget until the client has read it. Fails if the
     /// budget is exhausted, unless the request `has_written`.
     pub(crate) fn track_response(
         &self,
+        holder: Holder,
         body: Bytes,
         large: usize,
         has_written: bool,
     ) -> Result<Bytes, Error> {
-        self.responses.count(body, large, has_written).ok_or(Error::ResponsesOverloaded)
+        self.responses.count(holder, body, large, has_written).ok_or(Error::ResponsesOverloaded)
     }
 
     /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a response that has
     /// begun can no longer be rejected.
-    pub(super) fn track_chunk(&self, chunk: Bytes) -> Bytes {
-        self.responses.count(chunk.clone(), 0, true).unwrap_or(chunk)
+    pub(super) fn track_chunk(&self, holder: Holder, chunk: Bytes) -> Bytes {
+        self.responses.count(holder, chunk.clone(), 0, true).unwrap_or(chunk)
     }
 
     /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write
     /// cannot be rejected, but new writes can.
-    pub(crate) fn check_response_budget(&self) -> Result<(), Error> {
-        if self.responses.is_overfull() { Err(Error::ResponsesOverloaded) } else { Ok(()) }
+    pub(crate) fn check_response_budget(&self, holder: Holder) -> Result<(), Error> {
+        if self.responses.is_overfull(holder) { Err(Error::ResponsesOverloaded) } else { Ok(()) }
     }
 
     /// Counts an error in `balsa_rejected_total`, if it is of a kind that is counted.

@@ -5,10 +5,11 @@
 
 use super::connection::ConnectionInfo;
 use super::error::ErrorReport;
+use crate::fair::Holder;
 use crate::metrics::WriteStage;
 use crate::shell::WriteProgress;
 use hyper::header::{HeaderName, HeaderValue};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tracing::Span;
 
@@ -58,6 +59,8 @@ impl Stage {
 
 /// The record of one request, shared by its handler and the middleware that finishes it.
 pub(crate) struct RequestTrace {
+    /// Set once the caller is authenticated.
+    holder: OnceLock<Holder>,
     pub(crate) connection: ConnectionInfo,
     /// When the request's headers had arrived.
     pub(crate) started: Instant,
@@ -86,9 +89,24 @@ pub(crate) struct RequestSummary<'a> {
 }
 
 impl RequestTrace {
+    /// Returns the holder to which the request's resources are charged.
+    pub(crate) fn holder(&self) -> Holder {
+        self.holder.get().copied().unwrap_or_else(|| self.connection.holder(""))
+    }
+
+    /// Charges the request's resources to `principal` from now on.
+    pub(super) fn set_principal(&self, principal: &str) {
+        self.holder.get_or_init(|| self.connection.holder(principal));
+    }
+
     /// Starts the clock of a request.
     pub(crate) fn start(connection: ConnectionInfo) -> Arc<RequestTrace> {
-        Arc::new(RequestTrace { connection, started: Instant::now(), notes: Mutex::default() })
+        Arc::new(RequestTrace {
+            holder: OnceLock::new(),
+            connection,
+            started: Instant::now(),
+            notes: Mutex::default(),
+        })
     }
 
     /// Creates the request's span. Its level is DEBUG, so that it costs nothing unless the log filter enables it.

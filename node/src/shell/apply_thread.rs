@@ -11,17 +11,18 @@ mod tests;
 use super::arrival::{BufferPermit, Live};
 use super::backups::WaitingBackups;
 use super::gauges;
+use super::peer_send::send_all;
 use super::queue::{Queue, QueueReceiver};
 use super::signal::Signal;
 use super::snapshot_streams::Streams;
 use crate::metrics::{Metrics, SnapshotEvent};
 use balsa_engine::apply_jobs::{ApplyJob, ApplyQueue, Outcome, Published, StoreWriter};
+use balsa_engine::message::PeerMessage;
 use balsa_engine::snapshot_frame::SnapshotFrame;
-use balsa_engine::{Committed, Event, message};
+use balsa_engine::{Committed, Event};
 use balsa_peer::PeerHub;
 use balsa_raft::NodeId;
 use balsa_store::{FlushJob, SnapshotSource};
-use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -156,15 +157,13 @@ impl Writer {
             let outcome = self.store.carry_out(job, |store, to| streams.begin(to, || store.begin_snapshot()));
             let mut outcome = outcome.map_err(|error| error.to_string())?;
             outcome.answers.drain(..).for_each(|(ticket, answer)| ticket.send(answer));
-            let mut by_peer: BTreeMap<NodeId, Vec<Bytes>> = BTreeMap::new();
+            let mut by_peer: BTreeMap<NodeId, Vec<PeerMessage>> = BTreeMap::new();
             for (to, reply) in outcome.messages.drain(..) {
-                by_peer.entry(to).or_default().push(message::encode(&reply));
+                by_peer.entry(to).or_default().push(reply);
             }
-            for (to, frames) in by_peer {
-                // If the reply to a forwarded request is lost, the forwarding peer fails the request when it times out
-                // or the connection breaks.
-                self.hub.send_requests(to, frames);
-            }
+            // If the reply to a forwarded request is lost, the forwarding peer fails the request when it times out or the connection
+            // breaks.
+            send_all(&self.hub, by_peer);
             self.publish(started, &mut outcome);
             if let Some(event) = outcome.event {
                 let _ = self.events.send(event); // sending to the engine fails only during shutdown
@@ -198,6 +197,10 @@ impl Writer {
             }
             None => {}
         }
+        if let Some(Event::StoreDamaged { .. }) = outcome.event {
+            // Wake watchers and lock waiters, so that they move to another node.
+            self.published.replaced();
+        }
         if let Some(job) = outcome.flush.take() {
             // Sending to the flush thread fails only during shutdown.
             let _ = self.flushes.send((job, (self.begin_flush)()));
@@ -210,6 +213,11 @@ impl Writer {
         let store = self.store.store();
         gauges::set_store(&self.metrics, &store.position(), &store.stats());
         gauges::set_digests(&self.metrics, self.store.stage().checkpoints());
+        let is_damaged = store.damage().is_some();
+        if !is_damaged && self.metrics.store_damaged.get() != 0 {
+            self.metrics.store_repairs.inc();
+        }
+        self.metrics.store_damaged.set(i64::from(is_damaged));
         self.metrics.snapshots_in.set(i64::from(self.store.is_receiving()));
     }
 }

@@ -4,9 +4,6 @@
 //! On a leader, this task never waits for the disk, so a slow disk cannot delay a heartbeat. The only blocking call is
 //! a follower's fast path to the log, which is used only while the disk is fast.
 
-#[cfg(test)]
-mod tests;
-
 use super::apply_thread::{ApplyLane, BeginFlush, Work, Writer};
 use super::arrival::{Arrival, BufferPermit, Live};
 use super::backups::WaitingBackups;
@@ -14,6 +11,7 @@ use super::event_loop::EventLoop;
 use super::flush_thread;
 use super::gauges;
 use super::log_thread::{self, LogLane};
+use super::peer_send::send_all;
 use super::snapshot_streams::{StreamContext, StreamSettings, Streams};
 use super::{Fatal, Signal, ms, spawn};
 use crate::metrics::{Metrics, WriteStage};
@@ -21,13 +19,12 @@ use arc_swap::ArcSwap;
 use balsa_engine::apply_jobs::{ApplyJob, RENEWAL_INTERVAL_MS, SWEEP_INTERVAL_MS, StoreWriter};
 use balsa_engine::boot::Booted;
 use balsa_engine::flush_stage::FlushStage;
-use balsa_engine::message::{self, PeerMessage};
+use balsa_engine::message::PeerMessage;
 use balsa_engine::snapshot_frame::{Answer, SnapshotFrame};
 use balsa_engine::status::Status;
 use balsa_engine::{Committed, Effect, Engine, EngineConfig, Event, LogJob, OfferDecision, Origin};
 use balsa_peer::PeerHub;
 use balsa_raft::{Index, NodeId};
-use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc as thread_mpsc};
@@ -62,6 +59,8 @@ pub struct Wiring {
     pub removed: mpsc::UnboundedSender<bool>,
     /// The channel for errors that must stop the node.
     pub fatal: Fatal,
+    /// Whether the cluster has just been bootstrapped.
+    pub is_new_cluster: bool,
     /// The length of a Raft tick.
     pub tick: Duration,
     /// The runtime for the tasks that send snapshots.
@@ -111,7 +110,14 @@ pub fn start(
     let mut threads = Vec::new();
 
     let Booted { raft, log, apply, clock, .. } = booted;
-    let engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints());
+    let mut engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints());
+    if wiring.is_new_cluster {
+        engine.start_at_highest_level();
+    }
+    let mut store = StoreWriter::new(apply);
+    if let Some(event) = store.report_damage() {
+        engine.handle(0, event);
+    }
 
     let flush_stage = FlushStage::new(log.store_full_flag());
     let writer = log_thread::Writer::new(log, wiring.metrics.clone());
@@ -119,7 +125,7 @@ pub fn start(
     let (log_events, log_fatal) = (events.clone(), fatal.clone());
     threads.push(spawn("balsa-log", fatal.clone(), move || persisting.run(&log_events, &log_fatal))?);
     let (apply_lane, apply_queue) = ApplyLane::new(Writer {
-        store: StoreWriter::new(apply),
+        store,
         flushes: flush_jobs,
         begin_flush: wiring.flushes.clone(),
         events: events.clone(),
@@ -343,6 +349,7 @@ impl Driver {
             Effect::Removed { returned } => {
                 let _ = self.wiring.removed.send(returned); // reporting this node's removal fails only during shutdown
             }
+            Effect::Flush => self.apply_lane.send(ApplyJob::FlushAll),
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),
             Effect::DropSnapshot { to } => self.streams.drop_one(to),
@@ -407,39 +414,10 @@ impl Driver {
     /// which decides whether to retry.
     fn send_outgoing(&mut self) {
         let now = self.now_ms();
-        let outgoing = std::mem::take(&mut self.outgoing);
-        let hub = &self.wiring.hub;
-        for event in
-            send(outgoing, |to, frames| hub.send(to, frames), |to, frames| hub.send_requests(to, frames))
-        {
+        for event in send_all(&self.wiring.hub, std::mem::take(&mut self.outgoing)) {
             self.engine.handle(now, event);
         }
     }
-}
-
-/// Queues each peer's protocol messages as one batch, and as many forwarded client requests as fit. Returns a `NotSent`
-/// event for each message that was not queued.
-fn send(
-    outgoing: BTreeMap<NodeId, Vec<PeerMessage>>,
-    queue: impl Fn(NodeId, Vec<Bytes>) -> bool,
-    queue_requests: impl Fn(NodeId, Vec<Bytes>) -> usize,
-) -> Vec<Event<Live>> {
-    let mut not_sent = Vec::new();
-    for (to, messages) in outgoing {
-        let (mut requests, messages): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(PeerMessage::is_request);
-        let encoded = |messages: &[PeerMessage]| messages.iter().map(message::encode).collect();
-        let mut lost = Vec::new();
-        if !messages.is_empty() && !queue(to, encoded(&messages)) {
-            lost = messages;
-        }
-        if !requests.is_empty() {
-            let taken = queue_requests(to, encoded(&requests));
-            lost.extend(requests.drain(taken..));
-        }
-        not_sent.extend(lost.into_iter().map(|message| Event::NotSent { to, message }));
-    }
-    not_sent
 }
 
 fn take_more(queue: &mut mpsc::UnboundedReceiver<Event<Live>>, into: &mut Vec<Event<Live>>) {

@@ -17,13 +17,16 @@ pub(super) fn run(
     mut stage: FlushStage,
     metrics: &Metrics,
 ) -> Result<(), String> {
-    while let Ok((job, mut flushed)) = jobs.recv() {
+    'jobs: while let Ok((job, mut flushed)) = jobs.recv() {
         stage.begin(job);
         let index = loop {
-            let durable = stage.run().map_err(|error| format!("a flush of the store failed: {error}"))?;
-            metrics.flush_waits.set(i64::from(durable.is_none()));
-            if let Some(index) = durable {
-                break index;
+            let durable = stage.run();
+            metrics.flush_waits.set(i64::from(matches!(durable, Ok(None))));
+            match durable {
+                Ok(Some(index)) => break index,
+                Ok(None) => {}
+                Err(error) if error.is_damage() => continue 'jobs,
+                Err(error) => return Err(format!("a flush of the store failed: {error}")),
             }
             match jobs.recv_timeout(Duration::from_millis(FLUSH_RETRY_MS)) {
                 Ok((job, next)) => {

@@ -101,6 +101,7 @@ mod tests {
             version: None,
             feature_level: Some(2),
             impairment: None,
+            is_damaged: false,
             is_low_on_disk: false,
             heard_ms_ago: None,
             free_bytes: None,

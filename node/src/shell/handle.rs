@@ -68,7 +68,8 @@ impl Handle {
         let sample = self.sampling.try_acquire();
         let (ticket, reply) = WriteTicket::new(Arc::clone(progress));
         let deadline_ms = self.engine_ms(deadline);
-        self.send(Arrival::Event(Event::Write { ticket, command, repeatable, deadline_ms }))?;
+        self.send(Arrival::Event(Event::Write { ticket, command, repeatable, deadline_ms }), deadline)
+            .await?;
         let Ok(reply) = reply.await else {
             return Err(WriteError::Unknown { why: "the node stopped while the write was under way" });
         };
@@ -81,21 +82,26 @@ impl Handle {
     /// Waits until a linearizable read that starts now can be served from this node's store (ReadIndex).
     pub async fn confirm_read(&self, deadline: Instant) -> Result<(), ReadError> {
         let (ticket, reply) = oneshot::channel();
-        self.send(Arrival::Event(Event::Read { ticket, deadline_ms: self.engine_ms(deadline) }))?;
+        self.send(Arrival::Event(Event::Read { ticket, deadline_ms: self.engine_ms(deadline) }), deadline)
+            .await?;
         reply.await.unwrap_or(Err(Unavailable::Stopping.into()))
     }
 
     /// Waits until everything applied so far is flushed, and returns an immutable snapshot of the store for a backup.
-    pub async fn begin_backup(&self) -> Result<SnapshotSource, ReadError> {
+    pub async fn begin_backup(&self, deadline: Instant) -> Result<SnapshotSource, ReadError> {
         let (ticket, reply) = oneshot::channel();
-        self.send(Arrival::Backup(ticket))?;
+        self.send(Arrival::Backup(ticket), deadline).await?;
         reply.await.map_err(|_| Unavailable::Stopping.into())
     }
 
     /// Requests a membership change or a leadership transfer, and waits for the result.
     pub async fn admin(&self, request: AdminRequest, deadline: Instant) -> Result<AdminReply, AdminError> {
         let (ticket, reply) = oneshot::channel();
-        self.send(Arrival::Event(Event::Admin { ticket, request, deadline_ms: self.engine_ms(deadline) }))?;
+        self.send(
+            Arrival::Event(Event::Admin { ticket, request, deadline_ms: self.engine_ms(deadline) }),
+            deadline,
+        )
+        .await?;
         reply
             .await
             .unwrap_or(Err(AdminError::Unknown { why: "the node stopped while the change was under way" }))
@@ -106,11 +112,18 @@ impl Handle {
         self.status.load_full()
     }
 
-    fn send(&self, request: Arrival) -> Result<(), Unavailable> {
-        self.requests.try_send(request).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded { what: "engine queue" },
-            mpsc::error::TrySendError::Closed(_) => Unavailable::Stopping,
-        })
+    /// Queues a request. A full queue serves the waiting requests in order, so that no kind of request can crowd out another.
+    /// Admission control bounds their number.
+    async fn send(&self, request: Arrival, deadline: Instant) -> Result<(), Unavailable> {
+        let request = match self.requests.try_send(request) {
+            Ok(()) => return Ok(()),
+            Err(error) => error.into_inner(),
+        };
+        // Boxed so that this rare path does not enlarge every request's future.
+        match Box::pin(tokio::time::timeout_at(deadline.into(), self.requests.send(request))).await {
+            Ok(sent) => sent.map_err(|_| Unavailable::Stopping),
+            Err(_) => Err(Unavailable::Overloaded { what: "engine queue" }),
+        }
     }
 
     /// Converts an instant to the engine's clock.

@@ -6,6 +6,7 @@
 //! cancels all watches, so that their clients resume on other nodes. It keeps following the store, so a watcher may
 //! ignore that cancellation (see [`Head::failures`]) and continue without a gap when the quorum returns.
 
+use crate::fair::{Budget, Claim, Holder};
 use crate::metrics::Metrics;
 use crate::shell::Handle;
 use crate::shell::Signal;
@@ -13,6 +14,7 @@ use arc_swap::ArcSwap;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::{HistoryError, Reader, View};
 use balsa_watch::cursor::{Cursor, Next};
+use balsa_watch::event::EventPool;
 use balsa_watch::feed::{Feed, FeedResult};
 use balsa_watch::filter::{Filter, Interest, Interests};
 use balsa_watch::ring::Ring;
@@ -35,6 +37,7 @@ const PACE_LEAST: Duration = Duration::from_millis(1);
 
 /// The reason given to watchers when the watch hub is closed.
 pub const STOPPING: &str = "the node is stopping";
+const DAMAGED: &str = "this node's store is damaged";
 
 /// The configuration of the watch hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +82,8 @@ struct Shared {
     interests: Interests,
     head: watch::Sender<Head>,
     watchers: AtomicUsize,
+    budget: Budget,
+    events: EventPool,
     /// Notified when a watcher registers.
     attend: Notify,
     /// Notified whenever the ring buffer of changes has caught up with the store.
@@ -105,13 +110,16 @@ pub enum RegisterError {
 impl Hub {
     /// Creates a watch hub without watchers, which reads the store's changes through `reader`.
     pub fn new(config: HubConfig, reader: Arc<ArcSwap<Reader>>, metrics: Arc<Metrics>) -> Hub {
+        let interests = Interests::default();
         Hub(Arc::new(Shared {
+            budget: Budget::new(config.watchers_max),
+            events: interests.events(),
             config,
             reader,
             metrics,
             published: Arc::default(),
             ring: Ring::default(),
-            interests: Interests::default(),
+            interests,
             head: watch::Sender::new(Head::default()),
             watchers: AtomicUsize::new(0),
             attend: Notify::new(),
@@ -151,19 +159,22 @@ impl Hub {
         Arc::clone(&self.0.followed).notified_owned()
     }
 
+    /// Returns the memory of the events that the ring buffer and the watchers hold.
+    pub fn event_bytes(&self) -> usize {
+        self.0.events.bytes()
+    }
+
     /// Registers a watcher.
-    pub fn register(&self, filter: Filter) -> Result<Registration, RegisterError> {
+    pub(crate) fn register(&self, holder: Holder, filter: Filter) -> Result<Registration, RegisterError> {
         let shared = Arc::clone(&self.0);
         let watchers_max = shared.config.watchers_max;
-        if shared.watchers.fetch_add(1, Ordering::SeqCst) >= watchers_max {
-            shared.watchers.fetch_sub(1, Ordering::SeqCst);
-            return Err(RegisterError::Full { watchers_max });
-        }
+        let claim = shared.budget.claim(holder, 1).ok_or(RegisterError::Full { watchers_max })?;
+        shared.watchers.fetch_add(1, Ordering::SeqCst);
         shared.metrics.watchers.inc();
         let interest = shared.interests.add(&filter);
         let mut head = shared.head.subscribe();
         let endings = head.borrow_and_update().endings;
-        let registration = Registration { shared, filter, interest, head, endings };
+        let registration = Registration { shared, filter, interest, head, endings, _claim: claim };
         // Read the watch hub's cancellation count (`endings`) before checking whether the hub is closed. If the hub
         // closes after this check, its final cancellation still reaches this watcher.
         if *registration.shared.is_closed.borrow() {
@@ -187,6 +198,7 @@ impl Hub {
 
 /// A watcher's registration with the watch hub. Dropping it unregisters the watcher.
 pub struct Registration {
+    _claim: Claim,
     shared: Arc<Shared>,
     filter: Filter,
     interest: Interest,
@@ -290,12 +302,19 @@ impl Shared {
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut proof: Option<Proof> = None;
+        let mut was_damaged = false;
         let mut due = tokio::time::Instant::now();
         while self.watchers.load(Ordering::SeqCst) > 0 {
             let mut published = pin!(listener.next());
             published.as_mut().enable();
             let is_due = due <= tokio::time::Instant::now();
             if is_due {
+                // A damaged store gets no new changes, so its watchers must move to another node.
+                let is_damaged = self.view().damage().is_some();
+                if is_damaged && !was_damaged {
+                    self.end_all(DAMAGED);
+                }
+                was_damaged = is_damaged;
                 let woken = self.follow(feed)?;
                 due = tokio::time::Instant::now() + pace(woken);
             }
@@ -393,6 +412,7 @@ impl Shared {
                 Ok(())
             }
             Err(ReadError::Unavailable(Unavailable::Stopping)) => Err(STOPPING),
+            Err(ReadError::Unavailable(Unavailable::Damaged)) => Err(DAMAGED),
             Err(ReadError::Unavailable(Unavailable::Removed { .. })) => {
                 Err("this node was removed from the cluster")
             }
@@ -448,7 +468,9 @@ mod tests {
 
         fn watch(&self, key: &'static str) -> Registration {
             let keys = Keys::One(Bytes::from_static(key.as_bytes()));
-            self.hub.register(Filter { keys, puts: true, deletes: true, prev: false }).unwrap()
+            self.hub
+                .register(Holder::default(), Filter { keys, puts: true, deletes: true, prev: false })
+                .unwrap()
         }
 
         fn apply(&mut self, operation: Operation) {
@@ -517,7 +539,7 @@ mod tests {
         rig.put("a", &Bytes::from("1"));
         let keys = Keys::One(Bytes::from("a"));
         let filter = Filter { keys, puts: true, deletes: true, prev: true };
-        let mut watcher = rig.hub.register(filter).unwrap();
+        let mut watcher = rig.hub.register(Holder::default(), filter).unwrap();
         let mut cursor = watcher.cursor(1);
         rig.apply(Operation::Put(Put { key: "a".into(), value: "2".into(), ..Put::default() }));
         rig.apply(Operation::Compact(Compact::at(2)));

@@ -30,6 +30,7 @@ pub fn unavailable_code(reason: &Unavailable) -> Code {
     match reason {
         Unavailable::NoLeader => Code::NoLeader,
         Unavailable::Overloaded { .. } => Code::Overloaded,
+        Unavailable::Damaged => Code::NotReady,
         Unavailable::Stopping => Code::Stopping,
         Unavailable::Removed { .. } => Code::Removed,
     }

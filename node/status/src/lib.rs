@@ -83,16 +83,20 @@ pub fn membership(voter: bool) -> MembershipKind {
     if voter { MembershipKind::Voter } else { MembershipKind::Learner }
 }
 
-/// Lists the faults of responsive members.
+/// Lists the faults of responsive members. A damaged store is listed after any other fault of its member.
 pub fn diagnostics(status: &Status) -> Diagnostics {
-    let fault = |member: &MemberStatus| {
-        Some(MemberFault { id: member.id.to_string(), fault: fault_of(member.impairment?) })
-    };
-    Diagnostics { faults: status.members.iter().filter_map(fault).collect(), store_bytes: status.store_bytes }
+    let mut faults = Vec::new();
+    for member in &status.members {
+        let other = member.impairment.map(fault_of).filter(|fault| *fault != Fault::StoreDamaged);
+        let all = other.into_iter().chain(member.is_damaged.then_some(Fault::StoreDamaged));
+        faults.extend(all.map(|fault| MemberFault { id: member.id.to_string(), fault }));
+    }
+    Diagnostics { faults, store_bytes: status.store_bytes }
 }
 
 fn fault_of(impairment: Impairment) -> Fault {
     match impairment {
+        Impairment::StoreDamaged => Fault::StoreDamaged,
         Impairment::DiskFull => Fault::DiskFull,
         Impairment::DiskStalled => Fault::DiskStalled,
         Impairment::Behind => Fault::Behind,
@@ -193,7 +197,8 @@ fn faults(status: &Status) -> Vec<(Topic, String)> {
     let voters = status.members.iter().filter(|member| member.voter);
     let (all, needed) = (voters.clone().count(), voters.clone().count() / 2 + 1);
     let acknowledges = |member: &&MemberStatus| {
-        member.active != Some(false) || member.impairment == Some(Impairment::Partitioned)
+        member.active != Some(false)
+            || matches!(member.impairment, Some(Impairment::Partitioned | Impairment::StoreDamaged))
     };
     let acknowledging = voters.filter(acknowledges).count();
     if status.leader.is_none() {

@@ -31,6 +31,7 @@ fn status(members: &str) -> Status {
             match_index: None,
             active,
             impairment,
+            is_damaged: false,
             version: None,
             feature_level: None,
             is_low_on_disk: false,
@@ -194,4 +195,12 @@ fn only_a_write_that_may_still_commit_has_an_unknown_outcome() {
     ] {
         assert_eq!(error::classify_write(&failure), expected);
     }
+}
+
+#[test]
+fn another_fault_does_not_hide_a_damaged_store() {
+    let mut status = status("full");
+    status.members[0].is_damaged = true;
+    let faults: Vec<Fault> = diagnostics(&status).faults.iter().map(|found| found.fault).collect();
+    assert_eq!(faults, [Fault::DiskFull, Fault::StoreDamaged]);
 }

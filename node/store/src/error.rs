@@ -12,8 +12,26 @@ pub struct RowStoreError {
     pub call: &'static str,
     /// The row store's error message.
     pub message: String,
-    /// Whether the row store call failed because the disk is full. If so, nothing has changed.
-    pub no_room: bool,
+    /// The cause of the failure.
+    pub kind: FailureKind,
+}
+
+/// The causes of a [`RowStoreError`] that callers handle differently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The disk is full. Nothing has changed.
+    NoSpace,
+    /// A stored file is corrupt, missing or unreadable. Installing a snapshot repairs the store.
+    Damage,
+    /// Any other cause.
+    Other,
+}
+
+impl RowStoreError {
+    /// Returns whether the call failed because the disk is full.
+    pub fn is_disk_full(&self) -> bool {
+        self.kind == FailureKind::NoSpace
+    }
 }
 
 /// An error from reading, writing or replacing the store's state.
@@ -63,7 +81,13 @@ pub enum StoreError {
 impl StoreError {
     /// Returns whether the disk is full. This is not fatal: nothing has changed, and the call can be retried later.
     pub fn is_disk_full(&self) -> bool {
-        matches!(self, StoreError::Engine(RowStoreError { no_room: true, .. }))
+        matches!(self, StoreError::Engine(RowStoreError { kind: FailureKind::NoSpace, .. }))
+    }
+
+    /// Returns whether a stored file is damaged. This is not fatal: [`Store::damage`](crate::Store::damage) reports the
+    /// file until a snapshot is installed.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, StoreError::Engine(RowStoreError { kind: FailureKind::Damage, .. }))
     }
 
     /// Reports a row that cannot be decoded, or a required row that is missing.
@@ -72,7 +96,8 @@ impl StoreError {
     }
 }
 
-/// An error from applying an entry. It is always fatal, because a node cannot skip an entry that other nodes apply.
+/// An error from applying an entry. A node cannot skip an entry that other nodes apply, so the error is fatal unless a
+/// snapshot can repair its cause ([`StoreError::is_damage`]).
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The entry is not a command that this build can decode.

@@ -1,13 +1,16 @@
 //! Feature levels. The feature level is the version of the replicated state machine. A cluster raises it only when all
 //! members support the new level, which makes rolling upgrades safe.
 
-/// The feature level that every build supports. A cluster starts at this level.
+/// The feature level that every build supports. An empty store has this level.
 pub const FIRST_LEVEL: u32 = 1;
 
 /// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
-/// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`].
-pub const FEATURE_LEVEL: u32 = 4;
+/// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`]. 5: [`ROLE_CONDITIONS_LEVEL`].
+pub const FEATURE_LEVEL: u32 = 5;
 
 /// The feature level from which the store authorizes a command's indirect effects through leases, locks and sessions,
 /// such as the deletion of a revoked lease's keys.
 pub const EFFECTS_LEVEL: u32 = 4;
+
+/// The feature level from which the store checks the precondition of a role change.
+pub const ROLE_CONDITIONS_LEVEL: u32 = 5;

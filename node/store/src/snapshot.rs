@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::Token;
-use crate::error::{RowStoreError, StoreError};
+use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::format::durable::Durable;
 use crate::format::rows::{self, META_KEY, TABLE_TOKENS};
 use crate::position::Position;
@@ -348,7 +348,7 @@ impl Replacement for Discarded {
 
     fn finish(self: Box<Self>) -> Result<(), RowStoreError> {
         let message = "it was received only to be checked".to_owned();
-        Err(RowStoreError { call: "put a snapshot in place", message, no_room: false })
+        Err(RowStoreError { call: "put a snapshot in place", message, kind: FailureKind::Other })
     }
 }
 

@@ -260,6 +260,20 @@ async fn large_reads_are_rejected_while_earlier_responses_are_unread() {
     assert_eq!(put.status, 200, "the outcome of a write is always told");
 }
 
+#[tokio::test]
+async fn unread_responses_give_way_to_the_read_of_another_connection() {
+    let limits =
+        Limits { response_bytes: 4 << 20, response_stall: std::time::Duration::ZERO, ..Limits::default() };
+    let server = start_with(Setup { limits, ..Setup::default() }).await;
+    server.put("/a", &format!("\"{}\"", "x".repeat(900_000))).await;
+    let (mut sender, mut unread) = (connect(&server).await, Vec::new());
+    for _ in 0..20 {
+        let body = Full::new(framed(&KeyValue { key: "a".into(), revision: 0 }));
+        unread.push(sender.send_request(call("KV/Range", body)).await.unwrap());
+    }
+    assert_eq!(server.get("/a").await.status, 200);
+}
+
 /// A protobuf request for a put that returns the key's previous value.
 #[derive(Clone, PartialEq, Message)]
 struct Swap {

@@ -151,3 +151,15 @@ async fn a_session_deduplicates_retries_until_it_expires() {
     }
     assert_eq!(server.get("/a").await.json::<Item>().version, 2);
 }
+
+#[tokio::test]
+async fn a_full_reply_table_does_not_block_a_release() {
+    let mut setup = Setup::default();
+    setup.store.reply_limit = 1;
+    let server = start_with(setup).await;
+    let lock: LockAnswer =
+        server.send("POST", "/v1/locks/a", &["idempotency-key: 1"], r#"{"ttl":"1h"}"#).await.json();
+    let released =
+        server.send("DELETE", &format!("/v1/leases/{}", lock.lease), &["idempotency-key: 2"], "").await;
+    assert_eq!(released.status, 200, "{}", released.text());
+}

@@ -118,6 +118,7 @@ pub(crate) fn status() -> Status {
         active,
         version: None,
         impairment: None,
+        is_damaged: false,
         is_low_on_disk: false,
         heard_ms_ago: None,
         free_bytes: None,

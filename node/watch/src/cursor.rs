@@ -3,10 +3,10 @@
 //! A cursor reads from the ring buffer of recent changes if it can. Otherwise it returns [`Next::Behind`], and its
 //! owner calls [`Cursor::read_history`] on a thread that may block on the disk.
 
-use crate::event::{Event, EventKind};
+use crate::event::{Event, EventKind, EventPool};
 use crate::filter::{Filter, Interest, LargePages, LastChange};
 use crate::ring::{Item, Ring};
-use balsa_store::{Before, Change, Changed, HistoryError, Scan, Values, View};
+use balsa_store::{Change, Changed, HistoryError, Scan, Values, View};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -43,12 +43,13 @@ pub struct Cursor {
     /// `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
+    pool: EventPool,
     large_pages: LargePages,
     /// The permit for a large page, held until the page has been delivered.
     large_page: Option<OwnedSemaphorePermit>,
     /// The changes read from history that come after the undelivered events in `page`, and whose previous values have
     /// not been looked up yet.
-    unfinished: VecDeque<(Event, Option<Before>)>,
+    unfinished: VecDeque<Arc<Event>>,
     /// If the cursor is in the middle of a revision that deleted all keys: that revision, and the last key returned.
     clearing: Option<(u64, Option<Bytes>)>,
 }
@@ -88,6 +89,7 @@ impl Cursor {
             page: VecDeque::new(),
             page_through: after,
             large_pages: interest.large_pages.clone(),
+            pool: interest.events.clone(),
             large_page: None,
             unfinished: VecDeque::new(),
             clearing: None,
@@ -102,6 +104,11 @@ impl Cursor {
     /// Returns the watcher's filter.
     pub fn filter(&self) -> &Filter {
         &self.filter
+    }
+
+    /// Returns all events that the cursor keeps in memory.
+    pub fn backlog(&self) -> impl Iterator<Item = &Arc<Event>> {
+        self.page.iter().flat_map(|revision| &revision.events).chain(&self.unfinished)
     }
 
     /// Returns the events that have been read from history but not delivered yet.
@@ -226,9 +233,9 @@ impl Cursor {
                 Changed::Clear => continue,
             };
             let mut event = Event::new(revision, key, what, None);
-            event.nth = nth;
+            (event.nth, event.before) = (nth, before);
             if self.wants(&event) {
-                self.unfinished.push_back((event, before));
+                self.unfinished.push_back(self.pool.share(event));
             }
         }
         Ok(())
@@ -239,14 +246,17 @@ impl Cursor {
     fn finish_events(&mut self, view: &View) -> Result<(), HistoryError> {
         let mut bytes = 0;
         while bytes < self.page_bytes() {
-            let Some((mut event, before)) = self.unfinished.pop_front() else { break };
+            let Some(mut event) = self.unfinished.pop_front() else { break };
             let revision = event.revision;
             if self.filter.prev {
-                event.prev = Some(view.value_before(&event.key, revision, before)?);
+                let prev = view.value_before(&event.key, revision, event.before)?;
+                let mut with_prev = Event::new(revision, event.key.clone(), event.what.clone(), Some(prev));
+                with_prev.nth = event.nth;
+                event = self.pool.share(with_prev);
                 bytes += event.bytes();
             }
-            let is_last = self.unfinished.front().is_none_or(|(next, _)| next.revision != revision);
-            let event = Arc::new(event);
+            let is_last = self.unfinished.front().is_none_or(|next| next.revision != revision);
+
             match self.page.back_mut() {
                 Some(last) if last.revision == revision => {
                     last.events.push(event);
@@ -277,7 +287,7 @@ impl Cursor {
         }
         let with_prev = self.filter.prev;
         let events = existing.items.into_iter().map(|(key, value)| {
-            Arc::new(Event::new(revision, key, EventKind::Delete, with_prev.then_some(Some(value))))
+            self.pool.share(Event::new(revision, key, EventKind::Delete, with_prev.then_some(Some(value))))
         });
         let events: Vec<Arc<Event>> = events.collect();
         self.page_through = if is_last { revision } else { revision - 1 };
@@ -292,6 +302,7 @@ impl Cursor {
         if self.page.is_empty() && self.unfinished.is_empty() {
             self.after = self.after.max(self.page_through);
             self.large_page = None;
+            (self.page, self.unfinished) = Default::default(); // Frees their capacity.
         }
     }
 }

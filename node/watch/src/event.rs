@@ -1,8 +1,16 @@
 //! Watch events.
 
+mod pool;
+
+pub use pool::EventPool;
+
+use balsa_store::Before;
 use balsa_store::command::Value;
 use bytes::Bytes;
 use std::sync::OnceLock;
+
+/// A smaller value from the store may be a slice of a much larger buffer, such as a chunk of the overlay's arena.
+const OWN_BUFFER_BYTES: usize = 8 << 10;
 
 /// A change of a key.
 #[derive(Debug)]
@@ -20,6 +28,9 @@ pub struct Event {
     pub nth: u32,
     /// The event's cached serialised forms, without and with the previous value.
     written: [OnceLock<Bytes>; 2],
+    /// The key's previous change, if known.
+    pub(crate) before: Option<Before>,
+    pooled: Option<pool::Pooled>,
 }
 
 /// The kind of a change.
@@ -32,9 +43,14 @@ pub enum EventKind {
 }
 
 impl Event {
-    /// Creates an event.
+    /// Creates an event. The key and small values are copied, so that [`Event::bytes`] covers all memory that the event keeps alive.
     pub fn new(revision: u64, key: Bytes, what: EventKind, prev: Option<Option<Value>>) -> Event {
-        Event { revision, key, what, prev, nth: 0, written: Default::default() }
+        let what = match what {
+            EventKind::Put(value) => EventKind::Put(detach(value)),
+            EventKind::Delete => EventKind::Delete,
+        };
+        let (key, prev) = (Bytes::copy_from_slice(&key), prev.map(|prev| prev.map(detach)));
+        Event { revision, key, what, prev, nth: 0, written: Default::default(), before: None, pooled: None }
     }
 
     /// Returns the serialised event, with or without the previous value. The result is cached, so only the first caller
@@ -52,5 +68,13 @@ impl Event {
         };
         let prev = self.prev.as_ref().and_then(Option::as_ref).map_or(0, of);
         256 + 3 * (self.key.len() + value + prev)
+    }
+}
+
+fn detach(value: Value) -> Value {
+    if value.value.len() < OWN_BUFFER_BYTES {
+        Value { value: Bytes::copy_from_slice(&value.value), ..value }
+    } else {
+        value
     }
 }

@@ -96,6 +96,7 @@ impl Feed {
         };
         let after = self.through;
         self.through = changes.through;
+        let pool = interests.events();
         let mut bytes = 0;
         let mut items: Vec<Item> = Vec::with_capacity(changes.items.len());
         for Change { revision, what, nth, .. } in changes.items {
@@ -126,7 +127,7 @@ impl Feed {
             let mut event = Event::new(revision, key, what, prev);
             event.nth = nth;
             bytes += event.bytes();
-            items.push(Item::Event(Arc::new(event)));
+            items.push(Item::Event(pool.add(event)));
             let first = items.partition_point(|item| item.revision() < revision);
             if bytes > BATCH_MEMORY_MAX && items.len() - first > 1 {
                 bytes -= items.drain(first..).map(|item| item.bytes()).sum::<usize>();

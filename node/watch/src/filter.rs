@@ -1,5 +1,6 @@
 //! Watch filters, and the registry of all watchers' filters.
 
+use crate::event::EventPool;
 use crate::ring::{Batch, Item};
 use balsa_store::access::end_of_prefix;
 use bytes::Bytes;
@@ -92,6 +93,7 @@ struct Table {
     /// The markers of the groups that were created since the feed last began a batch.
     unset: Vec<LastChange>,
     large_pages: LargePages,
+    events: EventPool,
 }
 
 /// The permits for large pages of history, which all watchers share.
@@ -157,6 +159,7 @@ pub struct Interest {
     /// An upper bound on the revision of the last change to the watched keys.
     pub(crate) last_change: LastChange,
     pub(crate) large_pages: LargePages,
+    pub(crate) events: EventPool,
 }
 
 /// Whether any watcher wants a change, and in what form.
@@ -171,6 +174,11 @@ pub enum Wanted {
 }
 
 impl Interests {
+    /// Returns the pool of the watchers' events.
+    pub fn events(&self) -> EventPool {
+        self.lock().events.clone()
+    }
+
     /// Adds a watcher.
     pub fn add(&self, filter: &Filter) -> Interest {
         let mut table = self.lock();
@@ -201,6 +209,7 @@ impl Interests {
             news,
             last_change: group.last_change.clone(),
             large_pages: table.large_pages.clone(),
+            events: table.events.clone(),
         }
     }
 

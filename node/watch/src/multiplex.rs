@@ -22,7 +22,8 @@ const TURN_BYTES: usize = 768 << 10;
 /// The size limit of one revision's events on a watch stream, as measured by [`Event::bytes`]: about 16 MiB of keys and
 /// values.
 const REVISION_BYTES_MAX: usize = 48 << 20;
-/// The maximum number of pages that one call of [`Multiplex::read_history`] reads.
+/// The maximum number of pages that one call of [`Multiplex::read_history`] reads. It reads more to complete a revision, so that
+/// only the running calls hold incomplete ones.
 const PAGES_AT_ONCE: usize = 64;
 
 /// The watches of a stream, by their IDs.
@@ -43,6 +44,8 @@ pub struct Multiplex {
     awaited: Option<u64>,
     /// Whether this round visits all watches, to determine if a progress notification for the whole stream can be sent.
     is_progress_round: bool,
+    /// Whether the client has a watch that is no longer served.
+    has_abandoned: bool,
 }
 
 #[derive(Debug)]
@@ -70,7 +73,7 @@ pub enum Step {
     Events(i64, Vec<Arc<Event>>),
     /// Notify the client that one watch, or all watches if `None`, have sent all events up to this revision.
     Progress(Option<i64>, u64),
-    /// The watch is behind the ring buffer: call [`Multiplex::read_history`] for it, or remove it.
+    /// The watch is behind the ring buffer: call [`Multiplex::read_history`] for it, or abandon it.
     ReadHistory(i64),
     /// The watch has been removed, because its history cannot be read.
     Unreadable(i64, HistoryError),
@@ -87,7 +90,14 @@ impl Multiplex {
         self.wake(id);
     }
 
-    /// Removes a watch, even while it is being served.
+    /// Stops serving a watch without telling its client. The client would apply a progress notification for the whole stream
+    /// to this watch too, so none is sent from now on.
+    pub fn abandon(&mut self, id: i64) {
+        self.remove(id);
+        self.has_abandoned = true;
+    }
+
+    /// Removes a watch, even while it is being served. The client must be told before it is sent anything else.
     pub fn remove(&mut self, id: i64) {
         if self.round.last() == Some(&id) {
             self.round.pop();
@@ -156,7 +166,7 @@ impl Multiplex {
                 return Some(step);
             }
         }
-        if !std::mem::take(&mut self.is_progress_round) {
+        if !std::mem::take(&mut self.is_progress_round) || self.has_abandoned {
             return None;
         }
         let through = self.head.1;
@@ -181,7 +191,7 @@ impl Multiplex {
         while let Some(step) = next {
             match step {
                 // The watch's turn is unfinished, so `next` requests this page again.
-                Step::ReadHistory(_) if pages == PAGES_AT_ONCE => {
+                Step::ReadHistory(_) if pages >= PAGES_AT_ONCE && !self.turn.is_within_revision => {
                     self.turn.has_read_history = false;
                     break;
                 }

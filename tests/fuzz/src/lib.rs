@@ -5,6 +5,7 @@
 //! and it must be able to re-encode any input that it accepts. Checksums are recomputed after mutation, because they
 //! would otherwise reject nearly every input.
 
+mod authority;
 mod credentials;
 mod etcd_snapshot;
 pub mod http;

@@ -1,6 +1,6 @@
 //! The fuzz targets: one for each parser of untrusted bytes.
 
-use super::{Target, credentials, etcd_snapshot, http, mutate};
+use super::{Target, authority, credentials, etcd_snapshot, http, mutate};
 use crate::random::Random;
 use balsa_engine::health::SelfReport;
 use balsa_engine::message::{self, BUILD, ForwardResult, MemberProgress, PeerMessage};
@@ -36,6 +36,12 @@ pub fn all() -> Vec<Target> {
             about: "a peer's byte stream, in pieces",
             bytes_max: 4 << 20,
             feed: frames(),
+        },
+        Target {
+            name: "authority",
+            about: "HTTP/2 frames on the etcd port, before the server reads them",
+            bytes_max: 8 << 20,
+            feed: authority::feed(),
         },
         Target {
             name: "snapshot-frames",

@@ -249,7 +249,7 @@ impl Client {
         let role = Role { allow, members: members.collect() };
         let name = *self.random.pick(&["anonymous", "one", "two"]);
         let role = (name != "anonymous" && self.random.chance(900)).then_some(role);
-        Operation::PutRole(PutRole { name: name.to_owned(), role })
+        Operation::PutRole(PutRole { name: name.to_owned(), role, if_access: None })
     }
 
     /// Returns an operation that changes several keys, or that involves an expiry.

@@ -55,10 +55,12 @@ pub enum Fault {
     RemoveLeader,
     /// A node loses its disk, and a new node takes its member slot.
     Wipe(Slot),
+    /// A table of a node's store becomes unreadable. The scrub finds that after the given time, unless something else does first.
+    DamageStore(Slot, Micros),
 }
 
 /// The names of the kinds of faults in the coverage table, in the order of [`Fault`].
-pub const KINDS: [&str; 24] = [
+pub const KINDS: [&str; 25] = [
     "kill",
     "power_loss",
     "power_loss_of_all",
@@ -83,6 +85,7 @@ pub const KINDS: [&str; 24] = [
     "scale_in",
     "remove_leader",
     "wipe",
+    "damage_store",
 ];
 
 impl Fault {
@@ -113,6 +116,7 @@ impl Fault {
             Fault::ScaleIn(_) => 21,
             Fault::RemoveLeader => 22,
             Fault::Wipe(_) => 23,
+            Fault::DamageStore(..) => 24,
         }
     }
 }
@@ -183,7 +187,8 @@ impl FaultGenerator {
             20 => Fault::ScaleOut,
             21 => Fault::ScaleIn(slot),
             22 => Fault::RemoveLeader,
-            _ => Fault::Wipe(slot),
+            23 => Fault::Wipe(slot),
+            _ => Fault::DamageStore(slot, time),
         }
     }
 

@@ -6,7 +6,7 @@ use std::fmt;
 
 /// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is counted where
 /// it occurs.
-pub const SITUATIONS: [&str; 63] = [
+pub const SITUATIONS: [&str; 68] = [
     "election won",
     "election won while joint",
     "joint phase",
@@ -48,6 +48,11 @@ pub const SITUATIONS: [&str; 63] = [
     "all down just after an answer",
     "stopped for a failed call",
     "refused to start on a rotten disk",
+    "store found damaged",
+    "leader found damaged",
+    "flush met damage",
+    "started with a damaged store",
+    "store repaired",
     "snapshot begun",
     "snapshot cut off",
     "snapshot resumed",

@@ -22,6 +22,20 @@ async fn authenticated_cluster() -> Outcome<(Cluster, tempfile::TempDir)> {
     Ok((cluster, folder))
 }
 
+/// Starts a cluster with authentication enabled that is at feature level 3, as after an upgrade.
+async fn upgraded_cluster() -> Outcome<(Cluster, KeyFiles)> {
+    let files = KeyFiles::new()?;
+    let mut cluster =
+        Cluster::start(3, &["--feature-level", "3", "--cluster-key", files.key().to_str().unwrap()]).await?;
+    cluster.kill_all()?;
+    for node in 0..3 {
+        cluster.process(node).set_argument("--feature-level", &balsa_store::FEATURE_LEVEL.to_string());
+        cluster.restart(node)?;
+    }
+    cluster.wait_until_all_are_ready().await?;
+    Ok((cluster, files))
+}
+
 async fn set_admin_token(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Outcome<Value> {
     cluster.request_ok(0, Request { method, path, headers: &[], body: &body.to_string() }).await?.json()
 }
@@ -266,7 +280,7 @@ async fn revision(cluster: &Cluster) -> Outcome<Value> {
 
 #[tokio::test]
 async fn the_feature_level_rises_only_when_a_waiter_has_to_be_tied_to_its_token() -> Outcome<()> {
-    let (cluster, _folder) = authenticated_cluster().await?;
+    let (cluster, _files) = upgraded_cluster().await?;
     let follower = (cluster.wait_for_leader(&[0, 1, 2]).await? + 1) % 3;
     allow_web(&cluster, &["read", "write", "lock"]).await?;
     let first = token(&cluster, "web").await?;
@@ -341,7 +355,7 @@ async fn balsa(cluster: &Cluster, token: &str, arguments: &str) -> Outcome<(Opti
 
 #[tokio::test]
 async fn the_lock_permission_is_enough_for_balsa_lock() -> Outcome<()> {
-    let (cluster, _folder) = authenticated_cluster().await?;
+    let (cluster, _files) = upgraded_cluster().await?;
     allow_web(&cluster, &["lock"]).await?;
     let web = token(&cluster, "web").await?;
     let (code, out, err) = balsa(&cluster, &web, "lock a/job -- echo ran").await?;

@@ -216,3 +216,23 @@ fn findings_are_named_after_alerts_and_suggest_commands_for_the_platform() {
     let (verdict, findings) = judge(&full, &[], &Place::Machines);
     assert_eq!((verdict.tone, findings.len(), &findings[0].slots[..]), (Tone::Bad, 1, &[1, 2][..]));
 }
+
+#[test]
+fn a_restore_is_advised_only_if_no_intact_member_can_lead() {
+    let (verdict, findings) = with_fault("+?+", Fault::StoreDamaged);
+    assert_eq!(
+        (verdict.tone, findings[0].code.as_str(), findings[0].steps.len()),
+        (Tone::Warning, "BalsaStoreDamaged", 0)
+    );
+    for (count, advice) in [(2, "slot 2 can be reached"), (3, "restore a backup")] {
+        let faults =
+            (0..count).map(|slot| MemberFault { id: slot.to_string(), fault: Fault::StoreDamaged }).collect();
+        let (verdict, findings) = assess(
+            &seen("???", true),
+            &standing("++?"),
+            &Diagnostics { faults, store_bytes: None },
+            &Place::Machines,
+        );
+        assert!(verdict.tone == Tone::Bad && findings[0].sentence.contains(advice), "{findings:?}");
+    }
+}

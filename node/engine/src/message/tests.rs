@@ -85,7 +85,11 @@ fn others() -> Vec<PeerMessage> {
             build: BUILD.clone(),
             is_low_on_disk: true,
             free_bytes: 0,
-            report: SelfReport { disk: Some(Impairment::DiskFull), disconnected: [NodeId(3)].into() },
+            report: SelfReport {
+                repair_index: Some(Index(9)),
+                disk: Some(Impairment::DiskFull),
+                disconnected: [NodeId(3)].into(),
+            },
         },
         PeerMessage::Standing {
             members: vec![MemberProgress {

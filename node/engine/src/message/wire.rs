@@ -51,6 +51,8 @@ pub(crate) struct Introduce {
     /// Empty if the etcd API is disabled, and absent if its address is unknown.
     #[prost(string, optional, tag = "8")]
     pub etcd_address: Option<String>,
+    #[prost(uint64, optional, tag = "9")]
+    pub repair_index: Option<u64>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Standing {

@@ -70,3 +70,16 @@ fn a_disk_without_any_space_is_not_reported_as_unmeasured() {
     });
     assert_eq!(reported, Some((1, Some(Impairment::DiskFull))));
 }
+
+/// Only an append tells a restarted member that it has caught up.
+#[test]
+fn an_idle_leader_sends_an_append_to_a_member_that_reconnects() {
+    let mut node = Node::leading(3);
+    node.pass(1_000, &[2, 3]);
+    node.sent.clear();
+    node.give(Event::Connected(OTHER));
+    let is_append = |message: &PeerMessage| {
+        matches!(message, PeerMessage::Raft(Message { body: Body::Append { .. }, .. }))
+    };
+    assert!(node.sent.iter().any(|(to, message)| *to == OTHER && is_append(message)), "{:?}", node.sent);
+}

@@ -224,3 +224,14 @@ fn a_follower_tells_the_leader_of_the_level_that_it_needs_and_tries_again_once_t
     leader.pass(300, &[2, 3]);
     assert_eq!(level(&leader), 2);
 }
+
+#[test]
+fn a_new_cluster_starts_at_the_highest_common_level_and_stays_there() {
+    let mut node = Node::leading(3);
+    node.engine.start_at_highest_level();
+    for (id, supported, expected) in [(2, FEATURE_LEVEL, 1), (3, 3, 3), (3, FEATURE_LEVEL, 3)] {
+        introduces(&mut node, id, supported);
+        node.pass(300, &[2, 3]);
+        assert_eq!(level(&node), expected);
+    }
+}

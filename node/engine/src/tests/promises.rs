@@ -177,7 +177,7 @@ fn entries_covered_by_a_snapshot_are_skipped_with_unknown_outcome() {
         })
         .collect();
     assert_eq!(results, [(OTHER, 2, true), (OTHER, 4, false)]);
-    assert_eq!((applied.index, stage.store().position().revision), (Index(4), 4));
+    assert_eq!((applied.index, stage.store().position().revision), (Some(Index(4)), 4));
 }
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 1 };

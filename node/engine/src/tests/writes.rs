@@ -158,3 +158,22 @@ fn timeout_after_proposing_or_forwarding_is_an_unknown_outcome() {
         assert!(matches!(node.writes[..], [Err(WriteError::Unknown { .. })]), "{:?}", node.writes);
     }
 }
+
+#[test]
+fn renewals_have_a_bounded_reserve_among_the_pending_writes() {
+    let mut engine = follower();
+    let mut accepted = |operation| {
+        let command = command::encode(&command::Command::of(operation));
+        (0..100)
+            .filter(|_| {
+                engine.handle(
+                    0,
+                    Event::Write { ticket: 5, command: command.clone(), repeatable: true, deadline_ms: 100 },
+                );
+                answers(engine.finish()).is_empty()
+            })
+            .count()
+    };
+    assert_eq!(accepted(Operation::Put(Default::default())), config().max_writes);
+    assert_eq!(accepted(Operation::KeepLease(Default::default())), config().max_writes);
+}

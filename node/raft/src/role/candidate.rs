@@ -12,6 +12,9 @@ use crate::role::RoleState;
 use crate::types::{HardState, NodeId, Term};
 use std::collections::BTreeMap;
 
+/// The number of election timeouts for which a candidate of last resort lets the other voters go first.
+const LAST_RESORT_TIMEOUTS: u32 = 3;
+
 /// The votes received so far in a pre-vote or an election.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidacy {
@@ -47,7 +50,8 @@ impl Raft {
     /// A node whose removal is uncommitted may be the only one that can win an election. It therefore campaigns, but
     /// its own vote does not count (thesis 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
-        self.log.is_possible_voter(self.config.id) && !self.is_disk_stalled()
+        let defers = self.is_last_resort && self.elapsed / LAST_RESORT_TIMEOUTS < self.timeout;
+        self.log.is_possible_voter(self.config.id) && !self.is_disk_stalled() && !defers
     }
 
     /// Starts a pre-vote for the next term by sending requests to all other voters.

@@ -207,6 +207,11 @@ impl Raft {
 
     /// Reports that the connection to `peer` has been re-established.
     pub fn handle_connection_restored(&mut self, peer: NodeId) {
+        if let RoleState::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peers.get_mut(&peer)
+        {
+            peer.request_append(); // The peer may have restarted.
+        }
         self.disconnected.remove(&peer);
     }
 

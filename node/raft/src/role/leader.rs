@@ -39,6 +39,13 @@ pub(crate) struct Leader {
     ticks_since_quorum_check: u32,
 }
 
+impl Leader {
+    /// Returns whether `bytes` more uncommitted bytes would exceed `max_bytes`. A single entry never does.
+    pub(crate) fn would_exceed(&self, bytes: usize, max_bytes: usize) -> bool {
+        self.uncommitted_bytes > 0 && self.uncommitted_bytes + bytes > max_bytes
+    }
+}
+
 /// A leadership transfer in progress (thesis 3.10).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {

@@ -14,16 +14,39 @@ impl Raft {
     /// Proposes a command by appending it to the leader's log, and returns the new entry's term and index. The entry
     /// can still be overwritten if leadership changes before it commits.
     pub fn propose(&mut self, data: Bytes) -> Result<(Term, Index), ProposeError> {
+        self.propose_within(EntryKind::Command, data, self.config.max_uncommitted_bytes)
+    }
+
+    /// Proposes a command that may exceed the limit on uncommitted bytes by half, so that other commands cannot crowd it out.
+    pub fn propose_with_priority(&mut self, data: Bytes) -> Result<(Term, Index), ProposeError> {
         let max_bytes = self.config.max_uncommitted_bytes;
+        self.propose_within(EntryKind::Command, data, max_bytes.saturating_add(max_bytes / 2))
+    }
+
+    /// Proposes an entry that only advances the log.
+    pub fn propose_noop(&mut self) -> Result<(Term, Index), ProposeError> {
+        self.propose_within(EntryKind::Noop, Bytes::new(), self.config.max_uncommitted_bytes)
+    }
+
+    /// Returns whether [`Raft::propose`] would reject a command of this size as overloaded.
+    pub fn is_overloaded_by(&self, bytes: usize) -> bool {
+        self.leading().is_some_and(|leader| leader.would_exceed(bytes, self.config.max_uncommitted_bytes))
+    }
+
+    fn propose_within(
+        &mut self,
+        kind: EntryKind,
+        data: Bytes,
+        max_bytes: usize,
+    ) -> Result<(Term, Index), ProposeError> {
         let leader = self.leading().ok_or(ProposeError::NotLeader { leader: self.leader })?;
         if leader.transfer.is_some() || leader.step_down_due {
             return Err(ProposeError::Transferring);
         }
-        let bytes = leader.uncommitted_bytes;
-        if bytes > 0 && bytes + data.len() > max_bytes {
+        if leader.would_exceed(data.len(), max_bytes) {
             return Err(ProposeError::Overloaded);
         }
-        Ok(self.append_as_leader(EntryKind::Command, data))
+        Ok(self.append_as_leader(kind, data))
     }
 
     /// Proposes a membership change, which takes effect as soon as it is appended. `context` replaces the membership's

@@ -68,3 +68,16 @@ fn a_learner_starts_no_pre_vote() {
     raft.maybe_start_first_election(|_| true);
     assert_eq!((raft.role(), asks_pre_votes(&mut raft)), (Role::Follower, 0));
 }
+
+#[test]
+fn a_candidate_of_last_resort_lets_the_others_go_first() {
+    let mut raft = started();
+    raft.set_last_resort(true);
+    raft.maybe_start_first_election(|_| true);
+    let timeout = Config::with_defaults(ME, 1).election_ticks;
+    let ticks = (1..10 * timeout).find(|_| {
+        raft.tick();
+        asks_pre_votes(&mut raft) > 0
+    });
+    assert!(ticks.is_some_and(|ticks| ticks > 2 * timeout), "{ticks:?}");
+}

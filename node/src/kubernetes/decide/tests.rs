@@ -27,6 +27,7 @@ fn member(text: &str) -> MemberStatus {
         version: None,
         feature_level: Some(2),
         impairment: None,
+        is_damaged: false,
         is_low_on_disk: false,
         heard_ms_ago: None,
         free_bytes: None,

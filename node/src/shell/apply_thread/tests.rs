@@ -10,6 +10,7 @@ use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, Index, Term};
 use balsa_store::command::{self, Command, Operation, Put};
 use balsa_store::{MemoryRows, Store, StoreConfig};
+use bytes::Bytes;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};

@@ -584,7 +584,7 @@ mod tests {
     fn access(roles: &[(&str, Role)]) -> Access {
         let mut access = Access::default();
         for (name, role) in roles {
-            let put = PutRole { name: (*name).to_owned(), role: Some(role.clone()) };
+            let put = PutRole { name: (*name).to_owned(), role: Some(role.clone()), if_access: None };
             access.put_role(&put).unwrap();
         }
         access
@@ -619,7 +619,7 @@ mod tests {
     fn the_anonymous_role_starts_unrestricted_and_applies_to_every_caller() {
         let mut open = Access::default();
         assert!(open.rights_of("web").is_admin());
-        open.put_role(&PutRole { name: ANONYMOUS.into(), role: None }).unwrap();
+        open.put_role(&PutRole { name: ANONYMOUS.into(), role: None, if_access: None }).unwrap();
         for (name, may) in [(ANONYMOUS, false), ("web", false), ("root", true), ("local", true)] {
             assert_eq!(open.rights_of(name).check(Permission::Read, Scope::One(b"a")).is_ok(), may, "{name}");
         }
@@ -671,6 +671,7 @@ mod tests {
         }
         before.index_members();
         let put = PutRole {
+            if_access: None,
             name: "new".into(),
             role: Some(role(&[rule("new/", &[Permission::Read])], &["user-7-7"])),
         };

@@ -64,6 +64,9 @@ pub struct PutRole {
     /// The new role, or `None` to remove it.
     #[prost(message, optional, tag = "2")]
     pub role: Option<Role>,
+    /// A precondition: the index of the last entry that changed roles or tokens ([`crate::Position::access`]).
+    #[prost(uint64, optional, tag = "3")]
+    pub if_access: Option<u64>,
 }
 
 /// Adds a token.

@@ -9,16 +9,18 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::level::{FEATURE_LEVEL, FIRST_LEVEL};
+use crate::level::{FEATURE_LEVEL, FIRST_LEVEL, ROLE_CONDITIONS_LEVEL};
 
 mod access;
 mod etcd_txn;
 mod leases;
+mod priority;
 mod txn;
 
 pub use access::*;
 pub use etcd_txn::*;
 pub use leases::*;
+pub use priority::*;
 pub use txn::*;
 
 /// The size of an encoded command's header: the feature level and the timestamp.
@@ -291,6 +293,7 @@ impl Operation {
     /// depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
+            Operation::PutRole(put) if put.if_access.is_some() => ROLE_CONDITIONS_LEVEL,
             Operation::Put(put) if put.keep_lease => 3,
             Operation::Put(put) if put.lease != 0 || put.ttl_ms != 0 => 2,
             Operation::GrantLease(grant) if grant.number != 0 => 3,

@@ -22,7 +22,7 @@ use prost::Message;
 use self::frozen::Frozen;
 use self::progress::Stage;
 use self::sweep::Budget;
-use crate::error::{RowStoreError, StoreError};
+use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::format::durable::Durable;
 use crate::format::rows::{
     self, ChangeAt, ChangeKind, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY,
@@ -66,7 +66,7 @@ impl FlushJob {
     /// has replaced the store's state in the meantime.
     ///
     /// If the disk is full ([`StoreError::is_disk_full`]), nothing is written, and the job must be run again later. Any
-    /// other failure is fatal to the node and is not retried.
+    /// other failure is not retried.
     pub fn run(&self) -> Result<u64, StoreError> {
         drop(self.retired.take());
         if let Some(mut run) = self.frozen.progress.begin() {
@@ -93,7 +93,7 @@ impl FlushJob {
             return Ok(());
         }
         let message = format!("the disk has {free} bytes free, but up to {needed} may be needed");
-        Err(RowStoreError { call: "flush", message, no_room: true })
+        Err(RowStoreError { call: "flush", message, kind: FailureKind::NoSpace })
     }
 
     fn write(&self) -> Result<Durable, StoreError> {
@@ -126,7 +126,7 @@ impl FlushJob {
         let mut rows = Merge { keyspace: keyspace.peekable(), system: system.into_iter().peekable() };
         self.row_store.ingest(&mut rows)?;
         // The flushed rows are already in the row store, so the flush must not be retried if a later step fails.
-        self.row_store.persist().map_err(|error| RowStoreError { no_room: false, ..error })?;
+        self.row_store.persist().map_err(|error| RowStoreError { kind: FailureKind::Other, ..error })?;
         if let Some((clear, _)) = &durable.sweep.clear {
             self.row_store
                 .abandon(rows::number_key(TABLE_HISTORY, 0)..rows::number_key(TABLE_HISTORY, *clear));

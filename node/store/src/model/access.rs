@@ -184,6 +184,10 @@ impl Model {
     }
 
     pub(super) fn change_access(&mut self, index: u64, operation: &Operation) -> CommandResult {
+        if matches!(operation, Operation::PutRole(put) if put.if_access.is_some_and(|index| index != self.access))
+        {
+            return CommandResult::PreconditionFailed(Default::default());
+        }
         self.access = index;
         let existed = match operation {
             Operation::PutRole(put) => {

@@ -86,6 +86,10 @@ impl CachedRows {
 }
 
 impl RowSnapshot for CachedRows {
+    fn damage(&self) -> Option<&str> {
+        self.row_store.damage()
+    }
+
     fn is_outdated(&self) -> bool {
         self.row_store.is_outdated()
     }

@@ -16,6 +16,7 @@ use crate::mvcc::count_cache::CountCache;
 use crate::mvcc::layers::{Layers, Resolved, Values};
 use crate::mvcc::scan::{ForwardScan, ReadPoint, ScanItem};
 use crate::position::Position;
+use crate::row_store::RowSnapshot;
 use crate::tables::lease_table::LeaseTable;
 use crate::tables::leases::Leases;
 
@@ -125,6 +126,11 @@ impl View {
     /// Returns the roles and tokens. [`Position::access`] changes whenever they do.
     pub fn access(&self) -> &Access {
         &self.state.access
+    }
+
+    /// Returns a description of the damaged file, if one has been found. A damaged store applies no more entries.
+    pub fn damage(&self) -> Option<&str> {
+        self.state.layers.row_store.damage()
     }
 
     /// Returns statistics for the metrics.

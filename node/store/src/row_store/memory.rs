@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 
 use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
-use crate::error::RowStoreError;
+use crate::error::{FailureKind, RowStoreError};
 
 /// A leaf (a copy-on-write group of adjacent rows) is split when it has more rows than this.
 const LEAF_ROWS_MAX: usize = 64;
@@ -116,6 +116,24 @@ struct Images {
     calls_before_failure: Option<u64>,
     /// The simulated disk is full.
     is_full: bool,
+    rot: Arc<Rot>,
+}
+
+/// Injected damage, which lasts until the rows are replaced.
+#[derive(Default)]
+struct Rot {
+    /// The first byte of the keys that cannot be read.
+    table: OnceLock<u8>,
+    /// Set once a read has failed.
+    found: OnceLock<String>,
+}
+
+impl Rot {
+    fn check(&self, key: &[u8]) -> Result<(), RowStoreError> {
+        let Some(table) = self.table.get().filter(|table| key.first() == Some(table)) else { return Ok(()) };
+        let message = self.found.get_or_init(|| format!("table {} is damaged", table.escape_ascii())).clone();
+        Err(RowStoreError { call: "read", message, kind: FailureKind::Damage })
+    }
 }
 
 impl MemoryRows {
@@ -129,11 +147,28 @@ impl MemoryRows {
         let mut images = self.lock();
         images.visible = images.durable.clone();
         images.calls_before_failure = None;
+        images.rot = Arc::new(Rot { table: images.rot.table.clone(), found: OnceLock::new() });
     }
 
     /// Lets this many writing calls succeed, and all later ones fail until [`MemoryRows::crash`].
     pub fn fail_after(&self, calls: u64) {
         self.lock().calls_before_failure = Some(calls);
+    }
+
+    /// Makes reads fail for the keys that start with `table`, until the rows are replaced. Has no effect on damaged rows.
+    pub fn corrupt(&self, table: u8) {
+        self.lock().rot.table.get_or_init(|| table);
+    }
+
+    /// Returns whether the rows are damaged, even if no read has noticed.
+    pub fn is_corrupt(&self) -> bool {
+        self.lock().rot.table.get().is_some()
+    }
+
+    /// Looks for damage, as the background scrub does on a real disk.
+    pub fn scrub(&self) -> Result<(), RowStoreError> {
+        let rot = &self.lock().rot;
+        rot.table.get().map_or(Ok(()), |table| rot.check(&[*table]))
     }
 
     /// Makes the simulated disk full, or frees it again.
@@ -163,7 +198,9 @@ impl Images {
     fn charge(&mut self, call: &'static str) -> Result<(), RowStoreError> {
         match &mut self.calls_before_failure {
             None => Ok(()),
-            Some(0) => Err(RowStoreError { call, message: "injected failure".into(), no_room: false }),
+            Some(0) => {
+                Err(RowStoreError { call, message: "injected failure".into(), kind: FailureKind::Other })
+            }
             Some(left) => {
                 *left -= 1;
                 Ok(())
@@ -173,7 +210,11 @@ impl Images {
 
     fn check_space(&self, call: &'static str) -> Result<(), RowStoreError> {
         if self.is_full {
-            return Err(RowStoreError { call, message: "the disk is full".into(), no_room: true });
+            return Err(RowStoreError {
+                call,
+                message: "the disk is full".into(),
+                kind: FailureKind::NoSpace,
+            });
         }
         Ok(())
     }
@@ -183,7 +224,7 @@ impl RowStore for MemoryRows {
     fn snapshot(&self) -> Arc<dyn RowSnapshot> {
         let images = self.lock();
         let (image, files) = (images.visible.clone(), images.files.clone());
-        Arc::new(MemorySnapshot { image, files, row_store: self.clone() })
+        Arc::new(MemorySnapshot { image, files, rot: images.rot.clone(), row_store: self.clone() })
     }
 
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
@@ -243,24 +284,37 @@ impl RowStore for MemoryRows {
 struct MemorySnapshot {
     image: Arc<Image>,
     files: Arc<()>,
+    rot: Arc<Rot>,
     row_store: MemoryRows,
 }
 
+impl MemorySnapshot {
+    fn checked(&self, rows: MemoryScan) -> RowIter {
+        let rot = Arc::clone(&self.rot);
+        Box::new(rows.map(move |row| row.and_then(|row| rot.check(&row.0).map(|()| row))))
+    }
+}
+
 impl RowSnapshot for MemorySnapshot {
+    fn damage(&self) -> Option<&str> {
+        self.rot.found.get().map(String::as_str)
+    }
+
     fn is_outdated(&self) -> bool {
         !Arc::ptr_eq(&self.files, &self.row_store.lock().files)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
+        self.rot.check(key)?;
         Ok(self.image.get(key).cloned())
     }
 
     fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        Box::new(MemoryScan::new(self.image.clone(), start, end, false))
+        self.checked(MemoryScan::new(self.image.clone(), start, end, false))
     }
 
     fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        Box::new(MemoryScan::new(self.image.clone(), start, end, true))
+        self.checked(MemoryScan::new(self.image.clone(), start, end, true))
     }
 }
 
@@ -335,6 +389,7 @@ impl Replacement for MemoryReplacement {
         for (key, value) in self.staged {
             image.put(key, Some(value));
         }
+        images.rot = Arc::default();
         images.visible = Arc::new(image);
         images.durable = images.visible.clone();
         Ok(())

@@ -33,7 +33,7 @@ pub trait RowStore: Send + Sync + 'static {
     fn snapshot(&self) -> Arc<dyn RowSnapshot>;
 
     /// Writes all rows or none. They must be in strictly ascending key order, and are visible to snapshots taken after
-    /// this call returns. Only one call at a time is allowed. If the disk is full ([`RowStoreError::no_room`]), nothing
+    /// this call returns. Only one call at a time is allowed. If the disk is full ([`RowStoreError::is_disk_full`]), nothing
     /// has changed.
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError>;
 
@@ -70,6 +70,12 @@ pub trait RowSnapshot: Send + Sync {
     /// snapshot.
     fn is_outdated(&self) -> bool {
         false
+    }
+
+    /// Returns a description of the first damaged file that any reader of these rows has found. It stays set in all later
+    /// snapshots until the rows are replaced. Does not block.
+    fn damage(&self) -> Option<&str> {
+        None
     }
 
     /// Returns the value of a key.

@@ -364,6 +364,9 @@ impl Store {
         let access = Arc::make_mut(&mut self.access);
         let system = &mut self.active.system;
         let existed = match operation {
+            Operation::PutRole(put) if put.if_access.is_some_and(|index| index != self.position.access) => {
+                return Ok(CommandResult::PreconditionFailed(PreconditionFailed::default()));
+            }
             Operation::PutRole(put) => match access.put_role(put) {
                 Err(limit) => return Ok(limit_reached(limit)),
                 Ok((existed, role)) => {

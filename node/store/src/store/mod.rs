@@ -45,6 +45,7 @@ use crate::mvcc::overlay::{Arena, ClearChange};
 use crate::mvcc::row_cache::CachedRows;
 use crate::position::Position;
 use crate::read::view::{Published, Reader, Stats};
+use crate::row_store::memory::MemoryRows;
 use crate::row_store::{RowSnapshot, RowStore};
 use crate::snapshot::{SnapshotSink, SnapshotSource, StagedSnapshot};
 use crate::tables::leases::{LeaseLimits, Leases};
@@ -104,27 +105,47 @@ struct Active {
 impl Store {
     /// Loads the state from a row store. An empty row store holds the state before the first entry.
     pub fn open(row_store: Arc<dyn RowStore>, config: StoreConfig) -> Result<Store, StoreError> {
-        let snapshot = row_store.snapshot();
+        Store::load(&*row_store.snapshot(), row_store, config)
+    }
+
+    /// Loads the state like [`Store::open`]. If the rows are too damaged for that, returns an empty store that reports the
+    /// [damage](Store::damage) and can install a snapshot.
+    pub fn open_for_repair(row_store: Arc<dyn RowStore>, config: StoreConfig) -> Result<Store, StoreError> {
+        match Store::open(Arc::clone(&row_store), config.clone()) {
+            Err(error) if error.is_damage() => {
+                let store = Store::load(&*MemoryRows::new().snapshot(), row_store, config)?;
+                assert!(store.damage().is_some(), "the row store has not recorded its damage: {error}");
+                Ok(store)
+            }
+            opened => opened,
+        }
+    }
+
+    fn load(
+        snapshot: &dyn RowSnapshot,
+        row_store: Arc<dyn RowStore>,
+        config: StoreConfig,
+    ) -> Result<Store, StoreError> {
         let durable = Durable::read(snapshot.get(META_KEY)?)?;
-        let replies = Replies::open(&*snapshot, config.reply_ttl_ms, config.reply_limit)?;
+        let replies = Replies::open(snapshot, config.reply_ttl_ms, config.reply_limit)?;
         let limits = SessionLimits {
             ttl_ms: config.session_ttl_ms,
             sessions: config.session_limit,
             replies: config.session_reply_limit,
         };
-        let sessions = Sessions::open(&*snapshot, limits)?;
+        let sessions = Sessions::open(snapshot, limits)?;
         let limits = LeaseLimits {
             leases: config.lease_limit,
             keys: config.leased_key_limit,
             requests: config.lock_limit,
             request_bytes: config.lock_bytes_limit,
         };
-        let leases = Leases::open(&*snapshot, limits)?;
-        let access = Arc::new(Access::open(&*snapshot)?);
+        let leases = Leases::open(snapshot, limits)?;
+        let access = Arc::new(Access::open(snapshot)?);
         let layers = Layers {
             active: Arc::default(),
             frozen: None,
-            row_store: CachedRows::of(snapshot),
+            row_store: CachedRows::of(row_store.snapshot()),
             history: Arc::default(),
         };
         let counts = Arc::<CountCache>::default();
@@ -183,6 +204,12 @@ impl Store {
     /// Returns the log index, revision and other counters of the applied state.
     pub fn position(&self) -> Position {
         self.position
+    }
+
+    /// Returns a description of the damaged file, if one has been found. A damaged store may hold a half-applied entry, so it
+    /// starts no flush, and the caller must neither apply nor publish until it has installed a snapshot.
+    pub fn damage(&self) -> Option<&str> {
+        self.layers.row_store.damage()
     }
 
     /// Returns a handle for readers.
@@ -435,6 +462,7 @@ impl Store {
     /// shutdown and before a snapshot.
     pub fn force_rotate(&mut self) -> Option<FlushJob> {
         if self.frozen.is_some()
+            || self.damage().is_some()
             || (self.durable.position == self.position && !self.durable.sweep_is_behind())
         {
             return None;
@@ -468,7 +496,7 @@ impl Store {
     /// Returns whether the active overlay (memtable) is full while the frozen one is still being flushed. The caller
     /// must then wait for the flush before it applies more entries.
     pub fn must_wait(&self) -> bool {
-        self.frozen.is_some() && self.active_bytes() >= self.config.overlay_bytes
+        self.frozen.is_some() && self.active_bytes() >= self.config.overlay_bytes && self.damage().is_none()
     }
 
     /// Returns whether a flush is running.

@@ -9,7 +9,7 @@
 
 use super::Store;
 use super::batch::system_tables_and_leases;
-use crate::error::StoreError;
+use crate::error::{FailureKind, RowStoreError, StoreError};
 
 /// The minimum increase of the revision and the applied index when a restored state becomes a new cluster. It exceeds
 /// any progress that the original cluster can have made beyond the restored state, and allows more than a thousand
@@ -83,6 +83,12 @@ impl Store {
             let index = job.run()?;
             self.handle_flushed(index)?;
         }
-        Ok(())
+        match self.damage() {
+            Some(damage) => {
+                Err(RowStoreError { call: "flush", message: damage.to_owned(), kind: FailureKind::Damage }
+                    .into())
+            }
+            None => Ok(()),
+        }
     }
 }

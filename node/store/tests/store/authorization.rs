@@ -48,7 +48,10 @@ impl Fixture {
     fn allow(&mut self, name: &str, grants: Grants<'_>) {
         let allow = grants.iter().map(|&(can, prefix)| Rule { prefix: prefix.into(), can: vec![can as i32] });
         let role = Role { allow: allow.collect(), members: vec![name.into()] };
-        self.run("root", Operation::PutRole(PutRole { name: name.into(), role: Some(role) }));
+        self.run(
+            "root",
+            Operation::PutRole(PutRole { name: name.into(), role: Some(role), if_access: None }),
+        );
     }
 
     fn apply(&mut self, name: &str, operation: Operation) -> CommandResult {
@@ -170,7 +173,7 @@ fn each_operation_needs_exactly_its_permissions() {
         (compact(0), &[(Admin, "")]),
         (Operation::SetFeatureLevel(SetFeatureLevel { level: EFFECTS_LEVEL }), &[(Admin, "")]),
         (Operation::Expire(Expire { limit: 1 }), &[(Admin, "")]),
-        (Operation::PutRole(PutRole { name: "other".into(), role: None }), &[(Admin, "")]),
+        (Operation::PutRole(PutRole { name: "other".into(), role: None, if_access: None }), &[(Admin, "")]),
         (add_token("second", "web"), &[(Admin, "")]),
         (revoke_token("other"), &[(Admin, "")]),
     ];
@@ -524,8 +527,9 @@ fn roles_and_tokens_survive_a_restart() {
 #[test]
 fn at_the_limit_on_roles_only_existing_ones_can_be_changed() {
     let mut fixture = Fixture::at_level(EFFECTS_LEVEL);
-    let put_role =
-        |name: &str| Operation::PutRole(PutRole { name: name.into(), role: Some(Role::default()) });
+    let put_role = |name: &str| {
+        Operation::PutRole(PutRole { name: name.into(), role: Some(Role::default()), if_access: None })
+    };
     for number in fixture.view().access().roles().len()..ROLES_MAX {
         fixture.run("root", put_role(&number.to_string()));
     }

@@ -88,7 +88,7 @@ fn a_flush_on_a_full_disk_is_atomic_and_the_next_one_works() {
         match ingest(&rows, "first") {
             Ok(()) => done += 1,
             Err(error) => {
-                assert!(error.no_room, "{pages_left} pages left: {error}");
+                assert!(error.is_disk_full(), "{pages_left} pages left: {error}");
                 refused += 1;
             }
         }

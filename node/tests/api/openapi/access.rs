@@ -46,18 +46,18 @@ fn put_role() -> Operation {
     Operation::new("PUT", Route::Role, "Access", "putRole", "Create or replace a role")
         .description("Replaces all rules and members of the role. Requires a cluster key.")
         .body("PutRole", false, &[("a shop", shop)])
+        .header("IfRolesMatch")
         .writes()
-        .fails(&[Code::ChangeRefused, Code::TableFull, Code::FeatureLevel])
+        .fails(&[Code::PreconditionFailed, Code::ChangeRefused, Code::TableFull, Code::FeatureLevel])
         .response("The stored role", "RoleState", role())
         .with_headers(&["Idempotency-Replayed"])
 }
 
 fn list_roles() -> Operation {
-    Operation::new("GET", Route::Roles, "Access", "listRoles", "List roles").reads().response(
-        "The roles",
-        "Roles",
-        json!({ "roles": [role()] }),
-    )
+    Operation::new("GET", Route::Roles, "Access", "listRoles", "List roles")
+        .reads()
+        .response("The roles", "Roles", json!({ "roles": [role()] }))
+        .with_headers(&["ETag"])
 }
 
 fn get_role() -> Operation {
@@ -65,6 +65,7 @@ fn get_role() -> Operation {
         .reads()
         .fails(&[Code::NoSuchRoute])
         .response("The role", "RoleState", role())
+        .with_headers(&["ETag"])
 }
 
 fn delete_role() -> Operation {

@@ -187,6 +187,11 @@ pub(super) fn request_headers() -> Value {
             "Write only if the key has this revision, in quotes; `*`: only if the key exists.",
             "^(\"[1-9][0-9]{0,18}\"|\\*)$",
         ),
+        "IfRolesMatch": one(
+            "If-Match",
+            "Write only if no role or token has changed since the read that returned this `ETag`.",
+            "^\"[1-9][0-9]{0,18}\"$",
+        ),
         "IfAbsent": one("If-None-Match", "`*`: write only if the key does not exist. Cannot be combined with `If-Match`.", "^\\*$"),
         "IfChanged": one(
             "If-None-Match",
@@ -213,7 +218,7 @@ pub(super) fn response_headers() -> Value {
     let number = || json!({ "type": "integer", "minimum": 0 });
     let text = || json!({ "type": "string" });
     let mut headers = json!({
-        "ETag": one("The key's revision, in quotes.", json!({ "type": "string", "pattern": "^\"[1-9][0-9]*\"$" })),
+        "ETag": one("The key's revision, or the version of all roles, in quotes.", json!({ "type": "string", "pattern": "^\"[1-9][0-9]*\"$" })),
         "Vary": one("The representation depends on `Accept`.", json!({ "const": "Accept" })),
         "Retry-After": one("Seconds to wait before trying again.", number()),
         "Server-Timing": one("On a request that took 500 ms or more: the milliseconds that it spent in each stage.", text()),

@@ -73,6 +73,11 @@ impl Disks {
         Ok(())
     }
 
+    /// Returns the highest index that a node's durable log has ever reached.
+    pub fn furthest(&self, node: NodeId) -> u64 {
+        self.nodes.get(&node).map_or(0, |known| known.furthest)
+    }
+
     /// Records a job submitted to a node's log. Other nodes no longer rely on the entries that it truncates.
     pub fn begins(&mut self, node: NodeId, job: &LogJob, is_committed: impl Fn(u64, Term) -> bool) {
         let LogJob::Persist { reset, entries, .. } = job else { return };

@@ -5,6 +5,7 @@
 //! - *Commit rule*: a leader commits only an entry of its own term that is durable on a quorum, in both sets of voters if
 //!   the membership is joint.
 //! - *Log matching*, and membership and cluster time that follow the log, even when it is truncated ([`logs`]).
+//! - *Promotion*: a learner becomes a voter only once it has the data.
 //! - *Index order*: compacted <= applied <= commit <= last, and flushed <= applied.
 //! - *State machine safety*: all nodes apply the same entry at an index, and have the same digest there.
 //! - *Leader completeness*: a new leader has all committed entries.
@@ -79,6 +80,8 @@ pub struct Oracle {
     begun: HashMap<u64, Begun>,
     floor: u64,
     leaders: BTreeMap<Term, NodeId>,
+    /// The index of the entry that added each learner.
+    added_at: BTreeMap<NodeId, Index>,
     /// The durability oracle.
     pub disks: disk::Disks,
     /// The log oracle.
@@ -118,6 +121,7 @@ impl Oracle {
             begun: HashMap::new(),
             floor: 0,
             leaders: BTreeMap::new(),
+            added_at: BTreeMap::new(),
             disks: disk::Disks::default(),
             logs: logs::Logs::default(),
             membership: (Index::ZERO, Membership::default()),
@@ -202,6 +206,9 @@ impl Oracle {
                 match Membership::decode(&entry.data) {
                     Ok(membership) => {
                         self.joint_phases += u64::from(membership.is_joint());
+                        for learner in &membership.learners {
+                            self.added_at.entry(*learner).or_insert(entry.index);
+                        }
                         self.membership = (entry.index, membership);
                     }
                     Err(error) => violated!("cannot decode the membership at {index}: {error}"),
@@ -517,6 +524,19 @@ impl Oracle {
             }
         }
         Ok(true)
+    }
+
+    /// Checks that every voter in a node's membership has stored all entries from before it was added.
+    pub fn check_promotions(&self, raft: &Raft) -> Result<(), Violation> {
+        for voter in raft.membership().all_voters() {
+            let stored = self.disks.furthest(voter);
+            if let Some(added) = self.added_at.get(&voter).filter(|added| stored < added.0) {
+                violated!(
+                    "promotion: {voter} was added at {added} and votes, but its disk has the log only up to {stored}"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Checks the relations between indexes that hold on every node at all times.

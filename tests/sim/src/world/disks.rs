@@ -1,4 +1,4 @@
-//! Disk faults: I/O errors and corruption, after which a node must stop or fail to start.
+//! Disk faults: I/O errors and corruption, after which a node must stop, fail to start, or repair its store.
 
 use super::*;
 use balsa_engine::boot::BootError;
@@ -58,6 +58,29 @@ impl World {
         self.trace.line(self.now, format_args!("node {slot}: {} rots at {at}", path.display()));
         self.corrupted.insert(slot);
         Ok(true)
+    }
+
+    /// Makes the keys, the history or the metadata in a node's store unreadable. Often the node also crashes soon afterwards.
+    pub(super) fn damage_store(&mut self, slot: Slot, time: Micros) -> Result<bool, Violation> {
+        if !self.may_destroy(slot) {
+            return Ok(false);
+        }
+        let table = *self.random.pick(b"ddhm");
+        self.nodes[slot].state.corrupt(table);
+        if self.random.chance(300) {
+            let (power, at) = (self.random.chance(500), *self.random.pick(&[Moment::Write, Moment::Install]));
+            self.nodes[slot].pending_crash = Some(PendingCrash { power, time: time.min(3 * SECOND), at });
+        }
+        self.scrub_after(slot, time)?;
+        Ok(true)
+    }
+
+    /// Scrubs a node's store until it is repaired, because a restart forgets the damage.
+    fn scrub_after(&mut self, slot: Slot, time: Micros) -> Result<(), Violation> {
+        self.ends_after(time, move |world| match world.nodes[slot].state.scrub() {
+            Ok(()) => Ok(()),
+            Err(_) => world.scrub_after(slot, 5 * SECOND),
+        })
     }
 
     /// Handles a failed start, which is a violation unless an injected fault caused it.

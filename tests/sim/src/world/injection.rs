@@ -85,12 +85,19 @@ impl World {
         let all = 0..self.nodes.len();
         match fault {
             Fault::ScaleOut => return Ok(self.scale_out()),
+            // A removal could take away the last intact copy before the damage is found.
+            Fault::ScaleIn(_) | Fault::RemoveLeader
+                if self.nodes.iter().any(|node| node.state.is_corrupt()) =>
+            {
+                return Ok(false);
+            }
             Fault::ScaleIn(slot) => return Ok(self.remove(slot)),
             Fault::RemoveLeader => match self.leader() {
                 Some(slot) => return Ok(self.remove(slot)),
                 None => return Ok(false),
             },
             Fault::Wipe(slot) => return self.wipe(slot),
+            Fault::DamageStore(slot, time) => return self.damage_store(slot, time),
             Fault::Rot(slot, time) => return self.rot(slot, time),
             Fault::Kill(slot, _)
             | Fault::PowerLoss(slot, _)
@@ -228,9 +235,12 @@ impl World {
                 self.nodes[slot].clock.change(now, rate, 0);
                 Ok(())
             }
-            Fault::ScaleOut | Fault::ScaleIn(_) | Fault::RemoveLeader | Fault::Wipe(_) | Fault::Rot(..) => {
-                Ok(())
-            } // membership changes and disk loss or corruption were injected above
+            Fault::ScaleOut
+            | Fault::ScaleIn(_)
+            | Fault::RemoveLeader
+            | Fault::Wipe(_)
+            | Fault::Rot(..)
+            | Fault::DamageStore(..) => Ok(()), // membership changes and disk loss or corruption were injected above
         }?;
         Ok(true)
     }

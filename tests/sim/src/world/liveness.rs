@@ -141,7 +141,9 @@ impl World {
             let committed = self.oracle.committed_index();
             let membership = &self.oracle.membership.1;
             let applied = |node: &SimNode| match &node.process {
-                Some(process) => process.writer.store().applied_index() == committed,
+                Some(process) => {
+                    process.writer.store().applied_index() == committed && !node.state.is_corrupt()
+                }
                 None => !membership.is_member(node.id),
             };
             let idle = self.clients.iter().all(|client| client.in_flight.is_none());

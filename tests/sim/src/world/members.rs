@@ -121,7 +121,9 @@ impl World {
     }
 
     fn survives(&self, membership: &Membership, absent: &BTreeSet<NodeId>) -> bool {
-        let corrupted: Vec<NodeId> = self.corrupted.iter().map(|slot| self.nodes[*slot].id).collect();
+        let damaged = self.nodes.iter().filter(|node| node.state.is_corrupt());
+        let corrupted: Vec<NodeId> =
+            self.corrupted.iter().map(|slot| &self.nodes[*slot]).chain(damaged).map(|node| node.id).collect();
         let gone = |voter: &&NodeId| {
             absent.contains(voter) || self.operator.destroyed.contains(voter) || corrupted.contains(voter)
         };

@@ -37,6 +37,10 @@ impl World {
         self.connections_dirty = true;
         let interval = self.nodes[slot].tick_interval();
         self.plan(interval, SimEvent::Tick { slot, incarnation });
+        if let Some(event) = self.process(slot).writer.report_damage() {
+            self.report.saw("started with a damaged store");
+            return self.give(slot, event);
+        }
         self.turn(slot)
     }
 
@@ -207,6 +211,10 @@ impl World {
                 Ok(())
             }
             Effect::Removed { returned } => self.removal_known(slot, returned),
+            Effect::Flush => {
+                self.process(slot).apply_queue.push(ApplyJob::FlushAll);
+                Ok(())
+            }
             Effect::BeginSnapshot { to } => {
                 self.process(slot).apply_queue.push(ApplyJob::BeginSnapshot { to });
                 Ok(())

@@ -155,6 +155,8 @@ impl World {
                 self.give(slot, Event::Write { ticket, command, repeatable, deadline_ms })
             }
             Delivered::Read => self.give(slot, Event::Read { ticket, deadline_ms }),
+            // The client times out. Reads do not reveal damage here, so that applying, flushing and snapshots get to meet it.
+            Delivered::StaleRead(_) if self.nodes[slot].state.is_corrupt() => Ok(()),
             Delivered::StaleRead(key) => {
                 let view = self.process(slot).reader.view();
                 self.oracle.check_value(&key, &view)?;
@@ -279,7 +281,9 @@ impl World {
         let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
         let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
         let operation = in_flight.operation;
-        if let Err(error) = confirmed {
+        let damaged =
+            self.nodes[slot].state.is_corrupt().then_some(balsa_engine::request::Unavailable::Damaged.into());
+        if let Some(error) = confirmed.err().or(damaged) {
             self.report.saw("read not confirmed");
             return self.attempt_ended(client, AttemptError::Failed(read_code(&error), Outcome::NotApplied));
         }

@@ -12,6 +12,7 @@ impl World {
             let clock_ms = self.nodes[slot].clock_ms(self.now);
             self.oracle.logs.appends(id, clock_ms, before, entries)?;
             self.oracle.logs.check_membership(raft)?;
+            self.oracle.check_promotions(raft)?;
         }
         self.process(slot).log_queue.push_back(job);
         Ok(())
@@ -208,12 +209,22 @@ impl World {
             Some(Event::Applied { hints, .. }) if hints.wants_compaction.is_some() => {
                 self.report.saw("history compaction wanted");
             }
+            Some(Event::StoreDamaged { applied }) => {
+                self.report.saw("store found damaged");
+                if self.leader() == Some(slot) {
+                    self.report.saw("leader found damaged");
+                }
+                self.trace.line(self.now, format_args!("node {slot} finds its store damaged at {applied}"));
+            }
             Some(Event::SnapshotBegun { to, index }) => {
                 self.report.saw("snapshot begun");
                 self.trace.line(self.now, format_args!("node {slot} begins a snapshot of {index} for {to}"));
             }
             Some(Event::SnapshotInstalled { meta, .. }) => {
                 self.report.saw("snapshot installed");
+                if outcome.next.is_some() {
+                    self.report.saw("store repaired");
+                }
                 self.trace.line(self.now, format_args!("node {slot} installed a snapshot of {}", meta.index));
             }
             _ => {}
@@ -270,6 +281,9 @@ impl World {
     pub(super) fn check_applied(&mut self, slot: Slot) -> Result<(), Violation> {
         let id = self.nodes[slot].id;
         let Some(process) = &self.nodes[slot].process else { return Ok(()) };
+        if process.writer.store().damage().is_some() {
+            return Ok(());
+        }
         let position = process.writer.store().position();
         self.oracle.check_indexes(process.engine.raft(), process.writer.store())?;
         self.oracle.applied(id, position.applied_index, position.digest)?;
@@ -319,6 +333,10 @@ impl World {
             Ok(None) => {
                 self.report.saw("flush waits for a full disk");
                 self.plan(FLUSH_RETRY_MS * MILLI, SimEvent::FlushDone { slot, incarnation });
+                Ok(())
+            }
+            Err(error) if error.is_damage() => {
+                self.report.saw("flush met damage");
                 Ok(())
             }
             Err(error) => self.disk_failed(slot, &error),

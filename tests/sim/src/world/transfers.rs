@@ -57,7 +57,11 @@ impl World {
             self.report.saw("snapshot given up");
             return self.sending_ended(from, to, false);
         }
-        let Some(frame) = sending.outgoing.next_frame(chunk_bytes).map_err(failed)? else { return Ok(()) };
+        let frame = match sending.outgoing.next_frame(chunk_bytes) {
+            Err(error) if error.is_damage() => return self.sending_ended(from, to, false),
+            frame => frame.map_err(failed)?,
+        };
+        let Some(frame) = frame else { return Ok(()) };
         let is_chunk = matches!(frame, SnapshotFrame::Chunk { .. });
         let cut = std::mem::replace(&mut sending.cuts, cuts) != cuts;
         // A link that holds back messages delays the snapshot stream, and the sender waits as for any slow receiver.

@@ -2,25 +2,25 @@
 //!
 //! The thread works in rounds. A round gives each section (the keys with the same first byte) a turn for each reason to
 //! compact, so that no kind of work starves another. A compaction step that runs out of disk space changes nothing and
-//! is retried. Any other failure ends the thread, and the next flush reports the failure.
+//! is retried with backoff. Damage pauses compaction until the rows are replaced. Any other failure ends the thread,
+//! and the next flush reports the failure.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use lsm_tree::Table;
 
-use super::failed;
 use super::garbage::{Garbage, Precision};
+use super::generation::Generation;
 use super::planner::{Plan, Planner};
 use super::tree::Tree;
-use super::version::{KeySpan, Run, max_key, min_key, total_bytes};
-use crate::error::RowStoreError;
+use super::version::{KeySpan, Run, max_key, min_key};
+use crate::error::{FailureKind, RowStoreError};
 
 /// A key range is rewritten when this percentage of it is garbage. Garbage then adds at most a third to the live data,
 /// and reclaiming a byte rewrites at most three.
@@ -40,6 +40,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(10);
 /// The interval between compaction rounds when there is no work, and no flush wakes the thread.
 const TICK: Duration = Duration::from_millis(250);
+/// The longest pause before a step that ran out of space is repeated.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of tables that one compaction turn moves out of oversized levels. One compaction of level 0 adds
 /// about as many tables.
 const MOVES_PER_TURN: usize = 10;
@@ -60,7 +62,6 @@ struct Shared {
     quota_bytes: AtomicU64,
     garbage_bytes: AtomicU64,
     last_flush: Mutex<Instant>,
-    abandoned: Mutex<Option<KeySpan>>,
 }
 
 impl Compactor {
@@ -72,9 +73,15 @@ impl Compactor {
             quota_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
             last_flush: Mutex::new(Instant::now()),
-            abandoned: Mutex::new(None),
         });
-        let worker = Worker { tree, free_bytes, shared: Arc::clone(&shared), garbage: Garbage::default() };
+        let worker = Worker {
+            generation: Arc::clone(tree.current().generation()),
+            backoff: None,
+            tree,
+            free_bytes,
+            shared: Arc::clone(&shared),
+            garbage: Garbage::default(),
+        };
         let thread = std::thread::Builder::new().name("balsa-compact".into()).spawn(move || worker.run())?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -82,14 +89,6 @@ impl Compactor {
     /// Wakes the compaction thread after a flush.
     pub(super) fn notify_flush(&self) {
         *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
-        self.wake();
-    }
-
-    /// Lets compaction drop a range of rows that will never be read again
-    /// ([`RowStore::abandon`](crate::row_store::RowStore::abandon)).
-    pub(super) fn abandon(&self, rows: Range<Bytes>) {
-        let span = KeySpan::between(Bound::Included(&rows.start), Bound::Excluded(&rows.end));
-        *self.shared.abandoned.lock().unwrap_or_else(PoisonError::into_inner) = Some(span);
         self.wake();
     }
 
@@ -111,14 +110,16 @@ impl Compactor {
     pub(super) fn check(&self) -> Result<(), RowStoreError> {
         match self.shared.failure.get() {
             Some(error) => Err(error.clone()),
-            None if self.thread.as_ref().is_some_and(JoinHandle::is_finished) => {
-                Err(RowStoreError { call: "compact", message: "the thread has ended".into(), no_room: false })
-            }
+            None if self.thread.as_ref().is_some_and(JoinHandle::is_finished) => Err(RowStoreError {
+                call: "compact",
+                message: "the thread has ended".into(),
+                kind: FailureKind::Other,
+            }),
             None => Ok(()),
         }
     }
 
-    fn wake(&self) {
+    pub(super) fn wake(&self) {
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
         }
@@ -157,6 +158,27 @@ struct Worker {
     free_bytes: FreeBytes,
     shared: Arc<Shared>,
     garbage: Garbage,
+    /// The generation of the tables at the start of this round.
+    generation: Arc<Generation>,
+    backoff: Option<Backoff>,
+}
+
+/// The pause after a step has run out of space. Each attempt fills the disk for a while, so it is not repeated until more
+/// space is free or the delay has passed. Smaller steps still run, because they may free the space.
+#[derive(Clone, Copy)]
+struct Backoff {
+    input_bytes: u64,
+    space_bytes: u64,
+    since: Instant,
+    delay: Duration,
+}
+
+impl Backoff {
+    fn holds_back(&self, input_bytes: u64, space_bytes: u64) -> bool {
+        input_bytes >= self.input_bytes
+            && space_bytes <= self.space_bytes + self.space_bytes / 8
+            && self.since.elapsed() < self.delay
+    }
 }
 
 impl Worker {
@@ -166,7 +188,8 @@ impl Worker {
             match self.round() {
                 Ok(true) => continue,
                 Ok(false) => {}
-                Err(error) if error.no_room => self.shared.lacks_space.store(true, Ordering::Relaxed),
+                Err(error) if error.kind == FailureKind::Damage => {}
+                Err(error) if error.is_disk_full() => self.shared.lacks_space.store(true, Ordering::Relaxed),
                 Err(error) => {
                     let _ = self.shared.failure.set(error);
                     return;
@@ -179,10 +202,13 @@ impl Worker {
     /// Runs one round of compaction, and returns whether it compacted anything.
     fn round(&mut self) -> Result<bool, RowStoreError> {
         self.tree.delete_obsolete_tables();
+        self.generation = Arc::clone(self.tree.current().generation());
+        if self.generation.damage().is_some() {
+            return Ok(false);
+        }
         let is_disk_low = (self.free_bytes)()? < SCARCE_FREE_BYTES;
-        let abandoned = self.shared.abandoned.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(span) = abandoned.filter(|_| is_disk_low) {
-            self.drop_tables(&span)?;
+        if let Some(rows) = self.generation.swap_abandoned(None).filter(|_| is_disk_low) {
+            self.drop_tables(&KeySpan::between(Bound::Included(&rows.start), Bound::Excluded(&rows.end)))?;
         }
 
         let sections = self.sections();
@@ -221,7 +247,11 @@ impl Worker {
     }
 
     /// Plans one compaction step on the tree's current tables, and runs it.
-    fn compact(&self, section: u8, plan: impl Fn(&Planner<'_>) -> Plan) -> Result<Outcome, RowStoreError> {
+    fn compact(
+        &mut self,
+        section: u8,
+        plan: impl Fn(&Planner<'_>) -> Plan,
+    ) -> Result<Outcome, RowStoreError> {
         self.tree.delete_obsolete_tables();
         let free = (self.free_bytes)()?;
         let space_bytes = free.saturating_sub(RESERVED_BYTES).max(free / 2);
@@ -233,9 +263,23 @@ impl Worker {
             Plan::NoSpace => return Ok(Outcome::NoSpace),
             Plan::Nothing => return Ok(Outcome::Nothing),
         };
-        match step.run(&self.tree, space_bytes, &|| self.shared.is_stopping()).map_err(failed("compact")) {
-            Ok(()) => Ok(Outcome::Compacted),
-            Err(error) if error.no_room => Ok(Outcome::NoSpace),
+        let input_bytes = step.input_bytes();
+        if self.backoff.is_some_and(|backoff| backoff.holds_back(input_bytes, space_bytes)) {
+            return Ok(Outcome::NoSpace);
+        }
+        match step
+            .run(&self.tree, space_bytes, &|| self.shared.is_stopping())
+            .map_err(self.generation.failed("compact"))
+        {
+            Ok(()) => {
+                self.backoff.take_if(|backoff| input_bytes >= backoff.input_bytes);
+                Ok(Outcome::Compacted)
+            }
+            Err(error) if error.is_disk_full() => {
+                let delay = self.backoff.map_or(PAUSE, |backoff| (2 * backoff.delay).min(BACKOFF_MAX));
+                self.backoff = Some(Backoff { input_bytes, space_bytes, since: Instant::now(), delay });
+                Ok(Outcome::NoSpace)
+            }
             Err(error) => Err(error),
         }
     }
@@ -246,7 +290,9 @@ impl Worker {
         let shared = &self.shared;
         let is_cancelled =
             || shared.is_stopping() || (precision == Precision::Exact && shared.time_since_flush() < PAUSE);
-        self.garbage.measure(&self.tree.current(), precision, &is_cancelled).map_err(failed("compact"))?;
+        self.garbage
+            .measure(&self.tree.current(), precision, &is_cancelled)
+            .map_err(self.generation.failed("compact"))?;
         shared.garbage_bytes.store(self.garbage.total_bytes(), Ordering::Relaxed);
         Ok(())
     }
@@ -257,8 +303,11 @@ impl Worker {
         let is_dropped = |table: &Arc<Table>| span.contains_table(table) && table.tombstone_count() == 0;
         let keep = |table: &Arc<Table>| if is_dropped(table) { Run::new() } else { vec![Arc::clone(table)] };
         self.tree
-            .update(|current| current.tables().any(is_dropped).then(|| current.with_replaced(keep)))
-            .map_err(failed("compact"))
+            .update(|current| {
+                let is_same = Arc::ptr_eq(current.generation(), &self.generation);
+                (is_same && current.tables().any(is_dropped)).then(|| current.with_replaced(keep))
+            })
+            .map_err(self.generation.failed("compact"))
     }
 
     /// Returns every first byte that a key in the tables may have. Each such byte identifies a section, which is
@@ -269,6 +318,6 @@ impl Worker {
 
     fn is_near_quota(&self) -> bool {
         let quota_bytes = self.shared.quota_bytes.load(Ordering::Relaxed);
-        total_bytes(self.tree.current().tables()) >= quota_bytes / 100 * SCARCE_QUOTA_PERCENT
+        self.tree.current().size_bytes() >= quota_bytes / 100 * SCARCE_QUOTA_PERCENT
     }
 }

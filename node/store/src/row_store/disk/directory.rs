@@ -43,6 +43,9 @@ const QUARANTINE_PREFIX: &str = "quarantined-";
 const INITIALISING_MARKER: &str = "being-made";
 /// The name of a directory that file systems create in their root directory, and that is not part of the row store.
 const LOST_AND_FOUND: &str = "lost+found";
+/// The names of the subdirectory that holds the replacement of a damaged row store: while it is written, while the damaged
+/// files are deleted, and while its files move into their place.
+pub(super) const REBUILD_STAGES: [&str; 3] = ["rebuild-staged", "rebuild-complete", "rebuild-moving"];
 const MEMTABLE_BYTES: u64 = 1 << 20;
 const JOURNAL_BYTES: u64 = 64 << 20;
 
@@ -54,6 +57,7 @@ pub(super) struct LockedKeyspace {
 
 /// Finds the keyspace with the current rows, and deletes all other rows. Initialises a missing or empty directory.
 pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
+    finish_rebuild(directory)?;
     if begin_initialisation(directory)? {
         let database = open_database(directory)?;
         database.keyspace(POINTER_KEYSPACE, keyspace_options)?.insert(POINTER_KEY, 0u64.to_be_bytes())?;
@@ -81,6 +85,58 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
         fs::remove_dir_all(quarantine_path(directory, id))?;
     }
     Ok(LockedKeyspace { path: keyspace_path(directory, current), _lock: lock })
+}
+
+/// Returns the directories of all keyspaces.
+pub(super) fn keyspaces(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    Ok(ids_in(&directory.join(KEYSPACES), "")?.into_iter().map(|id| keyspace_path(directory, id)).collect())
+}
+
+/// Returns an unused path at which to stage the replacement of a damaged row store.
+pub(super) fn begin_rebuild(directory: &Path) -> io::Result<PathBuf> {
+    finish_rebuild(directory)?;
+    Ok(directory.join(REBUILD_STAGES[0]))
+}
+
+/// Makes the next [`open`] replace the row store with the staged one, which must be durable and closed.
+pub(super) fn commit_rebuild(directory: &Path) -> io::Result<()> {
+    let [staged, complete, _] = REBUILD_STAGES.map(|name| directory.join(name));
+    fs::rename(staged, complete)
+}
+
+/// Completes a committed rebuild, or deletes an uncommitted one. Every step can be repeated after a crash. The directory itself
+/// is not renamed, because it may be a mount point.
+fn finish_rebuild(directory: &Path) -> io::Result<()> {
+    let [staged, complete, moving] = REBUILD_STAGES.map(|name| directory.join(name));
+    if staged.try_exists()? {
+        fs::remove_dir_all(staged)?;
+    }
+    if complete.try_exists()? {
+        sync_directory(directory)?;
+        remove_all_but(directory, &complete)?;
+        sync_directory(directory)?;
+        fs::rename(complete, &moving)?;
+    }
+    if moving.try_exists()? {
+        sync_directory(directory)?;
+        for entry in fs::read_dir(&moving)?.collect::<io::Result<Vec<_>>>()? {
+            fs::rename(entry.path(), directory.join(entry.file_name()))?;
+        }
+        sync_directory(directory)?;
+        fs::remove_dir(moving)?;
+    }
+    Ok(())
+}
+
+/// Removes all of the row store's files and directories except `kept`.
+fn remove_all_but(directory: &Path, kept: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
+        let path = entry.path();
+        if path != kept && entry.file_name() != LOST_AND_FOUND {
+            if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
+        }
+    }
+    Ok(())
 }
 
 /// The keyspaces that the fjall storage library finds in the row store's directory.
@@ -124,6 +180,9 @@ fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
         let path = keyspace_path(directory, id);
         if catalog.is_named(id)? && path.join(POINTER_FILE).try_exists()? {
             pointer::verify(&path)?;
+            // A killed process may have renamed the pointer without syncing it. Opening the keyspace deletes the tables of the
+            // previous manifest, which a power failure must not bring back.
+            sync_directory(&path)?;
         } else {
             quarantine(directory, id)?;
         }
@@ -174,9 +233,7 @@ fn begin_initialisation(directory: &Path) -> io::Result<bool> {
     }
     File::create(directory.join(INITIALISING_MARKER))?.sync_all()?;
     sync_directory(directory)?;
-    for entry in entries.iter().filter(|entry| entry.file_name() != INITIALISING_MARKER) {
-        if entry.path().is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
-    }
+    remove_all_but(directory, &directory.join(INITIALISING_MARKER))?;
     Ok(true)
 }
 

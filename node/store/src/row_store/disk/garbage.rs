@@ -9,7 +9,7 @@ use std::sync::Arc;
 use lsm_tree::{Slice, Table, TableId};
 
 use super::table_writer::ROW_OVERHEAD_BYTES;
-use super::version::{KeySpan, LAST_LEVEL, Run, Version, min_key, newest_row, total_bytes};
+use super::version::{KeySpan, LAST_LEVEL, Run, Version, min_key, newest_row, scan_table, total_bytes};
 
 /// A table's garbage is measured in this many chunks, plus one for each table of the last level that it overlaps.
 const CHUNKS: u64 = 64;
@@ -126,7 +126,7 @@ fn measure_table(
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut rows_left = 0;
     let mut hidden_bytes = 0;
-    for row in table.scan()? {
+    for row in scan_table(table)? {
         let row = row?;
         let key = &row.key.user_key;
         while boundaries.next_if(|boundary| *boundary <= key).is_some() {

@@ -4,9 +4,13 @@
 //! [pointer file](super::pointer). Renaming a new pointer over the old one is the commit point of every change.
 
 use std::fs::{self, File};
-use std::io::{self, Cursor, Write};
-use std::path::PathBuf;
+use std::io::{self, Cursor, Read, Write};
+use std::path::{Path, PathBuf};
 
+use bytes::{Buf, TryGetError};
+use lsm_tree::file::TABLES_FOLDER;
+
+use super::damage::verify_table;
 use super::pointer::{self, CHECKSUM_XXH3, POINTER_FILE, manifest_path, sync_directory};
 use super::table_writer::TableFiles;
 use super::version::{LAST_LEVEL, Run, Version};
@@ -76,6 +80,38 @@ impl Drop for PendingManifest {
 pub(super) fn remove(files: &TableFiles, id: u64) {
     // If removing the old manifest fails, the next start removes it.
     let _ = fs::remove_file(manifest_path(files.keyspace(), id));
+}
+
+/// Verifies a keyspace's manifest and all its tables. This names the damaged file of a keyspace that `lsm-tree` cannot open.
+pub(super) fn verify_all(keyspace: &Path) -> lsm_tree::Result<()> {
+    let path = pointer::verify(keyspace)?;
+    let archive = sfa::Reader::new(&path)?;
+    let mut section = Vec::new();
+    archive
+        .toc()
+        .section(b"tables")
+        .ok_or(lsm_tree::Error::Unrecoverable)?
+        .buf_reader(&path)?
+        .read_to_end(&mut section)?;
+    for (id, checksum) in decode_tables(&section).map_err(io::Error::other)? {
+        verify_table(&keyspace.join(TABLES_FOLDER).join(id.to_string()), checksum, &mut |_| Ok(()))?;
+    }
+    Ok(())
+}
+
+/// Returns the ID and the checksum of each table in a manifest's section `tables`.
+fn decode_tables(mut section: &[u8]) -> Result<Vec<(u64, u128)>, TryGetError> {
+    let mut tables = Vec::new();
+    for _level in 0..section.try_get_u8()? {
+        for _run in 0..section.try_get_u8()? {
+            for _table in 0..section.try_get_u32_le()? {
+                let (id, _checksum_type) = (section.try_get_u64_le()?, section.try_get_u8()?);
+                let (checksum, _seqno) = (section.try_get_u128_le()?, section.try_get_u64_le()?);
+                tables.push((id, checksum));
+            }
+        }
+    }
+    Ok(tables)
 }
 
 fn encode(version: &Version) -> io::Result<Vec<u8>> {

@@ -7,6 +7,7 @@
 //! The directory is also a valid fjall database, so released builds can open it after a rollback.
 //! `docs/internals/decisions/0001-state-engine.md` explains the design.
 
+mod generation;
 mod tree;
 mod version;
 
@@ -23,6 +24,10 @@ mod step;
 mod catalog;
 mod directory;
 
+mod damage;
+mod rebuild;
+mod scrub;
+
 #[cfg(test)]
 mod tests;
 
@@ -36,9 +41,12 @@ use bytes::Bytes;
 use lsm_tree::{InternalValue, Slice, ValueType};
 
 use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
-use crate::error::RowStoreError;
+use crate::error::{FailureKind, RowStoreError};
 use compactor::{Compactor, FreeBytes};
+use damage::Damage;
 use manifest::PendingManifest;
+pub use rebuild::open_or_rebuild;
+use scrub::Scrub;
 use table_writer::TableWriter;
 use tree::Tree;
 use version::{Run, Version};
@@ -57,8 +65,18 @@ const COMPACTION_POLL: Duration = Duration::from_millis(5);
 /// A value of this size fills a whole block of a table file.
 const LARGE_VALUE_BYTES: usize = 4 << 10;
 
+/// The settings of a running node's row store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskOptions {
+    /// The size limit ([`DiskRows::set_quota`]).
+    pub quota_bytes: Option<u64>,
+    /// The time within which the scrub finds a damaged file, or `None` for no scrub.
+    pub scrub_interval: Option<Duration>,
+}
+
 /// The production [`RowStore`].
 pub struct DiskRows {
+    scrub: Option<Scrub>,
     tree: Arc<Tree>,
     compactor: Compactor,
     free_bytes: FreeBytes,
@@ -80,11 +98,32 @@ impl DiskRows {
         Self::open_on(directory, table_bytes, Arc::new(move || free_bytes(&disk)))
     }
 
+    fn open_with(directory: &Path, options: DiskOptions) -> Result<Self, RowStoreError> {
+        let mut rows = Self::open(directory)?;
+        rows.set_quota(options.quota_bytes.unwrap_or(u64::MAX));
+        if let Some(interval) = options.scrub_interval {
+            rows.tree.verify_suspect();
+            rows.scrub = Some(Scrub::start(Arc::clone(&rows.tree), interval).map_err(failed("open"))?);
+        }
+        Ok(rows)
+    }
+
     fn open_on(directory: &Path, table_bytes: u64, free_bytes: FreeBytes) -> Result<Self, RowStoreError> {
         let tree = Arc::new(Tree::open(directory, table_bytes).map_err(failed("open"))?);
         let compactor =
             Compactor::start(Arc::clone(&tree), Arc::clone(&free_bytes)).map_err(failed("open"))?;
-        Ok(Self { tree, compactor, free_bytes, slowdown_max: SLOWDOWN_MAX })
+        Ok(Self { scrub: None, tree, compactor, free_bytes, slowdown_max: SLOWDOWN_MAX })
+    }
+
+    /// Verifies the checksums of all files, without a rate limit.
+    pub fn verify(&self) -> Result<(), RowStoreError> {
+        let version = self.tree.current();
+        let mut tables = version.tables();
+        tables
+            .try_for_each(|table| {
+                damage::verify_table(&table.path, table.checksum().into_u128(), &mut |_| Ok(()))
+            })
+            .map_err(failed("verify"))
     }
 
     /// Sets the row store's size limit in bytes. Near the limit, compaction reclaims space more eagerly. Default: no
@@ -111,9 +150,16 @@ impl RowStore for DiskRows {
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
         while self.level_0_runs() >= LEVEL_0_RUNS_MAX {
             self.compactor.check()?;
+            if let Some(damage) = self.tree.current().generation().damage() {
+                return Err(RowStoreError {
+                    call: "ingest",
+                    message: damage.to_owned(),
+                    kind: FailureKind::Damage,
+                });
+            }
             if self.compactor.lacks_space() {
                 let message = format!("the disk has no space to compact the last {LEVEL_0_RUNS_MAX} flushes");
-                return Err(RowStoreError { call: "ingest", message, no_room: true });
+                return Err(RowStoreError { call: "ingest", message, kind: FailureKind::NoSpace });
             }
             std::thread::sleep(COMPACTION_POLL);
         }
@@ -132,7 +178,8 @@ impl RowStore for DiskRows {
     }
 
     fn abandon(&self, rows: Range<Bytes>) {
-        self.compactor.abandon(rows);
+        self.tree.current().generation().swap_abandoned(Some(rows));
+        self.compactor.wake();
     }
 
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {
@@ -142,7 +189,7 @@ impl RowStore for DiskRows {
     }
 
     fn size_bytes(&self) -> u64 {
-        version::total_bytes(self.tree.current().tables())
+        self.tree.current().size_bytes()
     }
 
     fn garbage_bytes(&self) -> u64 {
@@ -160,28 +207,40 @@ impl RowStore for DiskRows {
 
 struct DiskSnapshot(Arc<Version>);
 
+impl DiskSnapshot {
+    fn detach_rows(
+        &self,
+        rows: impl Iterator<Item = lsm_tree::Result<InternalValue>> + Send + 'static,
+    ) -> RowIter {
+        let generation = Arc::clone(self.0.generation());
+        Box::new(rows.map(move |row| {
+            let row = row.map_err(generation.failed("scan"))?;
+            Ok((Bytes::copy_from_slice(&row.key.user_key), detach(row.value)))
+        }))
+    }
+}
+
 impl RowSnapshot for DiskSnapshot {
+    fn damage(&self) -> Option<&str> {
+        self.0.generation().damage()
+    }
+
     fn is_outdated(&self) -> bool {
         self.0.has_obsolete_tables()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
-        let row = version::newest_row(self.0.runs(), key).map_err(failed("get"))?;
+        let row = version::newest_row(self.0.runs(), key).map_err(self.0.generation().failed("get"))?;
         Ok(row.filter(|row| !row.is_tombstone()).map(|row| detach(row.value)))
     }
 
     fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        Box::new(self.0.range(start, end).map(detach_row))
+        self.detach_rows(self.0.range(start, end))
     }
 
     fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        Box::new(self.0.range(start, end).rev().map(detach_row))
+        self.detach_rows(self.0.range(start, end).rev())
     }
-}
-
-fn detach_row(row: lsm_tree::Result<InternalValue>) -> Result<(Bytes, Bytes), RowStoreError> {
-    let row = row.map_err(failed("scan"))?;
-    Ok((Bytes::copy_from_slice(&row.key.user_key), detach(row.value)))
 }
 
 /// Copies a small value out of its table file block. A slice would keep the whole block in memory, and the block may
@@ -235,9 +294,13 @@ fn free_bytes(directory: &Path) -> Result<u64, RowStoreError> {
 fn failed<E: Into<fjall::Error>>(call: &'static str) -> impl Fn(E) -> RowStoreError {
     move |error| match error.into() {
         fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error)) => {
-            let no_room = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-            RowStoreError { call, message: error.to_string(), no_room }
+            let kind = match error.kind() {
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => FailureKind::NoSpace,
+                _ if Damage::of(&error).is_some() => FailureKind::Damage,
+                _ => FailureKind::Other,
+            };
+            RowStoreError { call, message: error.to_string(), kind }
         }
-        error => RowStoreError { call, message: error.to_string(), no_room: false },
+        error => RowStoreError { call, message: error.to_string(), kind: FailureKind::Other },
     }
 }

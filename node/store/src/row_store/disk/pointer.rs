@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::damage::{Damage, blame};
+
 pub(super) const POINTER_FILE: &str = "current";
 pub(super) const CHECKSUM_XXH3: u8 = 0;
 
@@ -16,23 +18,24 @@ pub(super) fn encode(id: u64, manifest: &[u8]) -> Vec<u8> {
     [&id.to_le_bytes()[..], &xxh3_128(manifest).to_le_bytes(), &[CHECKSUM_XXH3]].concat()
 }
 
-/// Verifies the checksum of a keyspace's manifest.
+/// Verifies the checksum of a keyspace's manifest, and returns the manifest's path.
 ///
 /// `lsm-tree` does not verify the checksum. A flipped bit could move a table to another level and bring old values back
 /// (hazards 28 and 39).
-pub(super) fn verify(keyspace: &Path) -> io::Result<()> {
-    let damaged = |problem: String| io::Error::other(format!("{}: {problem}", keyspace.display()));
-    let pointer = fs::read(keyspace.join(POINTER_FILE))
-        .map_err(|error| damaged(format!("the file `{POINTER_FILE}` cannot be read: {error}")))?;
-    let (id, checksum) = parse_pointer(&pointer).ok_or_else(|| {
-        damaged(format!("the file `{POINTER_FILE}` is damaged: {}", pointer.escape_ascii()))
-    })?;
-    let manifest = fs::read(manifest_path(keyspace, id))
-        .map_err(|error| damaged(format!("the manifest v{id} cannot be read: {error}")))?;
-    if xxh3_128(&manifest) != checksum {
-        return Err(damaged(format!("the manifest v{id} is damaged: the checksum does not match")));
+pub(super) fn verify(keyspace: &Path) -> lsm_tree::Result<PathBuf> {
+    let path = keyspace.join(POINTER_FILE);
+    let pointer = fs::read(&path).map_err(blame(&path))?;
+    let (id, checksum) =
+        parse_pointer(&pointer).ok_or_else(|| Damage::error(&path, pointer.escape_ascii()))?;
+    let manifest = manifest_path(keyspace, id);
+    if xxh3_128(&fs::read(&manifest).map_err(blame(&manifest))?) != checksum {
+        return Err(Damage::error(
+            &manifest,
+            format!("it does not match the checksum in {}", path.display()),
+        )
+        .into());
     }
-    Ok(())
+    Ok(manifest)
 }
 
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {

@@ -12,7 +12,7 @@ use lsm_tree::{InternalValue, Slice, Table, TableId};
 
 use super::table_writer::TableWriter;
 use super::tree::Tree;
-use super::version::{KeySpan, LAST_LEVEL, Run, Version, total_bytes};
+use super::version::{KeySpan, LAST_LEVEL, Run, Version, scan_table, total_bytes};
 
 type Rows<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
 
@@ -99,7 +99,7 @@ impl Step {
 /// Reads tables in order, one at a time, bypassing the block cache.
 fn scan(run: &[Arc<Table>]) -> Rows<'_> {
     Box::new(run.iter().flat_map(|table| -> Rows<'_> {
-        match table.scan() {
+        match scan_table(table) {
             Ok(rows) => Box::new(rows),
             Err(error) => Box::new(std::iter::once(Err(error))),
         }

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod released;
+mod repair;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -81,13 +82,14 @@ fn a_small_row_does_not_keep_its_block_in_memory() {
 
 #[test]
 fn compaction_survives_a_full_disk_and_reports_any_other_failure() {
-    for no_room in [true, false] {
+    for kind in [FailureKind::NoSpace, FailureKind::Other] {
+        let no_room = kind == FailureKind::NoSpace;
         let directory = tempfile::tempdir().unwrap();
         let attempts = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&attempts);
         let free_bytes = Arc::new(move || {
             counted.fetch_add(1, Ordering::SeqCst);
-            Err(RowStoreError { call: "compact", message: "injected".into(), no_room })
+            Err(RowStoreError { call: "compact", message: "injected".into(), kind })
         });
         let row_store = DiskRows::open_on(directory.path(), TABLE_BYTES, free_bytes).unwrap();
         wait_until("it retries or fails", || {
@@ -112,7 +114,7 @@ fn flushes_that_cannot_be_compacted_are_rejected_until_there_is_space() {
     for value in 0..LEVEL_0_RUNS_MAX as u8 {
         row_store.ingest(&mut one_row(value)).unwrap();
     }
-    assert!(row_store.ingest(&mut one_row(255)).unwrap_err().no_room);
+    assert!(row_store.ingest(&mut one_row(255)).unwrap_err().is_disk_full());
     assert!(row_store.is_full() && row_store.free_bytes().unwrap() == 0);
 
     drop(row_store);
@@ -134,8 +136,8 @@ fn a_full_disk_is_distinguished_from_a_failing_one() {
         (ErrorKind::Other, false),
     ];
     for (kind, no_room) in cases {
-        assert_eq!(failed("ingest")(io::Error::from(kind)).no_room, no_room, "{kind}");
-        assert_eq!(failed("ingest")(lsm_tree::Error::Io(kind.into())).no_room, no_room, "{kind}");
+        assert_eq!(failed("ingest")(io::Error::from(kind)).is_disk_full(), no_room, "{kind}");
+        assert_eq!(failed("ingest")(lsm_tree::Error::Io(kind.into())).is_disk_full(), no_room, "{kind}");
     }
-    assert!(!failed("open")(fjall::Error::Poisoned).no_room);
+    assert!(!failed("open")(fjall::Error::Poisoned).is_disk_full());
 }

@@ -16,10 +16,12 @@ use lsm_tree::{
     AbstractTree, Cache, DescriptorTable, InternalValue, SeqNo, SequenceNumberCounter, Slice, ValueType,
 };
 
-use super::directory;
+use super::damage::{Damage, blame, verify_table};
+use super::generation::Generation;
 use super::manifest::{self, PendingManifest};
 use super::table_writer::{TableFiles, TableWriter};
 use super::version::{KeySpan, LAST_LEVEL, Run, Version, max_key, min_key};
+use super::{directory, pointer};
 use crate::row_store::Change;
 
 /// The size of the block cache.
@@ -45,7 +47,26 @@ struct Committed {
 }
 
 impl Tree {
+    /// Opens the tree. An error that is caused by damage names the damaged file if possible, and the directory otherwise.
     pub(super) fn open(directory: &Path, table_bytes: u64) -> fjall::Result<Self> {
+        let error = match Self::load(directory, table_bytes) {
+            Err(fjall::Error::Io(error)) => error.into(),
+            Err(fjall::Error::Storage(error)) => error,
+            Err(error @ (fjall::Error::Locked | fjall::Error::InvalidVersion(Some(_)))) => return Err(error),
+            Err(error) => Damage::error(directory, error).into(),
+            Ok(tree) => return Ok(tree),
+        };
+        let error = blame(directory)(error);
+        if matches!(&error, lsm_tree::Error::Io(error) if Damage::of(error).is_some_and(|it| it.path == directory))
+        {
+            for keyspace in directory::keyspaces(directory).map_err(blame(directory))? {
+                manifest::verify_all(&keyspace).map_err(blame(&keyspace))?;
+            }
+        }
+        Err(error.into())
+    }
+
+    fn load(directory: &Path, table_bytes: u64) -> fjall::Result<Self> {
         let keyspace = directory::open(directory)?;
         // Opening the tree also removes the tables and manifests that an interrupted change left behind.
         let opened =
@@ -64,16 +85,41 @@ impl Tree {
             .map(|level| -> Run { level.iter().flat_map(|run| run.iter()).cloned().map(Arc::new).collect() });
         let level_0: Run = levels.by_ref().take(stacked.unwrap_or(0) + 1).flatten().collect();
         let deeper = std::iter::repeat_n(Run::new(), stacked.unwrap_or(0)).chain(levels).collect();
+        let generation = Arc::new(Generation::new(&keyspace.path));
         let files = Arc::new(TableFiles::new(keyspace, &opened, table_bytes));
         Ok(Self {
             committed: Mutex::new(Committed { manifest_id: stored.id(), obsolete: Run::new() }),
             next_seqno: AtomicU64::new(opened.get_highest_persisted_seqno().map_or(0, |seqno| seqno + 1)),
-            current: ArcSwap::from_pointee(Version::new(files, level_0, deeper)),
+            current: ArcSwap::from_pointee(Version::new(files, generation, level_0, deeper)),
         })
     }
 
     pub(super) fn current(&self) -> Arc<Version> {
         self.current.load_full()
+    }
+
+    /// Verifies the manifest on disk, and writes it again from memory if it is damaged.
+    pub(super) fn scrub_manifest(&self) -> lsm_tree::Result<()> {
+        self.update(|current| {
+            let error = pointer::verify(current.files().keyspace()).err()?;
+            tracing::error!(
+                error = super::failed("scrub")(error).message,
+                "the store's manifest cannot be verified, and is written again"
+            );
+            Some(current.clone())
+        })
+    }
+
+    /// Verifies the table that an earlier process found damaged, so that a restart does not hide the damage.
+    pub(super) fn verify_suspect(&self) {
+        let version = self.current();
+        let generation = version.generation();
+        let suspect = generation.suspect().and_then(|id| version.tables().find(|table| table.id() == id));
+        let verified = suspect
+            .map_or(Ok(()), |table| verify_table(&table.path, table.checksum().into_u128(), &mut |_| Ok(())));
+        if verified.map_err(generation.failed("scrub")).is_ok() {
+            generation.clear_suspect();
+        }
     }
 
     /// Returns a sequence number above those of all stored rows. Compaction uses sequence numbers to find the newest
@@ -126,7 +172,9 @@ impl Tree {
 
     /// Replaces all tables of the tree by committing a version that is unrelated to the current one.
     pub(super) fn replace(&self, next: Version, manifest: PendingManifest) -> lsm_tree::Result<()> {
-        self.commit(&mut self.lock(), next, manifest)
+        self.commit(&mut self.lock(), next, manifest)?;
+        self.current().generation().clear_suspect();
+        Ok(())
     }
 
     /// Deletes the files of replaced tables that have no readers left.

@@ -15,6 +15,8 @@ use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table};
 
+use super::damage::blame;
+use super::generation::Generation;
 use super::table_writer::TableFiles;
 
 /// The deepest level of the LSM tree. The manifest format fixes the number of levels.
@@ -28,6 +30,7 @@ pub(super) type Run = Vec<Arc<Table>>;
 pub(super) struct Version {
     /// The runs of level 0, followed by exactly one run, possibly empty, for each deeper level.
     runs: Vec<Run>,
+    generation: Arc<Generation>,
     /// This field is declared last, so that the directory stays locked until the tables have been dropped.
     files: Arc<TableFiles>,
 }
@@ -36,6 +39,7 @@ impl Version {
     /// Builds a version of the tree from the tables of level 0, newest first, and the sorted runs of levels 1 to 6.
     pub(super) fn new(
         files: Arc<TableFiles>,
+        generation: Arc<Generation>,
         level_0: impl IntoIterator<Item = Arc<Table>>,
         mut deeper: Vec<Run>,
     ) -> Self {
@@ -56,14 +60,14 @@ impl Version {
             assert!(run.is_sorted_by(|a, b| max_key(a) < min_key(b)), "the tables of a level overlap");
         }
         runs.append(&mut deeper);
-        Self { runs, files }
+        Self { runs, generation, files }
     }
 
-    /// Returns a version of the tree that consists of these tables alone.
+    /// Returns the first version of a new generation, which consists of these tables alone.
     pub(super) fn with_only(&self, tables: Run) -> Self {
         let mut deeper = vec![Run::new(); LAST_LEVEL - 1];
         deeper.push(tables);
-        Self::new(Arc::clone(&self.files), [], deeper)
+        Self::new(Arc::clone(&self.files), Arc::new(Generation::new(self.files.keyspace())), [], deeper)
     }
 
     /// Returns a version of the tree in which `replace` has turned each table into any number of tables within the same
@@ -71,7 +75,7 @@ impl Version {
     pub(super) fn with_replaced(&self, replace: impl Fn(&Arc<Table>) -> Run) -> Self {
         let level_0 = self.level_0().iter().flatten().flat_map(&replace);
         let deeper = self.deeper().iter().map(|run| run.iter().flat_map(&replace).collect());
-        Self::new(Arc::clone(&self.files), level_0, deeper.collect())
+        Self::new(Arc::clone(&self.files), Arc::clone(&self.generation), level_0, deeper.collect())
     }
 
     /// Returns a version of the tree with `tables` added to a level. In level 0, they become the newest tables.
@@ -80,7 +84,11 @@ impl Version {
         let mut deeper = self.deeper().to_vec();
         let run = if level == 0 { &mut level_0 } else { &mut deeper[level - 1] };
         run.splice(..0, tables.iter().cloned());
-        Self::new(Arc::clone(&self.files), level_0, deeper)
+        Self::new(Arc::clone(&self.files), Arc::clone(&self.generation), level_0, deeper)
+    }
+
+    pub(super) fn generation(&self) -> &Arc<Generation> {
+        &self.generation
     }
 
     pub(super) fn files(&self) -> &Arc<TableFiles> {
@@ -110,6 +118,11 @@ impl Version {
         self.runs.iter().flatten()
     }
 
+    /// Returns the size of all table files.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.tables().map(|table| file_bytes(table)).sum()
+    }
+
     /// Returns whether this version of the tree keeps tables on disk that the current version no longer has.
     pub(super) fn has_obsolete_tables(&self) -> bool {
         self.tables().any(|table| table.is_deleted.load(Ordering::Relaxed))
@@ -127,7 +140,11 @@ impl Version {
             let indexes = span.indexes_in(tables);
             (!indexes.is_empty()).then(|| {
                 let (version, bounds) = (Arc::clone(self), bounds.clone());
-                indexes.flat_map(move |table| version.runs[run][table].range(bounds.clone()))
+                indexes.flat_map(move |table| {
+                    let table = &version.runs[run][table];
+                    let path = Arc::clone(&table.path);
+                    table.range(bounds.clone()).map(move |row| row.map_err(blame(&path)))
+                })
             })
         });
         let files = Arc::clone(&self.files);
@@ -147,12 +164,19 @@ pub(super) fn newest_row(runs: &[Run], key: &[u8]) -> lsm_tree::Result<Option<In
     for run in runs {
         let table = run.get(run.partition_point(|table| **max_key(table) < *key));
         if let Some(table) = table.filter(|table| **min_key(table) <= *key)
-            && let Some(row) = table.get(key, SeqNo::MAX, hash)?
+            && let Some(row) = table.get(key, SeqNo::MAX, hash).map_err(blame(&table.path))?
         {
             return Ok(Some(row));
         }
     }
     Ok(None)
+}
+
+/// Reads all rows of a table, bypassing the block cache.
+pub(super) fn scan_table(
+    table: &Table,
+) -> lsm_tree::Result<impl Iterator<Item = lsm_tree::Result<InternalValue>>> {
+    Ok(table.scan().map_err(blame(&table.path))?.map(|row| row.map_err(blame(&table.path))))
 }
 
 pub(super) fn min_key(table: &Table) -> &Slice {
@@ -163,6 +187,13 @@ pub(super) fn max_key(table: &Table) -> &Slice {
     table.metadata.key_range.max()
 }
 
+/// Returns the size of a table's file. `metadata.file_size` covers only the rows, without the index and the filter.
+fn file_bytes(table: &Table) -> u64 {
+    let last_block = &table.regions.metadata;
+    *last_block.offset() + u64::from(last_block.size())
+}
+
+/// Returns the size of the rows in these tables.
 pub(super) fn total_bytes<'a>(tables: impl IntoIterator<Item = &'a Arc<Table>>) -> u64 {
     tables.into_iter().map(|table| table.metadata.file_size).sum()
 }

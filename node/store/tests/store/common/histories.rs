@@ -253,7 +253,7 @@ fn any_change_of_access() -> impl Strategy<Value = Operation> {
     let role_name = prop::sample::select(vec!["anonymous", "anonymous", "admin", "shop", "ci"]);
     prop_oneof![
         3 => (role_name, prop::option::weighted(0.8, role))
-            .prop_map(|(name, role)| Operation::PutRole(PutRole { name: name.to_owned(), role })),
+            .prop_map(|(name, role)| Operation::PutRole(PutRole { name: name.to_owned(), role, if_access: None })),
         2 => (id(), name(), prop_oneof![Just(0), 50u64..900]).prop_map(|(id, name, ttl_ms)| {
             Operation::AddToken(AddToken { id, name, digest: text("digest"), ttl_ms })
         }),

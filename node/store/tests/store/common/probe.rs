@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use balsa_store::row_store::{Change, Replacement, RowIter, RowSnapshot, RowStore};
-use balsa_store::{MemoryRows, RowStoreError};
+use balsa_store::{FailureKind, MemoryRows, RowStoreError};
 use bytes::Bytes;
 
 /// An instrumented row store. Clones share their rows and counters.
@@ -45,7 +45,11 @@ impl Probe {
     fn take_read(&self) -> Result<(), RowStoreError> {
         match self.reads_left.fetch_sub(1, Ordering::Relaxed) {
             1.. => Ok(()),
-            _ => Err(RowStoreError { call: "read", message: "injected failure".into(), no_room: false }),
+            _ => Err(RowStoreError {
+                call: "read",
+                message: "injected failure".into(),
+                kind: FailureKind::Other,
+            }),
         }
     }
 }

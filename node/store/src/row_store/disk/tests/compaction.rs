@@ -143,7 +143,7 @@ fn a_step_that_exceeds_its_space_leaves_nothing_behind() {
     let target_level = version::LAST_LEVEL;
     let target = tree.current().level(target_level).clone();
     let step = step::Step { span: version::KeySpan::section(b'h'), upper: Vec::new(), target, target_level };
-    assert!(step.run(&tree, 2 << 20, &|| false).map_err(failed("compact")).unwrap_err().no_room);
+    assert!(step.run(&tree, 2 << 20, &|| false).map_err(failed("compact")).unwrap_err().is_disk_full());
     assert_eq!(disk_usage(directory.path()), before);
 }
 

@@ -1,0 +1,58 @@
+//! Fair sharing of the node's resources among clients: a [`Budget`] rejects at its limit, and a [`FairSemaphore`] queues.
+//!
+//! Shares exist on two levels. A *client* is a principal at an IP address, however many connections it opens. A single
+//! connection has a share too, because clients behind a proxy look alike, and HTTP/2 lets one connection make thousands of
+//! requests.
+
+mod budget;
+mod semaphore;
+
+pub(crate) use budget::{Budget, Claim};
+pub(crate) use semaphore::{FairPermit, FairSemaphore};
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::net::IpAddr;
+use tokio::net::TcpStream;
+
+/// An identifier of an open client connection.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct ConnectionId(u64);
+
+impl ConnectionId {
+    pub(crate) fn of(stream: &TcpStream) -> ConnectionId {
+        ConnectionId(hash((stream.peer_addr().ok(), stream.local_addr().ok())))
+    }
+}
+
+/// The client and the connection to which the use of a resource is charged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Holder {
+    client: u64,
+    pub(crate) connection: ConnectionId,
+}
+
+impl Holder {
+    pub(crate) fn new(principal: &str, address: Option<IpAddr>, connection: ConnectionId) -> Holder {
+        Holder { client: hash((principal, address)), connection }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn numbered(client: u64, connection: u64) -> Holder {
+        Holder { client, connection: ConnectionId(connection) }
+    }
+
+    fn shares(self) -> [Share; 2] {
+        [Share::Connection(self.connection), Share::Client(self.client)]
+    }
+}
+
+/// The owner of a share.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Share {
+    Connection(ConnectionId),
+    Client(u64),
+}
+
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}

@@ -1,0 +1,104 @@
+//! A semaphore in which no client or connection can build up a long queue ahead of the others.
+//!
+//! A request first takes a permit of its connection, then one of its client, and only then joins the common queue.
+
+use super::{Holder, Share};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// A limit on concurrent work.
+#[derive(Debug)]
+pub(crate) struct FairSemaphore {
+    common: Arc<Semaphore>,
+    share: usize,
+    shares: Mutex<HashMap<Share, Weak<Semaphore>>>,
+    /// Cloned by each request that waits for other connections.
+    waiting: Arc<()>,
+}
+
+/// A permit of a [`FairSemaphore`], which is released on drop.
+#[derive(Debug)]
+pub(crate) struct FairPermit {
+    _permits: [OwnedSemaphorePermit; 3],
+}
+
+impl FairSemaphore {
+    /// Creates a semaphore with `total` permits, of which one client may hold or queue for `share`.
+    pub(crate) fn new(total: usize, share: usize) -> FairSemaphore {
+        FairSemaphore {
+            common: Arc::new(Semaphore::new(total)),
+            share,
+            shares: Mutex::default(),
+            waiting: Arc::default(),
+        }
+    }
+
+    /// Waits for a permit. Cancel-safe.
+    pub(crate) async fn acquire(&self, holder: Holder) -> FairPermit {
+        let acquire = |semaphore: Arc<Semaphore>| async {
+            semaphore.acquire_owned().await.expect("the semaphore is never closed")
+        };
+        let [connection, client] = self.shares_of(holder);
+        let own = acquire(connection).await;
+        let _waiting = Arc::clone(&self.waiting);
+        FairPermit { _permits: [own, acquire(client).await, acquire(Arc::clone(&self.common)).await] }
+    }
+
+    /// Returns a permit if one is available now.
+    pub(crate) fn try_acquire(&self, holder: Holder) -> Option<FairPermit> {
+        let [connection, client] = self.shares_of(holder).map(|share| share.try_acquire_owned().ok());
+        Some(FairPermit {
+            _permits: [connection?, client?, Arc::clone(&self.common).try_acquire_owned().ok()?],
+        })
+    }
+
+    /// Returns whether a request waits for a permit that another connection holds.
+    pub(crate) fn is_contended(&self) -> bool {
+        Arc::strong_count(&self.waiting) > 1
+    }
+
+    fn shares_of(&self, holder: Holder) -> [Arc<Semaphore>; 2] {
+        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        holder.shares().map(|share| {
+            if shares.len() == shares.capacity() {
+                shares.retain(|_, semaphore| semaphore.strong_count() > 0);
+            }
+            shares.get(&share).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let semaphore = Arc::new(Semaphore::new(self.share));
+                shares.insert(share, Arc::downgrade(&semaphore));
+                semaphore
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn a_request_overtakes_the_queue_of_another_client_or_connection() {
+        let one_connection = [Holder::numbered(1, 1); 10];
+        let one_client = std::array::from_fn(|connection| Holder::numbered(2, connection as u64));
+        for flood in [one_connection, one_client] {
+            let semaphore = FairSemaphore::new(1, 1);
+            let running = semaphore.try_acquire(flood[0]).unwrap();
+            let mut queue = flood.map(|holder| Box::pin(semaphore.acquire(holder)));
+            let mut other = Box::pin(semaphore.acquire(Holder::numbered(1, 99)));
+            assert!(queue.iter_mut().chain([&mut other]).all(|request| request.now_or_never().is_none()));
+            assert!(semaphore.is_contended());
+            drop(running);
+            assert!(queue.iter_mut().all(|request| request.now_or_never().is_none()));
+            assert!(other.now_or_never().is_some());
+        }
+    }
+
+    #[test]
+    fn closed_connections_are_forgotten() {
+        let semaphore = FairSemaphore::new(1, 1);
+        (0..1_000).for_each(|number| drop(semaphore.try_acquire(Holder::numbered(number, number)).unwrap()));
+        assert!(semaphore.shares.lock().unwrap().len() < 20);
+    }
+}

@@ -1,0 +1,122 @@
+//! Timeouts for data that waits for a client to read it.
+//!
+//! Only closing its connection frees such data, because it sits in the buffers of the HTTP library. That also ends the
+//! connection's other streams, so an overdue connection stays open until another one needs the memory.
+
+use super::connection::may_warn;
+use crate::fair::ConnectionId;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// A client has this long to read any data, plus the time that all its unread data takes at [`SLOWEST_BYTES_PER_SECOND`].
+const GRACE: Duration = Duration::from_secs(2);
+const SLOWEST_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
+
+/// The open client connections, each of which can be told to close. Clones share the set.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OpenConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<()>>>>);
+
+impl OpenConnections {
+    /// Registers a connection, and returns a receiver that resolves when it must close.
+    pub(super) fn open(&self, connection: ConnectionId) -> oneshot::Receiver<()> {
+        let (open, closed) = oneshot::channel();
+        lock(&self.0).insert(connection, open);
+        closed
+    }
+
+    pub(super) fn close(&self, connection: ConnectionId) {
+        lock(&self.0).remove(&connection);
+    }
+}
+
+/// The unread data of one memory budget, by connection.
+#[derive(Debug)]
+pub(super) struct Unread {
+    ledger: Arc<Mutex<Ledger>>,
+    connections: OpenConnections,
+    timeout_max: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Ledger {
+    accounts: HashMap<ConnectionId, Account>,
+    next_number: u64,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    /// The size of each piece of data, by its deadline and a unique number.
+    pieces: BTreeMap<(Instant, u64), usize>,
+    bytes: usize,
+}
+
+/// A record of unread data. Drop it once the data has been sent.
+#[derive(Debug)]
+pub(crate) struct UnreadGuard {
+    ledger: Arc<Mutex<Ledger>>,
+    connection: ConnectionId,
+    key: (Instant, u64),
+}
+
+impl Unread {
+    pub(super) fn new(connections: OpenConnections, timeout_max: Duration) -> Unread {
+        Unread { ledger: Arc::default(), connections, timeout_max }
+    }
+
+    /// Records that `bytes` wait for a connection.
+    pub(super) fn add(&self, connection: ConnectionId, bytes: usize) -> UnreadGuard {
+        let Ledger { accounts, next_number } = &mut *lock(&self.ledger);
+        let account = accounts.entry(connection).or_default();
+        account.bytes += bytes;
+        *next_number += 1;
+        let timeout = GRACE + Duration::from_secs_f64(account.bytes as f64 / SLOWEST_BYTES_PER_SECOND);
+        let key = (Instant::now() + timeout.min(self.timeout_max), *next_number);
+        account.pieces.insert(key, bytes);
+        UnreadGuard { ledger: Arc::clone(&self.ledger), connection, key }
+    }
+
+    /// Closes overdue connections other than `requester`, the largest first, until they add up to `bytes`. Returns whether they do.
+    pub(super) fn reclaim(&self, requester: ConnectionId, mut bytes: usize) -> bool {
+        let (now, mut ledger) = (Instant::now(), lock(&self.ledger));
+        let is_overdue =
+            |account: &Account| account.pieces.keys().next().is_some_and(|(deadline, _)| *deadline <= now);
+        let overdue = ledger
+            .accounts
+            .iter()
+            .filter(|(connection, account)| **connection != requester && is_overdue(account));
+        let mut overdue: Vec<(ConnectionId, usize)> =
+            overdue.map(|(connection, account)| (*connection, account.bytes)).collect();
+        overdue.sort_unstable_by_key(|(_, unread_bytes)| *unread_bytes);
+        while bytes > 0
+            && let Some((connection, unread_bytes)) = overdue.pop()
+        {
+            if may_warn() {
+                tracing::warn!(
+                    unread_bytes,
+                    "closing a connection that does not read its responses, because others need the memory"
+                );
+            }
+            ledger.accounts.remove(&connection);
+            self.connections.close(connection);
+            bytes = bytes.saturating_sub(unread_bytes);
+        }
+        bytes == 0
+    }
+}
+
+impl Drop for UnreadGuard {
+    fn drop(&mut self) {
+        let mut ledger = lock(&self.ledger);
+        let Some(account) = ledger.accounts.get_mut(&self.connection) else { return };
+        account.bytes -= account.pieces.remove(&self.key).unwrap_or(0);
+        if account.pieces.is_empty() {
+            ledger.accounts.remove(&self.connection);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

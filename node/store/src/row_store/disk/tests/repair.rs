@@ -1,0 +1,108 @@
+//! Tests of finding damage, and of replacing damaged files.
+
+use super::*;
+use std::path::PathBuf;
+
+const SCRUBBED: DiskOptions =
+    DiskOptions { quota_bytes: None, scrub_interval: Some(Duration::from_millis(20)) };
+
+/// Creates a row store with one table, and returns the table's path.
+fn create(directory: &Path, value: u8) -> PathBuf {
+    let rows = DiskRows::open(directory).unwrap();
+    replace(&rows, value);
+    rows.tree.current().tables().next().unwrap().path.to_path_buf()
+}
+
+fn replace(rows: &dyn RowStore, value: u8) {
+    let mut replacement = rows.begin_replace().unwrap();
+    replacement.add(&mut [(Bytes::from("key"), Bytes::from(vec![value; 100]))].into_iter()).unwrap();
+    replacement.finish().unwrap();
+}
+
+fn value(rows: &dyn RowStore) -> u8 {
+    rows.snapshot().get(b"key").unwrap().unwrap()[0]
+}
+
+fn flip(path: &Path, at: usize) {
+    use std::os::unix::fs::FileExt;
+    let byte = fs::read(path).unwrap()[at] ^ 1;
+    fs::File::options().write(true).open(path).unwrap().write_all_at(&[byte], at as u64).unwrap();
+}
+
+#[test]
+fn every_byte_of_a_table_is_verified_and_counts_towards_the_quota() {
+    let directory = tempfile::tempdir().unwrap();
+    let table = create(directory.path(), 1);
+    let (rows, length) = (DiskRows::open(directory.path()).unwrap(), fs::metadata(&table).unwrap().len());
+    for at in (0..length as usize).step_by(7) {
+        flip(&table, at);
+        assert_eq!(rows.verify().unwrap_err().kind, FailureKind::Damage, "byte {at}");
+        flip(&table, at);
+    }
+    rows.verify().unwrap();
+    assert!(
+        length - rows.size_bytes() < 300,
+        "only the trailer is left out: {} of {length}",
+        rows.size_bytes()
+    );
+}
+
+#[test]
+fn damage_is_remembered_across_a_restart_until_the_rows_are_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let table = create(directory.path(), 1);
+    let rows = open_or_rebuild(directory.path(), SCRUBBED).unwrap();
+    flip(&table, 50);
+    wait_until("the scrub finds the damage", || rows.snapshot().damage().is_some());
+    drop(rows);
+    let rows = open_or_rebuild(directory.path(), SCRUBBED).unwrap();
+    assert!(rows.snapshot().damage().unwrap().contains(table.to_str().unwrap()));
+    replace(&*rows, 2);
+    assert_eq!((rows.snapshot().damage(), value(&*rows)), (None, 2));
+}
+
+#[test]
+fn the_scrub_rewrites_a_damaged_manifest() {
+    let directory = tempfile::tempdir().unwrap();
+    let table = create(directory.path(), 1);
+    let keyspace = table.ancestors().nth(2).unwrap();
+    let rows = open_or_rebuild(directory.path(), SCRUBBED).unwrap();
+    flip(&pointer::verify(keyspace).unwrap(), 5);
+    wait_until("the manifest is intact", || pointer::verify(keyspace).is_ok());
+    assert_eq!(rows.snapshot().damage(), None);
+}
+
+#[test]
+fn a_crash_during_a_rebuild_leaves_the_old_files_or_the_new_ones() {
+    let [staged, complete, moving] = directory::REBUILD_STAGES;
+    for (stage, expected) in [(staged, 1), (complete, 2), (moving, 2)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, new) = (directory.path(), directory.path().join(stage));
+        if stage != moving {
+            create(path, 1);
+        }
+        create(&new, 2);
+        if stage == moving {
+            fs::rename(new.join("keyspaces"), path.join("keyspaces")).unwrap();
+        }
+        assert_eq!((value(&DiskRows::open(path).unwrap()), new.exists()), (expected, false), "{stage}");
+    }
+}
+
+#[test]
+fn an_abandoned_range_does_not_apply_to_the_rows_of_a_later_snapshot() {
+    let directory = tempfile::tempdir().unwrap();
+    // The compactor cannot start a round while the test holds this lock.
+    let calls = Arc::new(std::sync::Mutex::new(0));
+    let (paused, counted) = (calls.lock().unwrap(), Arc::clone(&calls));
+    let full_disk = Arc::new(move || {
+        *counted.lock().unwrap() += 1;
+        Ok(0)
+    });
+    let rows = DiskRows::open_on(directory.path(), TABLE_BYTES, full_disk).unwrap();
+    rows.abandon("a".into().."z".into());
+    replace(&rows, 1);
+    drop(paused);
+    wait_until("the compactor has run", || *calls.lock().unwrap() > 10);
+    assert_eq!(value(&rows), 1);
+}
