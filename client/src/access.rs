@@ -2,7 +2,7 @@
 
 use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
-use crate::transport::{Retry, plain};
+use crate::transport::{Request, Retry, parse, plain, text};
 use balsa_wire::access::{
     NewToken, PutRole, RoleDeleted, RoleState, Roles, TokenMade, Tokens, TokensRevoked, Whoami,
 };
@@ -10,7 +10,12 @@ use balsa_wire::duration::format_ms;
 use balsa_wire::percent::encode_segment;
 use balsa_wire::secrets::id_of;
 use reqwest::Method;
+use serde::de::DeserializeOwned;
 use std::time::Duration;
+
+/// The version of all roles at the time of a read. A cluster with members older than 0.3 has none, and checks no condition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RolesVersion(Option<String>);
 
 impl Client {
     /// Returns the principal that this client is authenticated as, and its permissions.
@@ -25,14 +30,39 @@ impl Client {
 
     /// Creates a role, or replaces its permissions and members.
     pub async fn put_role(&self, name: &str, role: &PutRole) -> Result<RoleState, WriteError> {
+        self.put_role_if(name, role, &RolesVersion(None)).await
+    }
+
+    /// Lists all roles, together with their version for [`Client::put_role_if`].
+    pub async fn roles_with_version(&self) -> Result<(Roles, RolesVersion), ReadError> {
+        let request = plain(Method::GET, "/v1/roles".to_owned(), Retry::Idempotent);
+        let answer = self
+            .transport()
+            .call(&request, self.timeout())
+            .await
+            .map_err(|(_, cause)| ReadError { cause })?;
+        // A proxy that compresses the response marks its entity tag as weak.
+        let tag = text(&answer.headers, "etag").map(|tag| tag.trim_start_matches("W/").to_owned());
+        Ok((parse(&answer).map_err(|cause| ReadError { cause })?, RolesVersion(tag)))
+    }
+
+    /// Creates or replaces a role, or fails with `precondition_failed` if a role or a token has changed since `version` was read.
+    pub async fn put_role_if(
+        &self,
+        name: &str,
+        role: &PutRole,
+        version: &RolesVersion,
+    ) -> Result<RoleState, WriteError> {
         let target = format!("/v1/roles/{}", encode_segment(name));
-        self.write(&with_json(Method::PUT, target, Retry::Deduplicated, role)?).await
+        let mut request = with_json(Method::PUT, target, Retry::Deduplicated, role)?;
+        request.headers.extend(version.0.clone().map(|tag| ("if-match", tag)));
+        self.change_access(&request).await
     }
 
     /// Deletes a role. The built-in roles remain: `anonymous` only loses its permissions, and `admin` only its members.
     pub async fn delete_role(&self, name: &str) -> Result<RoleDeleted, WriteError> {
         let target = format!("/v1/roles/{}", encode_segment(name));
-        self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+        self.change_access(&plain(Method::DELETE, target, Retry::Deduplicated)).await
     }
 
     /// Lists all tokens, without their secrets.
@@ -52,12 +82,18 @@ impl Client {
     /// more access.
     pub async fn revoke_token(&self, id: &str) -> Result<TokensRevoked, WriteError> {
         let target = format!("/v1/tokens/{}", encode_segment(id_of(id).unwrap_or(id)));
-        self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+        self.change_access(&plain(Method::DELETE, target, Retry::Deduplicated)).await
     }
 
     /// Revokes all tokens of the principal `name`.
     pub async fn revoke_tokens_of(&self, name: &str) -> Result<TokensRevoked, WriteError> {
         let target = format!("/v1/tokens?name={}", encode_segment(name));
-        self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+        self.change_access(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+    }
+
+    async fn change_access<T: DeserializeOwned>(&self, request: &Request) -> Result<T, WriteError> {
+        let answered = self.transport().call_as_admin(request, self.timeout()).await;
+        parse(&answered.map_err(|(outcome, cause)| WriteError::of(outcome, cause))?)
+            .map_err(WriteError::Applied)
     }
 }

@@ -75,6 +75,7 @@ pub mod cli;
 #[cfg(feature = "failover")]
 pub mod failover;
 
+pub use access::RolesVersion;
 pub use atomic_file::{AtomicFile, is_stdout};
 pub use backup::{Backup, VerifyError, check_stdout as check_backup_stdout, verify as verify_backup};
 pub use balsa_wire as wire;

@@ -4,6 +4,8 @@
 //! This module classifies each attempt: success or error response, never connected or connection lost. It knows nothing
 //! about keys or the rules of the store.
 
+mod hedged;
+
 use crate::boot_clock::BootInstant;
 use crate::connections::{Connections, Permit, Scheme, describe};
 use crate::connector::ConnectTimeouts;
@@ -54,7 +56,7 @@ pub(crate) struct Request {
     /// Whether the request may stay unfinished for a long time, and must therefore use the separate deduplication
     /// session `Transport::waiting_session`.
     pub(crate) is_long_running: bool,
-    /// Whether the request bypasses the connection queue, because a delay could cost a lease or a lock.
+    /// Whether the request bypasses the connection queue and is hedged, because a delay could cost a lease or a lock.
     pub(crate) is_urgent: bool,
 }
 
@@ -142,9 +144,38 @@ impl Transport {
         request: &Request,
         timeout: Duration,
     ) -> Result<BufferedResponse, CallFailure> {
+        if request.is_urgent && request.retry == Retry::Idempotent {
+            return self.call_hedged(request, timeout).await;
+        }
         let deadline = Instant::now() + timeout;
         let mut progress = self.prepare(request, deadline).await?;
         self.resume(&mut progress, request, deadline).await
+    }
+
+    /// Sends an administrative write like [`Transport::call`]. If other clients have filled the table of recorded replies, sends
+    /// it without deduplication, so that they cannot lock the administrator out.
+    pub(crate) async fn call_as_admin(
+        self: &Arc<Self>,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<BufferedResponse, CallFailure> {
+        let deadline = Instant::now() + timeout;
+        let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
+        let mut progress = CallState { retry_state, write_id: self.write_id(request, deadline).await? };
+        match self.resume(&mut progress, request, deadline).await {
+            Err((Outcome::NotApplied, cause)) if cause.code() == Some(Code::ReplyTableFull) => {
+                self.call(
+                    &Request { retry: Retry::Unsafe, ..request.clone() },
+                    deadline.saturating_duration_since(Instant::now()),
+                )
+                .await
+            }
+            // Below feature level 5, the node checks a role's precondition, so the failure says nothing about earlier attempts.
+            Err((_, cause)) if cause.code() == Some(Code::PreconditionFailed) => {
+                Err((progress.retry_state.at_deadline().0, cause))
+            }
+            result => result,
+        }
     }
 
     /// Creates a request's retry state for [`Transport::resume`], opening a client session if the request needs one.

@@ -3,9 +3,11 @@
 use super::args::{RoleCommand, TokenCommand};
 use super::error::CliError;
 use super::output::Output;
-use crate::Client;
-use balsa_wire::access::{PutRole, Right, RoleState, Rule};
+use crate::{Client, RolesVersion, WriteError};
+use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
 use balsa_wire::duration::format_ms;
+use balsa_wire::problem::Code;
+use std::time::Instant;
 
 /// The built-in role that every caller has, even without a token.
 const ANONYMOUS: &str = "anonymous";
@@ -20,14 +22,27 @@ pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), CliEr
     Ok(())
 }
 
+/// Runs a role command. An edit starts again if another administrator has changed a role since the edit read it.
 pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand) -> Result<(), CliError> {
+    let started = Instant::now();
+    loop {
+        match try_role(client, output, command.clone()).await {
+            Err(CliError::Write(WriteError::NotApplied(cause)))
+                if cause.code() == Some(Code::PreconditionFailed) && started.elapsed() < client.timeout() => {
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Result<(), CliError> {
     match command {
         RoleCommand::List => {
             let roles = client.roles().await?;
             output.answer(&roles, || roles.roles.iter().map(role_line).collect::<Vec<_>>().join("\n"));
         }
         RoleCommand::Put { name, allow, member } => {
-            let roles = client.roles().await?.roles;
+            let (Roles { roles }, version) = client.roles_with_version().await?;
             let known = roles.iter().find(|role| role.role == name);
             let mut wanted = PutRole { allow, members: member };
             if let Some(known) = known {
@@ -40,7 +55,7 @@ pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand)
             }
             let enables = name == ANONYMOUS && !allows_everything(&wanted.allow);
             let warning = if enables { earlier_credentials(client, &roles).await? } else { None };
-            put_role(client, output, &name, &wanted).await?;
+            put_role(client, output, &name, &wanted, &version).await?;
             let before = known.iter().flat_map(|known| &known.members);
             let removed: Vec<&str> =
                 before.filter(|it| !wanted.members.contains(it)).map(String::as_str).collect();
@@ -53,23 +68,23 @@ pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand)
             warning.iter().for_each(|warning| output.note(warning));
         }
         RoleCommand::AddMember { name, members } => {
-            let mut role = existing_role(client, &name).await?;
+            let (mut role, version) = existing_role(client, &name).await?;
             for member in members {
                 if !role.members.contains(&member) {
                     role.members.push(member);
                 }
             }
-            put_role(client, output, &name, &role).await?;
+            put_role(client, output, &name, &role, &version).await?;
         }
         RoleCommand::RemoveMember { name, members } => {
-            let mut role = existing_role(client, &name).await?;
+            let (mut role, version) = existing_role(client, &name).await?;
             if let Some(absent) = members.iter().find(|member| !role.members.contains(member)) {
                 return Err(CliError::Failed(format!(
                     "`{absent}` is not a member of the role `{name}`; `balsa role list` shows its members"
                 )));
             }
             role.members.retain(|member| !members.contains(member));
-            put_role(client, output, &name, &role).await?;
+            put_role(client, output, &name, &role, &version).await?;
         }
         RoleCommand::Delete { name } => {
             let mut warning = None;
@@ -84,14 +99,21 @@ pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand)
     Ok(())
 }
 
-async fn existing_role(client: &Client, name: &str) -> Result<PutRole, CliError> {
-    let known = client.roles().await?.roles.into_iter().find(|role| role.role == name);
+async fn existing_role(client: &Client, name: &str) -> Result<(PutRole, RolesVersion), CliError> {
+    let (Roles { roles }, version) = client.roles_with_version().await?;
+    let known = roles.into_iter().find(|role| role.role == name);
     let absent = || CliError::Failed(format!("there is no role `{name}`; `balsa role put` creates it"));
-    known.map(|RoleState { allow, members, .. }| PutRole { allow, members }).ok_or_else(absent)
+    known.map(|RoleState { allow, members, .. }| (PutRole { allow, members }, version)).ok_or_else(absent)
 }
 
-async fn put_role(client: &Client, output: &Output, name: &str, role: &PutRole) -> Result<(), CliError> {
-    let role = client.put_role(name, role).await?;
+async fn put_role(
+    client: &Client,
+    output: &Output,
+    name: &str,
+    role: &PutRole,
+    version: &RolesVersion,
+) -> Result<(), CliError> {
+    let role = client.put_role_if(name, role, version).await?;
     output.answer(&role, || role_line(&role));
     Ok(())
 }

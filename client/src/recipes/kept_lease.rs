@@ -1,6 +1,6 @@
 //! A lease with automatic renewal, for keys and locks that should expire when their process dies.
 
-use super::keep_alive::KeepAlive;
+use super::keep_alive::{KeepAlive, RENEWALS_PER_TTL};
 use crate::boot_clock::BootInstant;
 use crate::client::Client;
 use crate::error::WriteError;
@@ -21,13 +21,18 @@ impl Client {
     pub async fn session(&self, ttl: Duration) -> Result<KeptLease, WriteError> {
         let sent_at = BootInstant::now();
         let granted = self.grant_lease(ttl).await?;
-        Ok(KeptLease::of(self.clone(), granted.lease, ttl, sent_at))
+        Ok(KeptLease::of(self.clone(), granted.lease, ttl, sent_at).await)
     }
 }
 
 impl KeptLease {
     /// Starts renewing an existing lease. `sent_at` is the time at which the request that granted the lease was sent.
-    pub(super) fn of(client: Client, lease: u64, ttl: Duration, sent_at: BootInstant) -> KeptLease {
+    pub(super) async fn of(client: Client, lease: u64, ttl: Duration, mut sent_at: BootInstant) -> KeptLease {
+        // After a slow grant, a valid lease could count as lost before its first renewal is confirmed.
+        let now = BootInstant::now();
+        if sent_at.after(ttl / RENEWALS_PER_TTL) < now && client.keep_lease_within(lease, ttl).await.is_ok() {
+            sent_at = now;
+        }
         let keep_alive = Arc::new(KeepAlive::start(client.clone(), lease, ttl, sent_at));
         KeptLease { client, keep_alive, is_closed: false }
     }

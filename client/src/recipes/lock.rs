@@ -151,7 +151,7 @@ impl LockRequest {
         let (keep_alive, own) = match keep_alive {
             Some(keep_alive) => (keep_alive, own),
             None => {
-                let own = KeptLease::of(self.client.clone(), held.lease, self.ttl, begun);
+                let own = KeptLease::of(self.client.clone(), held.lease, self.ttl, begun).await;
                 (own.keep_alive(), Some(own))
             }
         };

@@ -6,7 +6,10 @@
 use crate::boot_clock::BootInstant;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
+
+/// The number of renewals that are sent during one TTL if none of them gets a response.
+const UNANSWERED_PER_TTL: u32 = 3;
 
 /// The deadline until which a lease or lock is known to be valid, which a background task keeps extending. Dropping
 /// this value stops the task.
@@ -90,7 +93,8 @@ impl Drop for Validity {
     }
 }
 
-async fn renew_until_lost<F: Future<Output = Renewal>>(
+/// Keeps sending renewals, even while earlier ones are pending. Otherwise, the delays of two slow responses would add up.
+async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
     schedule: Schedule,
     since: BootInstant,
     renew: impl Fn(Duration) -> F,
@@ -98,28 +102,34 @@ async fn renew_until_lost<F: Future<Output = Renewal>>(
 ) {
     let mut until = since.after(schedule.ttl);
     let mut next = since.after(schedule.interval);
+    let mut pending = JoinSet::<(Renewal, BootInstant)>::new();
     loop {
-        next.min(until).wait().await;
-        let (sent, left) = (BootInstant::now(), until.left());
-        if left.is_zero() {
+        let finished = tokio::select! {
+            Some(finished) = pending.join_next() => finished.ok(),
+            () = next.min(until).wait() => None,
+        };
+        if until.left().is_zero() {
             return;
         }
-        let renewing = renew(left);
-        let renewal = tokio::select! {
-            renewal = renewing => renewal,
-            () = until.wait() => return,
-        };
-        match renewal {
-            Renewal::Valid => {
-                until = sent.after(schedule.ttl);
+        match finished {
+            Some((Renewal::Valid, sent)) => {
+                until = until.max(sent.after(schedule.ttl));
+                if pending.is_empty() {
+                    next = sent.after(schedule.interval);
+                }
                 shared.send_if_modified(|shared| {
                     *shared = shared.map(|_| until);
                     false // wake waiting tasks only if the lease or lock is lost
                 });
-                next = sent.after(schedule.interval);
             }
-            Renewal::Lost => return,
-            Renewal::Failed => next = BootInstant::now().after(schedule.retry_pause),
+            Some((Renewal::Lost, _)) => return,
+            Some((Renewal::Failed, _)) => next = next.min(BootInstant::now().after(schedule.retry_pause)),
+            None => {
+                let sent = BootInstant::now();
+                next = sent.after(schedule.ttl / UNANSWERED_PER_TTL);
+                let renewing = renew(schedule.ttl);
+                pending.spawn(async move { (renewing.await, sent) });
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 //! outcomes.
 
 mod exit_codes;
+mod leases;
 mod server;
 
 use balsa_client::wire::problem::{Code, Outcome};
