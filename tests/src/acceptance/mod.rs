@@ -6,7 +6,7 @@
 //! Modules in reading order: [`verdict`], [`disk`], [`seed_curl`], [`docs`], [`user_input`], [`released`], [`openapi`], [`bad_input`], [`crash_loop`],
 //! [`failover`], [`membership`], [`nemesis`], [`bench_ratio`], [`bench_pairs`], [`bench_secure`], [`etcd_same`], [`etcd_bench`],
 //! [`kubernetes_load`], [`security`], [`slow_follower`], [`soak`], [`ttl_churn`], [`leases`],
-//! [`locks`], [`watch`], [`backup`], [`backup_objects`], [`overload`], [`disk_growth`]; the checker's [`histories`]; on a Kubernetes cluster: [`k8s_chart`],
+//! [`locks`], [`watch`], [`backup`], [`backup_objects`], [`overload`], [`degraded`], [`disk_growth`]; the checker's [`histories`]; on a Kubernetes cluster: [`k8s_chart`],
 //! [`k8s_account`], [`k8s_install`], [`k8s_metrics`], [`k8s_deploy`], [`k8s_upgrade`], [`k8s_failover`], [`k8s_scale`], [`k8s_security`],
 //! [`k8s_heal`], [`k8s_backup`], [`k8s_quorum_loss`]. The simulator's acceptance test is a program of its own, `simulate`.
 
@@ -34,6 +34,7 @@ pub mod backup_objects;
 pub mod bench_pairs;
 pub mod bench_ratio;
 pub mod bench_secure;
+pub mod degraded;
 pub mod disk;
 pub mod disk_growth;
 pub mod etcd;

@@ -3,11 +3,11 @@
 
 use balsa_tests::acceptance::verdict::{Verdict, conclude};
 use balsa_tests::acceptance::{
-    backup, backup_objects, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, disk_growth, docs,
-    etcd_bench, etcd_partition, etcd_same, failover, histories, k8s_account, k8s_backup, k8s_chart,
-    k8s_deploy, k8s_failover, k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale, k8s_security,
-    k8s_upgrade, kubernetes_load, leases, locks, many_keys, membership, nemesis, openapi, overload, released,
-    security, seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
+    backup, backup_objects, bad_input, bench_pairs, bench_ratio, bench_secure, crash_loop, degraded,
+    disk_growth, docs, etcd_bench, etcd_partition, etcd_same, failover, histories, k8s_account, k8s_backup,
+    k8s_chart, k8s_deploy, k8s_failover, k8s_heal, k8s_install, k8s_metrics, k8s_quorum_loss, k8s_scale,
+    k8s_security, k8s_upgrade, kubernetes_load, leases, locks, many_keys, membership, nemesis, openapi,
+    overload, released, security, seed_curl, slow_follower, soak, ttl_churn, user_input, watch,
 };
 use balsa_tests::failure::{Context, Failure, Outcome};
 use balsa_tests::k8s::kubeconfig;
@@ -194,6 +194,12 @@ enum Test {
     },
     /// Runs the linearizability checker on large histories, and on those with known verdicts in `BALSA_TESTDATA`.
     Histories,
+    /// Injects pairs of partial faults, and checks linearizability, watches, leases, memory and status.
+    Degraded {
+        /// The seed that chooses the pairs and the faulty nodes
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Checks that a cluster keeps its throughput at twice the saturating load, and rejects the excess quickly.
     Overload {
         /// The duration of each load in seconds [default: 20, quick: 5]
@@ -378,6 +384,9 @@ fn main() -> ExitCode {
             conclude("ttl-churn", run(ttl_churn::run(keys)))
         }
         Test::Histories => conclude("histories", histories::run()),
+        Test::Degraded { seed } => {
+            conclude("degraded", run(degraded::run(&degraded::Options { seed, quick })))
+        }
         Test::Overload { seconds } => {
             let span = Duration::from_secs(seconds.unwrap_or(if quick { 5 } else { 20 }));
             conclude("overload", run(overload::run(&overload::Options { span })))

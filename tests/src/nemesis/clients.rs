@@ -53,6 +53,8 @@ pub struct Rate {
 /// The running clients of the fault injection test.
 #[derive(Debug)]
 pub struct Clients {
+    /// The cluster's revision when the clients started.
+    pub(super) from_revision: u64,
     shared: Arc<Shared>,
     working: JoinSet<Outcome<Vec<Operation>>>,
     lockers: JoinSet<Outcome<locks::LockHistory>>,
@@ -152,9 +154,22 @@ enum Way {
 impl Clients {
     /// Starts clients for the nodes of this network.
     pub fn start(network: &Network, rate: Rate, random: &mut Random) -> Outcome<Clients> {
+        let addresses = (0..network.size()).map(|node| network.client_address(node)).collect();
+        let etcd_addresses = (0..network.size()).map(|node| network.etcd_address(node)).collect();
+        Clients::start_at(addresses, etcd_addresses, 0, rate, random)
+    }
+
+    /// Starts the clients on a cluster that has no keys, and is at `from_revision`.
+    pub fn start_at(
+        addresses: Vec<String>,
+        etcd_addresses: Vec<String>,
+        from_revision: u64,
+        rate: Rate,
+        random: &mut Random,
+    ) -> Outcome<Clients> {
         let shared = Arc::new(Shared {
-            addresses: (0..network.size()).map(|node| network.client_address(node)).collect(),
-            etcd_addresses: (0..network.size()).map(|node| network.etcd_address(node)).collect(),
+            addresses,
+            etcd_addresses,
             has_revision: AtomicBool::new(false),
             began: Instant::now(),
             stop: AtomicBool::new(false),
@@ -194,7 +209,7 @@ impl Clients {
             lockers.spawn(locker.work());
         }
         let watchers = Watchers::start(WATCHERS, &shared, random);
-        Ok(Clients { shared, working, lockers, watchers })
+        Ok(Clients { from_revision, shared, working, lockers, watchers })
     }
 
     /// Returns the number of operations so far whose outcome is known.

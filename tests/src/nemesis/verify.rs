@@ -45,7 +45,7 @@ pub async fn verify(
     name: &str,
     keep: bool,
 ) -> Outcome<Verified> {
-    let began = clients.began();
+    let (began, from_revision) = (clients.began(), clients.from_revision);
     let Recorded { mut operations, held, fenced, watchers } = clients.finish().await?;
     for node in cluster.running() {
         for key in keys() {
@@ -62,7 +62,7 @@ pub async fn verify(
     let watched = watchers.finish(revision).await?;
     let verified = operations.iter().filter(|one| one.counts()).count();
     operations.extend(as_reads(&watched));
-    let history = History { from_revision: 0, operations };
+    let history = History { from_revision, operations };
     if keep {
         write(&history, folder, name)?;
     }

@@ -7,6 +7,8 @@ mod certificates;
 mod cli;
 mod cluster;
 mod cluster_key;
+mod damage;
+mod degraded;
 mod disk_faults;
 mod etcd;
 mod etcd_import;
