@@ -363,3 +363,21 @@ tests:
       - {eval_time: 16m, alertname: BalsaBackupOld}
       - {eval_time: 20m, alertname: BalsaBackupOld}
       - {eval_time: 40m, alertname: BalsaBackupOld}
+
+  - name: damage is reported until an hour after its repair
+    interval: 1m
+    input_series:
+      - {series: 'balsa_store_damaged{namespace="n", job="j", instance="a"}', values: 0x4 1x4 0x90}
+      - {series: 'balsa_store_repairs_total{namespace="n", job="j", instance="a"}', values: 0x9 1x90}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: BalsaStoreDamaged}
+      - eval_time: 6m
+        alertname: BalsaStoreDamaged
+        exp_alerts: &damaged
+          - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
+            exp_annotations:
+              summary: Damage was found in the store of a
+              description: The member gets a good copy from the leader automatically. Its log names the file. Check the disk.
+              runbook: docs/runbook.md#balsastoredamaged
+      - {eval_time: 60m, alertname: BalsaStoreDamaged, exp_alerts: *damaged}
+      - {eval_time: 75m, alertname: BalsaStoreDamaged}

@@ -58,6 +58,14 @@ groups:
           summary: The member at slot {{ $labels.slot }} of {{ $labels.job }} is {{ $value }} entries behind
           description: It cannot keep up, or is still catching up from a snapshot.
           runbook: docs/runbook.md#balsamemberlags
+      - alert: BalsaStoreDamaged
+        expr: balsa_store_damaged == 1 or increase(balsa_store_repairs_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Damage was found in the store of {{ $labels.instance }}
+          description: The member gets a good copy from the leader automatically. Its log names the file. Check the disk.
+          runbook: docs/runbook.md#balsastoredamaged
       - alert: BalsaFsyncSlow
         expr: histogram_quantile(0.99, sum by (namespace, job, instance, le) (rate(balsa_log_fsync_duration_seconds_bucket[5m]))) > 0.1
         for: 5m
