@@ -4,6 +4,7 @@
 //! This module classifies each attempt: success or error response, never connected or connection lost. It knows nothing
 //! about keys or the rules of the store.
 
+mod admin;
 mod hedged;
 
 use crate::boot_clock::BootInstant;
@@ -150,32 +151,6 @@ impl Transport {
         let deadline = Instant::now() + timeout;
         let mut progress = self.prepare(request, deadline).await?;
         self.resume(&mut progress, request, deadline).await
-    }
-
-    /// Sends an administrative write like [`Transport::call`]. If other clients have filled the table of recorded replies, sends
-    /// it without deduplication, so that they cannot lock the administrator out.
-    pub(crate) async fn call_as_admin(
-        self: &Arc<Self>,
-        request: &Request,
-        timeout: Duration,
-    ) -> Result<BufferedResponse, CallFailure> {
-        let deadline = Instant::now() + timeout;
-        let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
-        let mut progress = CallState { retry_state, write_id: self.write_id(request, deadline).await? };
-        match self.resume(&mut progress, request, deadline).await {
-            Err((Outcome::NotApplied, cause)) if cause.code() == Some(Code::ReplyTableFull) => {
-                self.call(
-                    &Request { retry: Retry::Unsafe, ..request.clone() },
-                    deadline.saturating_duration_since(Instant::now()),
-                )
-                .await
-            }
-            // Below feature level 5, the node checks a role's precondition, so the failure says nothing about earlier attempts.
-            Err((_, cause)) if cause.code() == Some(Code::PreconditionFailed) => {
-                Err((progress.retry_state.at_deadline().0, cause))
-            }
-            result => result,
-        }
     }
 
     /// Creates a request's retry state for [`Transport::resume`], opening a client session if the request needs one.
