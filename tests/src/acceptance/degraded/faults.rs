@@ -71,7 +71,7 @@ impl Injected {
             Fault::SlowDisk => {
                 cluster.disk(node).stall(Duration::from_millis(150)).map(|()| Injected::Disk { node })?
             }
-            Fault::FullDisk => cluster.disk(node).fill().map(|()| Injected::Disk { node })?,
+            Fault::FullDisk => cluster.small_disk(node)?.fill().map(|()| Injected::Disk { node })?,
             Fault::FlippedBit => {
                 let file = cluster.largest_table(node)?;
                 flip_bit(&file)?;
@@ -121,7 +121,11 @@ impl Injected {
     }
 
     pub(super) fn heal(self, cluster: &Cluster) -> Outcome<()> {
-        if let Injected::Disk { node } = self { cluster.disk(node).heal() } else { Ok(()) }
+        let Injected::Disk { node } = self else { return Ok(()) };
+        if let Ok(disk) = cluster.small_disk(node) {
+            disk.empty()?;
+        }
+        cluster.disk(node).heal()
     }
 }
 

@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 /// The number of large values in each of two directories. They are deleted before the clients start, and stay in the history.
 const BALLAST_VALUES: usize = 48;
 /// Small limits, with which the ballast stands for a store of some GiB.
-const LIMITS: [[&str; 2]; 5] = [
+const LIMITS: [[&str; 2]; 6] = [
+    ["--disk-headroom-bytes", "32MiB"],
     ["--etcd-listen", OWN_ADDRESS],
     ["--overlay-bytes", "4MiB"],
     ["--log-segment-bytes", "9MiB"],
@@ -106,7 +107,8 @@ async fn run_pair(pair: [Fault; 2], random: Random) -> Outcome<Figures> {
         arguments.extend(["--scrub-interval-ms", "8000"]);
     }
     let size = if pair == [Fault::FullDisk, Fault::GracefulStop] { 5 } else { 3 };
-    let mut cluster = Cluster::start_on(Disks::Faulty, size, &arguments).await?;
+    let disks = if pair.contains(&Fault::FullDisk) { Disks::Small } else { Disks::Faulty };
+    let mut cluster = Cluster::start_on(disks, size, &arguments).await?;
     let outcome = run_on(&mut cluster, pair, random).await;
     cluster.explain(outcome)
 }
