@@ -11,7 +11,7 @@ const VOLUMES: [&str; 3] = [DESTINATION_VOLUME, "backup-key", "backup-ca"];
 /// An installation's access to backup destinations.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BackupSettings {
-    /// Whether the template provides S3 credentials. Their Secret may be missing nevertheless.
+    /// Whether the template provides S3 credentials or a workload identity. Their Secret may be missing nevertheless.
     pub has_credentials: bool,
     /// The name of the Secret that the S3 credentials come from.
     pub secret: Option<String>,
@@ -28,7 +28,7 @@ impl BackupSettings {
         let key_id = variable("AWS_ACCESS_KEY_ID");
         let mount = container.volume_mounts.iter().flatten().find(|mount| mount.name == DESTINATION_VOLUME);
         BackupSettings {
-            has_credentials: key_id.is_some(),
+            has_credentials: key_id.is_some() || variable("AWS_ROLE_SESSION_NAME").is_some(),
             secret: key_id.and_then(|id| Some(id.value_from.as_ref()?.secret_key_ref.as_ref()?.name.clone())),
             directory: mount.map(|mount| mount.mount_path.clone().into()),
             restore_from: variable("BALSA_RESTORE_FROM").and_then(|variable| variable.value.clone()),

@@ -386,6 +386,7 @@ impl fmt::Display for Report {
         writeln!(f, "revision  {}", number(self.revision))?;
         if let Some(status) = &self.backups {
             writeln!(f, "backup    {}", backups::summary(status))?;
+            status.notes.iter().try_for_each(|note| writeln!(f, "          {note}"))?;
         }
         writeln!(f)?;
         let head =

@@ -9,7 +9,8 @@
 //! error that gives its name, its value and the allowed values. This module opens no socket and no data directory.
 
 use crate::roles;
-use balsa_backup::Location;
+use balsa_backup::{Location, Retention};
+use balsa_engine::status::ClusterId;
 use balsa_store::command::Role;
 use balsa_wire::access::PutRole;
 use balsa_wire::address::{PEER_PORT, host_and_port, with_port};
@@ -318,9 +319,14 @@ settings! {
         backup_key: PathBuf, "BALSA_BACKUP_KEY", "FILE";
         /// Rate limit for reading backups from the store, across all of them, in bytes per second [default: 83886080]
         backup_bytes_per_second: u64 = 80 << 20, "BALSA_BACKUP_BYTES_PER_SECOND", "BYTES";
+        /// Scheduled backups to keep: the last ones, the newest of each hour, day and week, and for `drop_days` the last one
+        /// before the number of keys fell by more than half [default: last=3,hourly=24,daily=7,weekly=5,drop_days=7]
+        backup_retention: Retention = Retention::default(), "BALSA_BACKUP_RETENTION", "LIST";
         /// Destination whose newest backup a new cluster starts with, or a single backup. Has no effect on a node that
         /// has data, or that finds an existing cluster
         restore_from: Location, "BALSA_RESTORE_FROM", "URL";
+        /// ID of the cluster to restore, if --restore-from holds backups of clusters that have forked
+        restore_cluster: ClusterId, "BALSA_RESTORE_CLUSTER", "ID";
         /// Start an empty cluster if --restore-from holds no backups, instead of waiting for one [default: false]
         restore_allow_empty: bool = false, "BALSA_RESTORE_ALLOW_EMPTY", "BOOL";
     }

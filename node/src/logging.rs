@@ -24,7 +24,8 @@ static QUEUE: OnceLock<Queue> = OnceLock::new();
 
 /// Installs the global `tracing` subscriber with the configured format and filter.
 pub fn start(config: &Config) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(&config.log_filter).map_err(|error| {
+    // The S3 client would log each of its retries during an outage.
+    let filter = EnvFilter::try_new(format!("object_store=warn,{}", config.log_filter)).map_err(|error| {
         anyhow!(
             "log_filter is {}: {error}; use LEVEL or MODULE=LEVEL, separated by commas",
             config.log_filter

@@ -2,6 +2,7 @@
 //! other subcommands manage the cluster key, support Kubernetes, and repair data directories.
 
 use anyhow::{Context as _, anyhow};
+use balsa_backup::parse_cluster;
 use balsa_etcd_snapshot::Authentication;
 use balsa_node::config::{self, Config, ServeArgs, Settings};
 use balsa_node::data_dir::cluster_key;
@@ -203,13 +204,6 @@ struct RepairArgs {
     report: Option<PathBuf>,
 }
 
-fn parse_cluster(text: &str) -> Result<u64, String> {
-    match u64::from_str_radix(text, 16) {
-        Ok(id) if id > 0 && text.len() == 16 => Ok(id),
-        _ => Err("expected 16 hexadecimal digits, not all zero".to_owned()),
-    }
-}
-
 fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>, allow_damage: bool) -> anyhow::Result<()> {
     let config = Config::from_settings(Settings {
         scrub_interval_ms: allow_damage.then_some(0),
@@ -241,11 +235,17 @@ struct RestoreArgs {
     /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.6), `-` for standard input, or the
     /// destination of scheduled backups (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. The
     /// whole file is verified before it is restored. From etcd, keys keep their revisions and leases; users, roles and
-    /// history are not imported
+    /// history are not imported. The file may be packed with gzip, zip or tar
     file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
     #[arg(long, value_name = "TIME", value_parser = balsa_backup::time::parse)]
     at: Option<u64>,
+    /// Use the scheduled backups of this cluster, if the destination holds those of clusters that have forked
+    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+    cluster: Option<u64>,
+    /// Accept an etcd database without a checksum, such as member/snap/db of a member that no longer starts
+    #[arg(long)]
+    skip_hash_check: bool,
     /// File with the keys that decrypt scheduled backups
     #[arg(long, env = "BALSA_BACKUP_KEY", value_name = "FILE", value_parser = config::parser::<PathBuf>("backup_key"))]
     backup_key: Option<PathBuf>,
@@ -315,17 +315,22 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     };
     let mut config = Config::from_settings(settings);
     let tokens = if args.without_tokens { Tokens::Dropped } else { Tokens::Kept };
-    let options = RestoreOptions { tokens, authentication: args.auth };
-    let report =
-        config.complete().and_then(|()| config.validate_size_limits()).map_err(Into::into).and_then(|()| {
-            let restored = repair::restore_from(&config, &args.file, args.at, options, args.repair.yes)?;
-            if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
-                // The JSON report has no fields for what the import leaves out.
-                etcd.to_string().lines().for_each(print_message);
-            }
-            if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
-        });
-    args.repair.print_report(report)
+    let options = RestoreOptions { tokens, authentication: args.auth, skip_hash_check: args.skip_hash_check };
+    let mut report = || {
+        if args.repair.yes {
+            repair::announce_restore(&config)?;
+        }
+        config.complete()?;
+        config.validate_size_limits()?;
+        let restored =
+            repair::restore_from(&config, &args.file, args.at, args.cluster, options, args.repair.yes)?;
+        if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
+            // The JSON report has no fields for what the import leaves out.
+            etcd.to_string().lines().for_each(print_message);
+        }
+        if args.json { to_json(&restored.to_answer()) } else { Ok(restored.to_string()) }
+    };
+    args.repair.print_report(report())
 }
 
 fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {

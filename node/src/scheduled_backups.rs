@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::recent::now_ms;
 use crate::service::Service;
 use attempt::Attempt;
-use balsa_backup::{Capacity, Catalog, Destination, Error, Keys, Lineage, Location, Schedule};
+use balsa_backup::{Ancestry, Capacity, Catalog, Destination, Error, Keys, Location, Schedule, notes};
 use balsa_engine::status::{MemberStatus, Phase, Status};
 use report::Reporter;
 use std::convert::Infallible;
@@ -45,7 +45,6 @@ pub(crate) fn start(
         runtime: tokio::runtime::Handle::current(),
         stop,
         due_since: None,
-        reachable_since_ms: None,
         not_before: Instant::now(),
         backoff: None,
     };
@@ -66,8 +65,7 @@ struct Scheduler {
     stop: Receiver<Infallible>,
     /// The time at which this node found a backup to be due, if it still is.
     due_since: Option<Instant>,
-    /// The time since which listing the destination has worked, as Unix time in milliseconds.
-    reachable_since_ms: Option<u64>,
+
     /// The earliest time for this node's next attempt.
     not_before: Instant,
     /// The delay after this node's last attempt, if that failed. It doubles with each failure.
@@ -77,12 +75,16 @@ struct Scheduler {
 impl Scheduler {
     fn run(mut self) {
         balsa_background::lower_thread_priority();
+        let mut destination = None;
         loop {
-            let pause = self.poll().unwrap_or_else(|error| {
+            let pause = self.poll(&mut destination).unwrap_or_else(|error| {
                 self.due_since = None;
                 self.reporter.set_destination_error(Some(error));
+                destination = None;
                 self.poll_interval()
             });
+            // An S3 client caches its credentials. After a failure, a new one reads the CA file again.
+            destination.take_if(|_| self.backoff.is_some() || matches!(self.location, Location::Local(_)));
             if self.stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
@@ -90,25 +92,31 @@ impl Scheduler {
     }
 
     /// Lists the destination, and takes a backup if it is this node's turn. Returns the time until the next poll.
-    fn poll(&mut self) -> Result<Duration, Error> {
+    fn poll(&mut self, destination: &mut Option<Destination>) -> Result<Duration, Error> {
         let status = self.service.handle.status();
         let Some(schedule) = self.schedule(&status) else { return Ok(STARTUP_POLL) };
-        self.reachable_since_ms = None;
-        let destination = Destination::create(&self.location)?;
+        let destination = match destination {
+            Some(destination) => destination,
+            None => destination.insert(Destination::create(&self.location)?),
+        };
         let catalog = destination.catalog()?;
-        self.reachable_since_ms = Some(schedule.reachable_since_ms);
+
         let now_ms = now_ms();
-        self.reporter.set_newest(schedule.newest(&catalog, now_ms).copied());
+        let ancestry = Ancestry::decode(status.ancestors.iter().map(|id| id.0), &status.origins);
+        self.reporter.set_contents(
+            schedule.newest(&catalog, now_ms).copied(),
+            notes(&catalog, schedule.cluster, &ancestry, now_ms),
+        );
         let keys = self.config.backup_key.as_deref().map(Keys::read).transpose()?;
         let is_active =
             |node| status.members.iter().any(|member| member.id.0 == node && member.active != Some(false));
-        let due_ms = schedule.due_ms(&catalog, now_ms, is_active)?;
+        let due_ms = schedule.due_ms(&catalog, now_ms, is_active);
         self.reporter.set_destination_error(None);
         // This node may have been killed during a backup, and may not get another turn for a long time.
-        for claim in schedule.interrupted(&catalog, now_ms) {
-            // If this fails, it is tried again after the next backup, and reported then.
-            let _ = destination.discard(claim);
-        }
+        let own: Vec<_> =
+            catalog.claims.iter().filter(|claim| claim.node == schedule.node).copied().collect();
+        // If this fails, it is tried again after the next backup, and reported then.
+        let _ = destination.discard(&catalog, &own);
         if due_ms > now_ms || status.leader.is_none() {
             self.due_since = None;
             return Ok(self.pause(&catalog, now_ms, due_ms));
@@ -122,14 +130,15 @@ impl Scheduler {
             service: &self.service,
             runtime: &self.runtime,
             stop: &self.stop,
-            destination: &destination,
+            destination,
+            retention: self.config.backup_retention,
             schedule: &schedule,
             keys: keys.as_ref(),
             capacity: self.capacity(&status),
             time_ms: now_ms,
         };
         let started = Instant::now();
-        let outcome = attempt.run(&catalog);
+        let outcome = attempt.run(&catalog, is_active);
         let delay = self.backoff.map_or(self.turn_length(), |delay| 2 * delay).min(self.interval());
         self.backoff = outcome.is_err().then_some(delay);
         // After a success, wait a whole interval even if the store's listing does not show the new backup yet.
@@ -143,16 +152,10 @@ impl Scheduler {
     fn schedule(&self, status: &Status) -> Option<Schedule> {
         let cluster = status.cluster.filter(|_| status.caught_up && status.phase == Phase::Running)?;
         Some(Schedule {
-            location: self.location.clone(),
             interval_ms: self.config.backup_interval_ms,
             is_encrypted: self.config.backup_key.is_some(),
-            lineage: Lineage {
-                cluster: cluster.0,
-                ancestors: status.ancestors.iter().map(|id| id.0).collect(),
-            },
+            cluster: cluster.0,
             node: status.node?.0,
-            started_ms: self.reporter.started_ms(),
-            reachable_since_ms: self.reachable_since_ms.unwrap_or_else(now_ms),
         })
     }
 

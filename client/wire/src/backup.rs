@@ -77,6 +77,27 @@ pub struct Extensions {
     /// first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<String>,
+    /// The state of each recent ancestor from which the next cluster started. Versions before 0.3 record none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<Origin>,
+}
+
+/// The state of a cluster from which another one was restored or recovered.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Origin {
+    /// The ID of the cluster, in hexadecimal digits.
+    pub cluster: String,
+    /// The revision of the restored backup or the recovered member.
+    pub revision: u64,
+    /// The time in the name of a scheduled backup, or else the time of the restore or recovery, as Unix time in milliseconds.
+    pub time_ms: u64,
+    /// The times of the newer backups that the restore skipped as damaged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped_ms: Vec<u64>,
+    /// Whether the setting `restore_cluster` chose the cluster.
+    #[serde(default)]
+    pub by_setting: bool,
 }
 
 /// The payload of the header frame.
@@ -288,8 +309,7 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
     if is_encrypted(start) {
         return Some("it is encrypted, and `age --decrypt --identity KEY` decrypts it".into());
     }
-    // An etcd snapshot is a bbolt database, which has its magic number after the header of its first page.
-    if start.get(16..20) == Some(b"\xED\xDA\x0C\xED") {
+    if is_etcd_database(start) {
         return Some(
             "it is an etcd snapshot, which `balsa restore FILE --data DIR` verifies, and imports with --yes"
                 .into(),
@@ -299,6 +319,16 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
     let text = start.utf8_chunks().next()?.valid().lines().next()?;
     let text: String = text.chars().take_while(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect();
     (text.len() >= MAGIC.len()).then(|| format!("it begins with `{text}`"))
+}
+
+/// Returns whether a file that starts with these bytes is a backup or an etcd database, neither compressed nor encrypted.
+pub fn is_restorable(start: &[u8]) -> bool {
+    start.starts_with(&MAGIC) || is_etcd_database(start)
+}
+
+/// Returns whether a file is a bbolt database, which has its magic number after the header of its first page.
+pub fn is_etcd_database(start: &[u8]) -> bool {
+    start.get(16..20) == Some(b"\xED\xDA\x0C\xED")
 }
 
 /// An incremental backup parser that verifies each frame.

@@ -28,6 +28,9 @@ pub struct BackupStatus {
     /// The reason why the node's last attempt to list the destination or to take a backup failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Sentences about backups that are kept because many keys were deleted, and about other clusters' backups.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The newest verified backup in a destination.

@@ -9,11 +9,12 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 73] = [
+const KNOWN: [&str; 75] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
     "BACKUP_KEY",
+    "BACKUP_RETENTION",
     "BACKUP_TO",
     "CLIENT_THREADS",
     "CLUSTER_KEY",
@@ -66,6 +67,7 @@ const KNOWN: [&str; 73] = [
     "QUOTA_BYTES",
     "REQUEST_TIMEOUT_MS",
     "RESTORE_ALLOW_EMPTY",
+    "RESTORE_CLUSTER",
     "RESTORE_FROM",
     "ROLES",
     "SCRUB_INTERVAL_MS",

@@ -9,29 +9,34 @@ use crate::context::Context;
 use crate::maintenance::{Input, MaintenancePod};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
+use balsa_backup::archive::{is_packed, read_start, unpack};
 use balsa_backup::{Download, Keys, Location, ReadOptions};
-use balsa_etcd_snapshot::{Authentication, Snapshot, Summary, is_snapshot};
+use balsa_etcd_snapshot::{Authentication, Snapshot, Summary, UNVERIFIED, convert_member_file, is_snapshot};
 use balsa_wire::backup::{BackupAnswer, is_encrypted};
 use balsa_wire::repair::{RestoreReport, RestoreSource};
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Seek};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::io::Seek;
 
-/// The number of bytes that identify the format of a file.
-const START_BYTES: usize = 64;
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// The command line arguments that select the source of a restore.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct SourceArgs {
     /// Backup file, snapshot written by `etcdctl snapshot save`, or destination of scheduled backups
-    /// (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used
+    /// (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. A file may be packed with gzip,
+    /// zip or tar
     pub file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
     #[arg(long = "at", value_name = "TIME", value_parser = balsa_backup::time::parse)]
     pub at_ms: Option<u64>,
+    /// Use the scheduled backups of this cluster, if the destination holds those of clusters that have forked
+    #[arg(long, value_name = "ID", value_parser = balsa_backup::parse_cluster)]
+    pub cluster: Option<u64>,
+    /// Accept an etcd database without a checksum, such as member/snap/db of a member that no longer starts. Implies --local
+    #[arg(long)]
+    pub skip_hash_check: bool,
     /// Read the backup on this machine, with your own AWS_… variables. By default, a Pod reads it if the chart has
     /// backup.secret, or if it is on the volume of backup.existingClaim
     #[arg(long)]
@@ -75,7 +80,7 @@ impl Source {
         let location = Location::from_argument(&args.file)?;
         if is_read_by_pod(&location, args, settings) {
             progress.say(&format!("reading {location} in a Pod, with the installation's settings"));
-            return verify_in_pod(context, &location, args.at_ms, timeout).await;
+            return verify_in_pod(context, &location, args, timeout).await;
         }
         let args = args.clone();
         let verified = tokio::task::spawn_blocking(move || verify_here(&location, &args)).await;
@@ -136,19 +141,21 @@ fn is_read_by_pod(location: &Location, args: &SourceArgs, settings: &BackupSetti
                 && !path.is_file()
         }
     };
-    has_access && !args.local && args.backup_key.is_none()
+    has_access && !args.local && !args.skip_hash_check && args.backup_key.is_none()
 }
 
 /// Verifies a backup with a dry run of `balsa-node restore`, in a Pod that mounts no member's volume.
 async fn verify_in_pod(
     context: &Context,
     location: &Location,
-    at_ms: Option<u64>,
+    args: &SourceArgs,
     timeout: Duration,
 ) -> Outcome<Source> {
     let name = location.to_string();
-    let at = at_ms.map(|ms| format!("--at={}", format_exactly(ms)));
-    let arguments: Vec<&str> = ["restore", &name, "--json"].into_iter().chain(at.as_deref()).collect();
+    let cluster = args.cluster.map(|cluster| format!("--cluster={cluster:016x}"));
+    let at = args.at_ms.map(|ms| format!("--at={}", format_exactly(ms)));
+    let arguments: Vec<&str> =
+        ["restore", &name, "--json"].into_iter().chain(at.as_deref()).chain(cluster.as_deref()).collect();
     let pod = MaintenancePod::without_volume(context);
     let output = pod.run_on(&arguments, Input::Destination, timeout, &mut Progress::quiet()).await;
     let output = output.map_err(|Failure(why)| {
@@ -158,6 +165,11 @@ async fn verify_in_pod(
     })?;
     let RestoreReport { answer, source, .. } = parse_report(&output)?;
     let RestoreSource { url, skipped } = source.unwrap_or(RestoreSource { url: name, skipped: 0 });
+    if answer.backup.cluster == "etcd" {
+        return Err(Failure(format!(
+            "{url} is an etcd snapshot, which must be read on this machine: add --local"
+        )));
+    }
     let contents = Contents::Backup(BackupAnswer { backup: answer.backup, bytes: answer.bytes });
     Ok(Source { name: url, contents, skipped, file: None })
 }
@@ -184,25 +196,35 @@ fn verify_here(location: &Location, args: &SourceArgs) -> Outcome<Source> {
         let why = "the backup must be a file, not a pipe, because it is verified first and then read again";
         return Err(failure(&why));
     }
-    let file = File::open(path).map_err(|error| failure(&error))?;
-    let mut start = [0; START_BYTES];
-    let bytes = file.read_at(&mut start, 0).map_err(|error| failure(&error))?;
-    let start = &start[..bytes];
-    if is_encrypted(start) || args.at_ms.is_some() {
+    let start = File::open(path).and_then(read_start).map_err(|error| failure(&error))?;
+    if is_encrypted(&start)
+        || is_packed(&start)
+        || args.skip_hash_check
+        || args.at_ms.or(args.cluster).is_some()
+    {
         return download(location, args);
     }
-    let contents = if is_snapshot(start) {
-        Contents::Etcd(verify_snapshot(path).map_err(|error| failure(&error))?)
-    } else {
-        Contents::Backup(balsa_client::verify_backup(path).map_err(|error| failure(&error))?)
-    };
-    Ok(Source { name: path.display().to_string(), contents, skipped: 0, file: Some(file) })
+    verify_file(path.display().to_string(), File::open(path).map_err(|error| failure(&error))?)
 }
 
-/// Verifies an etcd snapshot. The sizes of its keys and values are checked later, by the maintenance Pod, which has the
-/// nodes' settings.
-fn verify_snapshot(path: &Path) -> Result<Summary, Box<dyn std::error::Error>> {
-    Ok(Snapshot::open(File::open(path)?)?.summary()?)
+/// Verifies a backup or an etcd snapshot. The sizes of a snapshot's keys and values are checked later, by the maintenance Pod,
+/// which has the nodes' settings.
+fn verify_file(name: String, mut file: File) -> Outcome<Source> {
+    let failure = |error: &dyn fmt::Display| Failure(format!("{name}: {error}"));
+    let mut from_start = || file.rewind().and_then(|()| file.try_clone()).map_err(|error| failure(&error));
+    let contents = if is_snapshot(&read_start(from_start()?).map_err(|error| failure(&error))?) {
+        Contents::Etcd(
+            Snapshot::open(from_start()?)
+                .and_then(|snapshot| snapshot.summary())
+                .map_err(|error| failure(&error))?,
+        )
+    } else {
+        Contents::Backup(
+            Download::new(Location::Local(name.clone().into()), Box::new(from_start()?), None)?.verify()?,
+        )
+    };
+    let file = Some(from_start()?);
+    Ok(Source { name, contents, skipped: 0, file })
 }
 
 /// Copies the plaintext of the newest undamaged backup at `location` into a temporary file.
@@ -210,32 +232,36 @@ fn download(location: &Location, args: &SourceArgs) -> Outcome<Source> {
     let keys = args.backup_key.as_deref().map(Keys::read).transpose()?;
     let mut skipped = 0;
     let source = balsa_backup::Source::open(location)?.read_newest_good(
-        ReadOptions { keys: keys.as_ref(), require_encryption: false, at_ms: args.at_ms },
+        ReadOptions {
+            keys: keys.as_ref(),
+            at_ms: args.at_ms,
+            cluster: args.cluster,
+            ..ReadOptions::default()
+        },
         |error| {
             skipped += 1;
             eprintln!("trying an older backup, because {error}");
         },
-        save,
+        |download| save(download, args),
     )?;
     Ok(Source { skipped, ..source })
 }
 
 /// Saves a download in a file without a name, which no other user can open and which never outlives this process.
-fn save(download: &mut Download) -> Outcome<Source> {
+fn save(download: &mut Download, args: &SourceArgs) -> Outcome<Source> {
     let name = download.location().to_string();
-    let mut copy = || {
-        let mut file = tempfile::tempfile()?;
-        io::copy(download, &mut file)?;
-        file.rewind().map(|()| file)
-    };
-    let file = copy().map_err(|error| {
-        let directory = std::env::temp_dir();
-        Failure(format!(
-            "cannot copy {name} to {}: {error}; TMPDIR names another directory",
-            directory.display()
-        ))
+    let directory = std::env::temp_dir();
+    let file =
+        tempfile::tempfile().and_then(|mut file| unpack(download, &directory, &mut file).map(|()| file));
+    let file = file.map_err(|error| {
+        Failure(format!("cannot unpack {name} into {} (TMPDIR): {error}", directory.display()))
     })?;
-    Ok(Source { name, contents: Contents::Backup(download.verify()?), skipped: 0, file: Some(file) })
+    if args.skip_hash_check
+        && convert_member_file(&file).map_err(|error| Failure(format!("{name}: {error}")))?
+    {
+        eprintln!("warning: {UNVERIFIED}");
+    }
+    verify_file(name, file)
 }
 
 #[cfg(test)]

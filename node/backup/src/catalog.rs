@@ -1,7 +1,9 @@
 //! The catalog of a destination, which is derived from its listing alone.
 
+use crate::name::{CONFIRMED, Hold};
 use crate::{BackupName, ClaimName};
 use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// A file in the listing of a destination.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +21,8 @@ pub struct Backup {
     pub bytes: u64,
     /// Whether the node that wrote the backup has read it back and checked it.
     pub is_verified: bool,
+    /// The time until which the backup is kept because many keys were deleted after it, as Unix time in milliseconds.
+    pub held_until_ms: Option<u64>,
 }
 
 /// The contents of a destination.
@@ -31,21 +35,32 @@ pub struct Catalog {
     pub claims: Vec<ClaimName>,
     /// The names of other files that look like backups, such as those made by hand.
     pub others: Vec<String>,
+    /// The claims that were confirmed by a node that could not delete them.
+    pub(crate) confirmed: Vec<ClaimName>,
+    pub(crate) holds: Vec<Hold>,
 }
 
 impl Catalog {
     pub(crate) fn from_listing(listing: &[Entry]) -> Catalog {
-        // An empty claim has been confirmed by a node that may not delete it.
-        let claims: Vec<ClaimName> = listing
-            .iter()
-            .filter(|entry| entry.bytes > 0)
-            .filter_map(|entry| ClaimName::parse(&entry.name))
-            .collect();
-        let mut catalog = Catalog { claims, ..Catalog::default() };
+        let mut catalog = Catalog::default();
+        let marked: BTreeSet<&str> =
+            listing.iter().filter_map(|entry| entry.name.strip_suffix(CONFIRMED)).collect();
+        catalog.confirmed.extend(marked.iter().filter_map(|name| ClaimName::parse(name)));
+        for entry in listing.iter().filter(|entry| !marked.contains(entry.name.as_str())) {
+            // Version 0.2 confirms a claim by emptying it.
+            let claims = if entry.bytes == 0 { &mut catalog.confirmed } else { &mut catalog.claims };
+            claims.extend(ClaimName::parse(&entry.name));
+            catalog.holds.extend(Hold::parse(&entry.name));
+        }
+        catalog.holds.sort_by_key(|hold| hold.until_ms);
+        let claimed: HashSet<_> = catalog.claims.iter().map(|claim| (claim.cluster, claim.time_ms)).collect();
+        let held: HashMap<_, _> =
+            catalog.holds.iter().map(|hold| ((hold.cluster, hold.time_ms), hold.until_ms)).collect();
         for entry in listing {
             if let Some(name) = BackupName::parse(&entry.name) {
-                let is_verified = !catalog.claims.iter().any(|claim| claim.is_for(&name));
-                catalog.backups.push(Backup { name, bytes: entry.bytes, is_verified });
+                let id = (name.cluster, name.time_ms);
+                let (is_verified, held_until_ms) = (!claimed.contains(&id), held.get(&id).copied());
+                catalog.backups.push(Backup { name, bytes: entry.bytes, is_verified, held_until_ms });
             } else if looks_like_backup(&entry.name) {
                 catalog.others.push(entry.name.clone());
             }
@@ -55,29 +70,22 @@ impl Catalog {
         catalog
     }
 
-    /// Returns whether the backup that `claim` announces is complete.
-    pub fn has_backup_for(&self, claim: &ClaimName) -> bool {
-        self.backups.iter().any(|backup| claim.is_for(&backup.name))
+    /// Returns the backups of one cluster, newest first.
+    pub fn of(&self, cluster: u64) -> impl Iterator<Item = &Backup> {
+        self.backups.iter().filter(move |backup| backup.name.cluster == cluster)
+    }
+
+    /// Returns the newest backup of each cluster. A cluster comes before its ancestors.
+    pub(crate) fn newest_of_each(&self) -> Vec<BackupName> {
+        let mut seen = HashSet::new();
+        self.backups.iter().map(|backup| backup.name).filter(|name| seen.insert(name.cluster)).collect()
     }
 }
 
 /// Returns whether people would give this name to a backup or to a compressed copy of one.
 pub(crate) fn looks_like_backup(name: &str) -> bool {
     !name.starts_with('.')
-        && name.split('.').skip(1).any(|part| matches!(part, "backup" | "bak" | "age" | "db"))
-}
-
-/// A cluster and its ancestors: the clusters that it was restored or recovered from.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Lineage {
-    /// The ID of the cluster.
-    pub cluster: u64,
-    /// The IDs of the cluster's ancestors.
-    pub ancestors: Vec<u64>,
-}
-
-impl Lineage {
-    pub(crate) fn contains(&self, cluster: u64) -> bool {
-        cluster == self.cluster || self.ancestors.contains(&cluster)
-    }
+        && name.split('.').skip(1).any(|part| {
+            matches!(part, "backup" | "bak" | "age" | "db" | "gz" | "tgz" | "tar" | "zip" | "zst")
+        })
 }

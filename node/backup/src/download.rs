@@ -1,13 +1,10 @@
 //! Reading one backup from a destination, with decryption and verification on the way.
 
-use crate::{Error, ErrorKind, Keys, Location};
+use crate::{Ancestry, Error, ErrorKind, Keys, Location};
 use age::DecryptError;
-use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, is_encrypted, mistaken};
+use balsa_wire::backup::{BackupAnswer, BackupError, Header, Origin, Reader, is_encrypted, mistaken};
 use std::fmt;
 use std::io::{self, Cursor, Read};
-
-/// The number of bytes that identify the format of a file.
-const START_BYTES: u64 = 64;
 
 /// The plaintext of a backup. A read fails as soon as the backup turns out to be corrupt or truncated.
 pub struct Download {
@@ -19,6 +16,9 @@ pub struct Download {
     reader: Reader,
     header: Option<Header>,
     failure: Option<Error>,
+    is_checked: bool,
+    /// The origin of a cluster that is restored from this backup, if it is a scheduled one.
+    pub origin: Option<Origin>,
 }
 
 impl Download {
@@ -45,7 +45,15 @@ impl Download {
             reader: Reader::default(),
             header: None,
             failure: None,
+            is_checked: true,
+            origin: None,
         })
+    }
+
+    /// Also accepts an archive or an etcd snapshot, which the caller must verify.
+    pub fn allow_other_formats(&mut self) {
+        self.is_checked =
+            !crate::archive::is_packed(&self.start) && !balsa_wire::backup::is_etcd_database(&self.start);
     }
 
     /// Returns the location of the backup.
@@ -70,8 +78,18 @@ impl Download {
         Ok(BackupAnswer { backup, bytes: self.reader.taken() })
     }
 
+    /// Reads only as far as the header, so that damage behind it does not matter.
+    pub(crate) fn into_header(mut self) -> Result<(Header, Ancestry), Error> {
+        while self.header.is_none() && self.read_and_check(&mut [0])? > 0 {}
+        let header = self.header.take().ok_or_else(|| self.format_error(&BackupError::NotABackup))?;
+        Ok((header, Ancestry::from_header(self.reader.extensions())))
+    }
+
     fn read_and_check(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
         let bytes = self.input.read(buffer).map_err(|error| read_error(&self.location, &error))?;
+        if !self.is_checked {
+            return Ok(bytes);
+        }
         if bytes == 0 && !buffer.is_empty() {
             self.reader.finish().map_err(|error| self.format_error(&error))?;
         } else if let Some(header) =
@@ -114,8 +132,7 @@ impl fmt::Debug for Download {
 
 /// Returns the first bytes of `input`, and a reader that still yields them.
 fn peek(mut input: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
-    let mut start = Vec::new();
-    input.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+    let start = crate::archive::read_start(&mut input)?;
     Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
 }
 

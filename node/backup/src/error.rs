@@ -27,7 +27,7 @@ pub enum ErrorKind {
     Storage,
     /// The destination holds no backups.
     Empty,
-    /// The destination holds another cluster's backups, or files that make the choice of a backup ambiguous.
+    /// The choice of the backup to restore is ambiguous.
     Conflict,
     /// The backup key is missing, invalid or wrong.
     Key,

@@ -11,6 +11,8 @@
 //! prune     delete the backups that retention does not keep
 //! ```
 //!
+//! No file is ever overwritten, and a cluster never changes another cluster's files.
+//!
 //! A restore reads from a [`Source`]. The format of a backup is in [`balsa_wire::backup`].
 //!
 //! All I/O in this crate blocks. Async code must call it on a separate thread, and drop its values there too.
@@ -19,30 +21,36 @@ mod error;
 mod location;
 pub mod time;
 
+mod ancestry;
 mod catalog;
 mod name;
 mod retention;
 mod schedule;
 
+pub mod archive;
 mod download;
 mod keys;
 mod storage;
 
 mod claim;
 mod destination;
+mod notes;
 mod source;
 
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Backup, Catalog, Lineage};
-pub use claim::Claim;
+pub use ancestry::{Ancestry, origin};
+pub use catalog::{Backup, Catalog};
+pub use claim::NewBackup;
 pub use destination::Destination;
 pub use download::Download;
 pub use error::{Error, ErrorKind};
 pub use keys::{Keys, new_key};
 pub use location::Location;
-pub use name::{BackupName, ClaimName};
+pub use name::{BackupName, ClaimName, parse_cluster};
+pub use notes::notes;
+pub use retention::Retention;
 pub use schedule::Schedule;
 pub use source::{ReadOptions, Source};
 pub use storage::Capacity;

@@ -5,11 +5,13 @@
 use crate::time;
 use std::fmt;
 
+/// The suffix of an empty file that confirms the claim with the same name, if the claim cannot be deleted.
+pub(crate) const CONFIRMED: &str = ".verified";
 const PLAIN: &str = ".backup";
 const ENCRYPTED: &str = ".backup.age";
 
 /// The name of a scheduled backup: `balsa-TIME-CLUSTER-REVISION.backup`, followed by `.age` if it is encrypted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct BackupName {
     /// The time at which the backup was started, as Unix time in milliseconds. The backup has all writes before it.
     pub time_ms: u64,
@@ -32,6 +34,22 @@ pub struct ClaimName {
     pub node: u64,
 }
 
+/// The name of an empty file that keeps the backup with the same time and cluster: `.balsa-TIME-CLUSTER-UNTIL.keep`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Hold {
+    pub(crate) time_ms: u64,
+    pub(crate) cluster: u64,
+    pub(crate) until_ms: u64,
+}
+
+/// Parses the ID of a cluster.
+pub fn parse_cluster(text: &str) -> Result<u64, String> {
+    match u64::from_str_radix(text, 16) {
+        Ok(id) if id > 0 && text.len() == 16 => Ok(id),
+        _ => Err("expected 16 hexadecimal digits, not all zero".to_owned()),
+    }
+}
+
 impl BackupName {
     /// Parses a file name. Returns `None` if it is not the name of a scheduled backup.
     pub fn parse(text: &str) -> Option<BackupName> {
@@ -52,6 +70,21 @@ impl ClaimName {
 
     pub(crate) fn is_for(&self, backup: &BackupName) -> bool {
         self.time_ms == backup.time_ms && self.cluster == backup.cluster
+    }
+}
+
+impl Hold {
+    pub(crate) fn parse(text: &str) -> Option<Hold> {
+        let (time_ms, cluster, until) = fields(text.strip_prefix('.')?.strip_suffix(".keep")?)?;
+        let hold = Hold { time_ms, cluster, until_ms: time::parse(until).ok()? };
+        (hold.to_string() == text).then_some(hold)
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [time, until] = [self.time_ms, self.until_ms].map(time::format_basic);
+        write!(f, ".balsa-{time}-{:016x}-{until}.keep", self.cluster)
     }
 }
 

@@ -1,42 +1,165 @@
-//! The retention policy: the last 3 backups, and the newest of each of the last 24 hours, 7 days and 5 weeks.
+//! The retention policy, a pure function of one cluster's verified backups.
 //!
 //! Only periods that have a backup are counted, so neither an outage nor a wrong clock expires many backups at once.
 //! Periods are in UTC, and weeks start on Monday.
 
-use crate::{BackupName, Catalog, Lineage};
-use std::collections::BTreeSet;
+use crate::name::Hold;
+use crate::{Backup, BackupName};
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::str::FromStr;
 
-const LAST: usize = 3;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// The length of each kind of period, and the number of such periods to keep a backup for.
-const PERIODS: [(u64, usize); 3] = [(HOUR_MS, 24), (DAY_MS, 7), (7 * DAY_MS, 5)];
 /// The time from a Monday to the start of Unix time, a Thursday.
 const SINCE_MONDAY_MS: u64 = 3 * DAY_MS;
+/// The maximum number of backups whose numbers of keys are compared. Each costs a request after a restart.
+const RECENT_MAX: usize = 200;
+/// If the number of keys falls again and again, only this many of the newest holds count, and as many of the fullest.
+const HOLDS_MAX: usize = 24;
 
-/// Returns the verified backups of `lineage` that the policy does not keep.
-pub(crate) fn expired(catalog: &Catalog, lineage: &Lineage) -> Vec<BackupName> {
-    let own =
-        catalog.backups.iter().filter(|backup| backup.is_verified && lineage.contains(backup.name.cluster));
-    let mut covered = PERIODS.map(|_| BTreeSet::new());
-    let mut expired = Vec::new();
-    for (position, backup) in own.enumerate() {
-        let mut is_kept = position < LAST;
-        for ((length_ms, count), covered) in PERIODS.iter().zip(&mut covered) {
-            let period = (backup.name.time_ms + SINCE_MONDAY_MS) / length_ms;
-            is_kept |= covered.len() < *count && covered.insert(period);
-        }
-        if !is_kept {
-            expired.push(backup.name);
-        }
+/// The backups to keep, written as in `last=3,hourly=24,daily=7,weekly=5,drop_days=7`, which is the default.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    last: u32,
+    hourly: u32,
+    daily: u32,
+    weekly: u32,
+    /// The number of days for which to keep the last backup before the number of keys fell by more than half.
+    drop_days: u32,
+}
+
+/// The changes that retention makes. The holds must be written first.
+pub(crate) struct Plan {
+    pub(crate) holds: Vec<Hold>,
+    /// The backups to delete, newest first.
+    pub(crate) expired: Vec<BackupName>,
+}
+
+impl Default for Retention {
+    fn default() -> Retention {
+        Retention { last: 3, hourly: 24, daily: 7, weekly: 5, drop_days: 7 }
     }
-    expired
+}
+
+impl fmt::Debug for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Retention { last, hourly, daily, weekly, drop_days } = self;
+        write!(f, "last={last},hourly={hourly},daily={daily},weekly={weekly},drop_days={drop_days}")
+    }
+}
+
+impl FromStr for Retention {
+    type Err = String;
+
+    /// Parses a list of `NAME=NUMBER`. An omitted name keeps its default.
+    fn from_str(text: &str) -> Result<Retention, String> {
+        let usage = "expected some or all of last=3,hourly=24,daily=7,weekly=5,drop_days=7, with numbers up to 1000000";
+        let mut retention = Retention::default();
+        for part in text.to_lowercase().split(',').filter(|part| !part.trim().is_empty()) {
+            let (name, number) = part.split_once('=').ok_or(usage)?;
+            let field = match name.trim() {
+                "last" => &mut retention.last,
+                "hourly" => &mut retention.hourly,
+                "daily" => &mut retention.daily,
+                "weekly" => &mut retention.weekly,
+                "drop_days" => &mut retention.drop_days,
+                _ => return Err(usage.into()),
+            };
+            *field = number.trim().parse().ok().filter(|number| *number <= 1_000_000).ok_or(usage)?;
+        }
+        if retention.last == 0 { Err("last must be at least 1".into()) } else { Ok(retention) }
+    }
+}
+
+impl Retention {
+    /// Returns the backups among which to look for a drop: those of the last `drop_days`, and at least the last two.
+    pub(crate) fn recent<'a>(&self, backups: &'a [Backup], taken: BackupName) -> &'a [Backup] {
+        let young = backups
+            .iter()
+            .rposition(|backup| backup.name.time_ms + self.hold_ms() > taken.time_ms)
+            .map_or(0, |last| last + 1);
+        if self.drop_days == 0 { &[] } else { &backups[..young.clamp(2, RECENT_MAX).min(backups.len())] }
+    }
+
+    /// Decides about `backups`, newest first, after `taken` has been verified. `keys` returns the number of keys in a recent backup.
+    pub(crate) fn plan(
+        &self,
+        backups: &[Backup],
+        taken: BackupName,
+        keys: impl Fn(&BackupName) -> Option<u64>,
+    ) -> Plan {
+        let (kept, holds) = self.guard_against_drops(backups, taken, keys);
+        let mut plan = Plan { holds, expired: Vec::new() };
+        let mut periods = [(HOUR_MS, self.hourly), (DAY_MS, self.daily), (7 * DAY_MS, self.weekly)]
+            .map(|(length_ms, count)| (length_ms, count as usize, BTreeSet::new()));
+        for (position, backup) in (0..).zip(backups) {
+            let mut is_kept = position < self.last || kept.contains(&backup.name);
+            for (length_ms, count, covered) in &mut periods {
+                is_kept |= covered.len() < *count
+                    && covered.insert((backup.name.time_ms + SINCE_MONDAY_MS) / *length_ms);
+            }
+            if !is_kept {
+                plan.expired.push(backup.name);
+            }
+        }
+        plan
+    }
+
+    /// Returns the backups to keep because many keys were or are being deleted, and the new holds.
+    fn guard_against_drops(
+        &self,
+        backups: &[Backup],
+        taken: BackupName,
+        keys: impl Fn(&BackupName) -> Option<u64>,
+    ) -> (HashSet<BackupName>, Vec<Hold>) {
+        let (mut holds, mut kept) = (Vec::new(), HashSet::from([taken]));
+        let counted: Vec<(&Backup, u64)> = self
+            .recent(backups, taken)
+            .iter()
+            .filter_map(|backup| Some((backup, keys(&backup.name)?)))
+            .collect();
+        for (position, (_, after)) in counted.iter().enumerate() {
+            let before = counted[position..].iter().find(|(_, before)| *before > after.saturating_mul(2));
+            if let Some((Backup { name, held_until_ms: None, .. }, _)) = before
+                && kept.insert(*name)
+            {
+                holds.push(Hold {
+                    time_ms: name.time_ms,
+                    cluster: name.cluster,
+                    until_ms: taken.time_ms + self.hold_ms(),
+                });
+            }
+        }
+        // A slow deletion spans many backups, so the fullest one stays, and so does the fullest one since the last drop.
+        let since_drop = counted.iter().take_while(|(backup, _)| backup.held_until_ms.is_none()).count();
+        for range in [&counted[..], &counted[..since_drop]] {
+            kept.extend(range.iter().rev().max_by_key(|(_, keys)| *keys).map(|(backup, _)| backup.name));
+        }
+
+        // One backup from a node with a wrong clock must not end the holds.
+        let now_ms = backups.iter().take(2).map(|backup| backup.name.time_ms).min();
+        let mut held: Vec<BackupName> =
+            backups.iter().filter(|backup| backup.held_until_ms > now_ms).map(|backup| backup.name).collect();
+        kept.extend(held.iter().take(HOLDS_MAX));
+        held.sort_by_key(|name| std::cmp::Reverse(keys(name).unwrap_or(u64::MAX)));
+        kept.extend(held.iter().take(HOLDS_MAX));
+        // A backup that this node cannot read, as during a key rotation, may be the last one before a drop.
+        kept.extend(
+            self.recent(backups, taken).iter().map(|backup| backup.name).find(|name| keys(name).is_none()),
+        );
+        (kept, holds)
+    }
+
+    fn hold_ms(&self) -> u64 {
+        u64::from(self.drop_days) * DAY_MS
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{ANCESTOR, OWN, UNRELATED, backup, catalog, lineage};
+    use crate::tests::{OWN, backup, catalog};
     use crate::time;
 
     fn at(text: &str) -> u64 {
@@ -48,7 +171,8 @@ mod tests {
         // One backup every 20 minutes, until Wednesday, 4 March.
         let times = (at("2026-01-01 00:00")..=at("2026-03-04 10:20")).step_by(20 * 60_000);
         let all: Vec<BackupName> = times.map(|time_ms| backup(OWN, time_ms)).collect();
-        let expired = expired(&catalog(&all, &[]), &lineage());
+        let expired =
+            Retention::default().plan(&catalog(&all, &[]).backups, all[all.len() - 1], |_| Some(1)).expired;
         let kept = all.iter().rev().filter(|name| !expired.contains(name));
         let kept: Vec<String> = kept.map(|name| time::format(name.time_ms)[5..16].to_owned()).collect();
         let last = ["03-04T10:20", "03-04T10:00", "03-04T09:40"].map(str::to_owned);
@@ -63,23 +187,13 @@ mod tests {
     }
 
     #[test]
-    fn only_verified_backups_of_the_lineage_are_counted_or_deleted() {
-        let table = [
-            (UNRELATED, "2026-03-04 09:01", "kept"),
-            (ANCESTOR, "2025-01-01 09:00", "kept"),
-            (ANCESTOR, "2026-03-04 09:02", "expired"),
-            (ANCESTOR, "2026-03-04 09:03", "kept"),
-            (OWN, "2026-03-04 10:00", "expired"),
-            (OWN, "2026-03-04 10:01", "kept"),
-            (OWN, "2026-03-04 10:02", "kept"),
-            (OWN, "2026-03-04 10:03", "kept"),
-            (OWN, "2026-03-04 10:04", "unverified"),
-            (UNRELATED, "2026-03-04 10:05", "kept"),
-        ];
-        let rows = |wanted: &str| -> Vec<BackupName> {
-            let rows = table.iter().rev().filter(|(.., outcome)| outcome.contains(wanted));
-            rows.map(|(cluster, time, _)| backup(*cluster, at(time))).collect()
-        };
-        assert_eq!(expired(&catalog(&rows(""), &rows("unverified")), &lineage()), rows("expired"));
+    fn omitted_numbers_keep_their_defaults() {
+        assert_eq!(
+            "Daily = 30, last=1,".parse(),
+            Ok(Retention { daily: 30, last: 1, ..Retention::default() })
+        );
+        for text in ["7", "last=0", "daily=7d", "monthly=1", "last=-1"] {
+            assert!(text.parse::<Retention>().is_err(), "{text}");
+        }
     }
 }

@@ -1,7 +1,11 @@
 //! The choice of the backup to restore.
 
+mod choice;
+
 use crate::catalog::looks_like_backup;
-use crate::{Backup, Destination, Download, Error, ErrorKind, Keys, Location, time};
+use crate::{
+    Backup, BackupName, Catalog, Destination, Download, Error, ErrorKind, Keys, Location, origin, time,
+};
 
 /// The options for reading from a [`Source`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -12,6 +16,16 @@ pub struct ReadOptions<'a> {
     pub require_encryption: bool,
     /// Ignores the backups that were started after this time, as Unix time in milliseconds.
     pub at_ms: Option<u64>,
+    /// The cluster whose backups to use. It is needed if the destination holds a fork.
+    pub cluster: Option<u64>,
+    /// Whether the options come from a node's settings, instead of from a person's command.
+    pub is_unattended: bool,
+}
+
+impl ReadOptions<'_> {
+    fn allows_time(&self, backup: &Backup) -> bool {
+        self.at_ms.is_none_or(|at_ms| backup.name.time_ms <= at_ms)
+    }
 }
 
 /// A single backup file, or a destination whose newest backup is wanted.
@@ -20,6 +34,12 @@ pub struct Source {
     destination: Destination,
     /// The name of the file, if the source is a single one.
     file: Option<String>,
+}
+
+impl From<Destination> for Source {
+    fn from(destination: Destination) -> Source {
+        Source { destination, file: None }
+    }
 }
 
 impl Source {
@@ -35,13 +55,29 @@ impl Source {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Source { destination: Destination::open(location)?, file: None })
+        Ok(Destination::open(location)?.into())
     }
 
-    /// Starts to read the newest backup.
+    /// Returns whether the source certainly holds no backup.
+    pub fn is_empty(&self) -> bool {
+        self.file.is_none() && self.catalog().is_err_and(|error| error.kind() == ErrorKind::Empty)
+    }
+
+    /// Starts to read the newest backup for a check, which unlike a restore accepts a fork that is in the past.
     pub fn newest(&self, options: ReadOptions<'_>) -> Result<Download, Error> {
-        let (newest, _) = self.candidates(options.at_ms)?;
-        self.download(&newest, options)
+        if let Some(file) = &self.file {
+            return self.download_file(file, options);
+        }
+        let mut catalog = self.candidates(options)?;
+        catalog.backups.retain(|backup| {
+            options.allows_time(backup)
+                && options.cluster.is_none_or(|cluster| cluster == backup.name.cluster)
+        });
+        let clusters = catalog.newest_of_each();
+        if clusters.iter().any(|other| other.time_ms > clusters[0].time_ms) {
+            return Err(choice::fork(&self.destination, &clusters, options));
+        }
+        self.download(&clusters[0].to_string(), options)
     }
 
     /// Calls `read` with the newest backup, and with older ones for as long as the backup turns out to be damaged.
@@ -55,26 +91,65 @@ impl Source {
         mut on_skip: impl FnMut(&Error),
         mut read: impl FnMut(&mut Download) -> Result<T, E>,
     ) -> Result<T, E> {
-        let (mut name, older) = self.candidates(options.at_ms)?;
-        let mut older = older.into_iter();
-        loop {
-            let error = match self.download(&name, options) {
-                Ok(mut download) => match read(&mut download) {
-                    Ok(result) => return Ok(result),
-                    Err(error) => download.failure().cloned().ok_or(error)?,
-                },
-                Err(error) => error,
-            };
-            match older.next() {
-                Some(next) if error.kind() == ErrorKind::Damaged => name = next,
-                _ => return Err(error.into()),
+        // The outer error is that of the backup, and the inner one is the caller's own.
+        let mut attempt = |mut download: Download| {
+            let result = read(&mut download);
+            download.failure().cloned().map_or(Ok(result), Err)
+        };
+        if let Some(file) = &self.file {
+            let mut download = self.download_file(file, options)?;
+            if !options.is_unattended {
+                download.allow_other_formats();
             }
-            on_skip(&error);
+            return attempt(download)?;
+        }
+        let catalog = self.candidates(options)?;
+        let backups: Vec<_> = catalog
+            .of(choice::choose(&self.destination, &catalog, options)?)
+            .filter(|backup| options.allows_time(backup))
+            .collect();
+        let mut skipped_ms = Vec::new();
+        loop {
+            let name = backups[skipped_ms.len()].name;
+            let mut read_once = || {
+                let mut download = self.download(&name.to_string(), options)?;
+                if let Some(origin) = &mut download.origin {
+                    origin.skipped_ms.clone_from(&skipped_ms);
+                    origin.by_setting = options.is_unattended && options.cluster.is_some();
+                }
+                attempt(download)
+            };
+            // Damage counts only if a second read finds it too, because the transfer may be at fault.
+            match read_once()
+                .or_else(|error| if error.kind() == ErrorKind::Damaged { read_once() } else { Err(error) })
+            {
+                Err(error) if error.kind() == ErrorKind::Damaged && skipped_ms.len() + 1 < backups.len() => {
+                    on_skip(&error)
+                }
+                result => return result?,
+            }
+            skipped_ms.push(name.time_ms);
         }
     }
 
+    fn download_file(&self, name: &str, options: ReadOptions<'_>) -> Result<Download, Error> {
+        let other_cluster = options
+            .cluster
+            .filter(|cluster| BackupName::parse(name).is_none_or(|name| name.cluster != *cluster));
+        let Some(option) = options.at_ms.map(|_| "--at").or(other_cluster.map(|_| "a cluster ID")) else {
+            return self.download(name, options);
+        };
+        let file = self.destination.location().join(name);
+        Err(Error::new(
+            ErrorKind::Settings,
+            format!("{option} chooses among several backups, but {file} is a single file"),
+        ))
+    }
+
     fn download(&self, name: &str, options: ReadOptions<'_>) -> Result<Download, Error> {
-        let download = self.destination.download(name, options.keys)?;
+        let mut download = self.destination.download(name, options.keys)?;
+        download.origin = BackupName::parse(name)
+            .map(|name| origin(&format!("{:016x}", name.cluster), name.revision, name.time_ms));
         let location = download.location();
         if !download.is_encrypted() && name.ends_with(".age") && options.require_encryption {
             return Err(Error::new(
@@ -91,44 +166,34 @@ impl Source {
         Ok(download)
     }
 
-    /// Returns the names of the newest backup and of the same cluster's older ones, newest first.
-    fn candidates(&self, at_ms: Option<u64>) -> Result<(String, Vec<String>), Error> {
+    /// Lists the backups. Fails unless one of them has the time and the cluster in `options`.
+    fn candidates(&self, options: ReadOptions<'_>) -> Result<Catalog, Error> {
         let location = self.destination.location();
-        if let Some(file) = &self.file {
-            let message = || {
-                format!("--at chooses among several backups, but {} is a single file", location.join(file))
-            };
-            return if at_ms.is_none() {
-                Ok((file.clone(), Vec::new()))
-            } else {
-                Err(Error::new(ErrorKind::Settings, message()))
-            };
-        }
-        let all = self.backups()?;
-        let backups: Vec<&Backup> =
-            all.iter().filter(|it| at_ms.is_none_or(|at_ms| it.name.time_ms <= at_ms)).collect();
-        let (Some(newest), Some(latest)) = (backups.first(), backups.iter().max_by_key(|it| it.name.time_ms))
-        else {
-            let oldest = all.iter().map(|backup| backup.name.time_ms).min().unwrap_or_default();
-            let message =
-                format!("{location} has no backup that old: the oldest is from {}", time::format(oldest));
-            return Err(Error::new(ErrorKind::NotFound, message));
+        let catalog = match self.catalog() {
+            // Naming a cluster means that data is expected.
+            Err(error) if error.kind() == ErrorKind::Empty && options.cluster.is_some() => Catalog::default(),
+            catalog => catalog?,
         };
-        if newest.name.cluster != latest.name.cluster {
-            let message = format!(
-                "{location} holds backups of unrelated clusters; name the one to restore, such as {} or {}",
-                latest.name, newest.name
-            );
-            return Err(Error::new(ErrorKind::Conflict, message));
-        }
-        // The names do not tell whether an older cluster is an ancestor or unrelated.
-        let older = backups[1..].iter().filter(|backup| backup.name.cluster == newest.name.cluster);
-        Ok((newest.name.to_string(), older.map(|backup| backup.name.to_string()).collect()))
+        let wanted = catalog
+            .backups
+            .iter()
+            .filter(|backup| options.cluster.is_none_or(|cluster| cluster == backup.name.cluster));
+        let at_ms = options.at_ms.unwrap_or(u64::MAX);
+        let message = match wanted.map(|backup| backup.name.time_ms).min() {
+            None => {
+                format!("{location} has no backup of cluster {:016x}", options.cluster.unwrap_or_default())
+            }
+            Some(oldest) if oldest > at_ms => {
+                format!("{location} has no backup that old: the oldest is from {}", time::format(oldest))
+            }
+            Some(_) => return Ok(catalog),
+        };
+        Err(Error::new(ErrorKind::NotFound, message))
     }
 
     /// Lists the backups, and fails if there are none. The error is [`ErrorKind::Empty`] only if nothing suggests that
     /// there is a backup elsewhere, because a caller may then start an empty cluster.
-    fn backups(&self) -> Result<Vec<Backup>, Error> {
+    fn catalog(&self) -> Result<Catalog, Error> {
         let location = self.destination.location();
         let names_a_file = location.split().is_some_and(|(_, name)| looks_like_backup(&name));
         let catalog = match (self.destination.catalog(), location) {
@@ -142,7 +207,7 @@ impl Source {
             (catalog, _) => catalog?,
         };
         let (kind, message) = match catalog.others.last() {
-            _ if !catalog.backups.is_empty() => return Ok(catalog.backups),
+            _ if !catalog.backups.is_empty() => return Ok(catalog),
             Some(other) => (
                 ErrorKind::Conflict,
                 format!(

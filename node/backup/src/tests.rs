@@ -1,32 +1,22 @@
 //! Tests of writing and reading backups in a directory, and the fixtures of the unit tests.
 
+mod archives;
+mod clusters;
+mod model;
+
 use crate::catalog::Entry;
 use crate::*;
-use balsa_wire::backup::{Header, Writer};
+use balsa_wire::backup::{Extensions, Header, Writer};
 use std::fs;
 use std::path::Path;
 
-pub(crate) const ANCESTOR: u64 = 1;
 pub(crate) const OWN: u64 = 2;
 pub(crate) const UNRELATED: u64 = 3;
 pub(crate) const OTHER_NODE: u64 = 8;
 const VALUE: &[u8] = b"a value that must stay secret";
 
-pub(crate) fn lineage() -> Lineage {
-    Lineage { cluster: OWN, ancestors: vec![ANCESTOR] }
-}
-
 pub(crate) fn schedule() -> Schedule {
-    let location = Location::Local("backups".into());
-    Schedule {
-        location,
-        interval_ms: 100,
-        is_encrypted: false,
-        lineage: lineage(),
-        node: 7,
-        started_ms: 500,
-        reachable_since_ms: 500,
-    }
+    Schedule { interval_ms: 100, is_encrypted: false, cluster: OWN, node: 7 }
 }
 
 /// Returns the name of a backup whose revision equals its time.
@@ -46,6 +36,10 @@ fn claim(cluster: u64, time_ms: u64) -> ClaimName {
 }
 
 fn contents(revision: u64) -> Vec<u8> {
+    contents_of(revision, 1, &Ancestry::default(), VALUE.repeat(5_000))
+}
+
+fn contents_of(revision: u64, keys: u64, ancestry: &Ancestry, chunk: Vec<u8>) -> Vec<u8> {
     let text = String::new;
     let header = Header {
         cluster: text(),
@@ -56,10 +50,11 @@ fn contents(revision: u64) -> Vec<u8> {
         time_ms: 0,
         feature_level: 1,
         digest: text(),
-        keys: 1,
+        keys,
     };
-    let (mut writer, mut bytes) = Writer::begin(&header);
-    let chunk = VALUE.repeat(5_000);
+    let mut extensions = Extensions::default();
+    ancestry.clone().add_to_header(&mut extensions);
+    let (mut writer, mut bytes) = Writer::begin_with(&header, extensions);
     bytes.extend(writer.chunk(&chunk));
     bytes.extend(chunk);
     bytes.extend(writer.end());
@@ -67,11 +62,24 @@ fn contents(revision: u64) -> Vec<u8> {
 }
 
 fn write(destination: &Destination, cluster: u64, time_ms: u64, keys: Option<&Keys>) -> BackupName {
-    let mut claim = destination.claim(claim(cluster, time_ms)).unwrap();
-    let name =
-        claim.upload(time_ms, [Ok(contents(time_ms))].into_iter(), keys, &Capacity::default()).unwrap();
-    claim.confirm().unwrap();
-    name
+    destination
+        .write(
+            &NewBackup { keys, ..new_backup(cluster, time_ms) },
+            [Ok(contents(time_ms))].into_iter(),
+            verify,
+        )
+        .unwrap()
+}
+
+/// Describes a backup whose revision equals its time.
+fn new_backup(cluster: u64, time_ms: u64) -> NewBackup<'static> {
+    static CAPACITY: Capacity =
+        Capacity { expected_bytes: 0, data: std::path::PathBuf::new(), reserved_bytes: 0 };
+    NewBackup { claim: claim(cluster, time_ms), revision: time_ms, keys: None, capacity: &CAPACITY }
+}
+
+fn verify(download: &mut Download) -> Result<(), Error> {
+    download.verify().map(drop)
 }
 
 fn open(path: &Path) -> Destination {
@@ -100,15 +108,17 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 fn a_backup_is_visible_when_complete_and_counts_when_confirmed() {
     let home = tempfile::tempdir().unwrap();
     let destination = open(home.path());
-    let mut claim = destination.claim(claim(OWN, 1)).unwrap();
+
     let bytes = contents(1);
     let parts = bytes.chunks(50_000).map(|part| {
         assert_eq!(destination.catalog().unwrap().backups, []);
         Ok(part)
     });
-    claim.upload(1, parts, None, &Capacity::default()).unwrap();
-    assert!(!destination.catalog().unwrap().backups[0].is_verified);
-    claim.confirm().unwrap();
+    let written = destination.write(&new_backup(OWN, 1), parts, |_| {
+        assert!(!destination.catalog()?.backups[0].is_verified);
+        Ok(())
+    });
+    assert_eq!(written, Ok(backup(OWN, 1)));
     assert!(destination.catalog().unwrap().backups[0].is_verified);
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
 }
@@ -119,19 +129,13 @@ fn a_failed_or_abandoned_attempt_leaves_nothing() {
     let destination = open(home.path());
     let files = || fs::read_dir(home.path()).unwrap().count();
     let failure = Error::new(ErrorKind::Node, "stopped");
-    for is_killed in [false, true] {
-        let mut attempt = destination.claim(claim(OWN, 1)).unwrap();
-        let parts = [Ok(contents(1)), Err(failure.clone())].into_iter();
-        assert_eq!(attempt.upload(1, parts, None, &Capacity::default()), Err(failure.clone()));
-        assert_eq!(files(), 2);
-        if is_killed {
-            std::mem::forget(attempt);
-            destination.discard(claim(OWN, 1)).unwrap();
-        } else {
-            drop(attempt);
-        }
-        assert_eq!(files(), 0);
-    }
+    let parts = [Ok(contents(1)), Err(failure.clone())].into_iter();
+    assert_eq!((destination.write(&new_backup(OWN, 1), parts, verify), files()), (Err(failure), 0));
+    let killed = std::iter::from_fn(|| -> Option<Result<Vec<u8>, Error>> { panic!("killed") });
+    std::panic::catch_unwind(|| open(home.path()).write(&new_backup(OWN, 1), killed, verify)).unwrap_err();
+    assert_eq!(files(), 2);
+    destination.discard(&destination.catalog().unwrap(), &[claim(OWN, 1)]).unwrap();
+    assert_eq!(files(), 0);
 }
 
 #[test]
@@ -139,8 +143,11 @@ fn an_upload_leaves_the_space_that_the_node_needs() {
     let home = tempfile::tempdir().unwrap();
     let destination = open(&home.path().join("backups"));
     let capacity = Capacity { expected_bytes: 0, data: home.path().into(), reserved_bytes: u64::MAX };
-    let uploaded =
-        destination.claim(claim(OWN, 1)).unwrap().upload(1, [Ok(contents(1))].into_iter(), None, &capacity);
+    let uploaded = destination.write(
+        &NewBackup { capacity: &capacity, ..new_backup(OWN, 1) },
+        [Ok(contents(1))].into_iter(),
+        verify,
+    );
     assert_eq!(uploaded.unwrap_err().kind(), ErrorKind::Full);
 }
 
@@ -150,7 +157,10 @@ fn the_first_key_encrypts_and_every_key_decrypts() {
     let (old, new) = (new_key(), new_key());
     let (destination, both) = (open(home.path()), keys(&[&new, &old]));
     let revision = |keys: &Keys, at_ms| {
-        restore(home.path(), ReadOptions { keys: Some(keys), require_encryption: true, at_ms })
+        restore(
+            home.path(),
+            ReadOptions { keys: Some(keys), require_encryption: true, at_ms, ..ReadOptions::default() },
+        )
     };
     write(&destination, OWN, 1, Some(&keys(&[&old])));
     let name = write(&destination, OWN, 2, Some(&both));
@@ -176,7 +186,7 @@ fn damaged_backups_are_skipped() {
     for keys in [None, Some(keys(&[&new_key()]))] {
         let home = tempfile::tempdir().unwrap();
         let (destination, keys) = (open(home.path()), keys.as_ref());
-        let options = ReadOptions { keys, require_encryption: keys.is_some(), at_ms: None };
+        let options = ReadOptions { keys, require_encryption: keys.is_some(), ..ReadOptions::default() };
         let good = home.path().join(write(&destination, OWN, 1, keys).to_string());
         for (time_ms, damage) in (2..).zip(damages) {
             let path = home.path().join(write(&destination, OWN, time_ms, keys).to_string());
@@ -195,7 +205,12 @@ fn the_fallback_stays_within_one_cluster() {
     let destination = open(home.path());
     write(&destination, UNRELATED, 1, None);
     edit(&home.path().join(write(&destination, OWN, 2, None).to_string()), Vec::clear);
-    assert_eq!(restore(home.path(), ReadOptions::default()).unwrap_err().kind(), ErrorKind::Damaged);
+    assert_eq!(
+        restore(home.path(), ReadOptions { cluster: Some(OWN), ..ReadOptions::default() })
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Damaged
+    );
 }
 
 #[test]
@@ -208,19 +223,4 @@ fn a_source_is_empty_only_if_nothing_suggests_a_backup() {
     fs::write(home.path().join("nightly.backup"), contents(9)).unwrap();
     assert_eq!(kind(""), ErrorKind::Conflict);
     assert_eq!(restore(&home.path().join("nightly.backup"), ReadOptions::default()), Ok((9, 0)));
-}
-
-#[test]
-fn an_unrelated_backup_stops_pruning_and_makes_the_newest_ambiguous() {
-    let home = tempfile::tempdir().unwrap();
-    let destination = open(home.path());
-    let names: Vec<BackupName> = (10..15).map(|time_ms| write(&destination, OWN, time_ms, None)).collect();
-    let unrelated = home.path().join(BackupName { revision: 1, ..backup(UNRELATED, 20) }.to_string());
-    fs::write(&unrelated, contents(1)).unwrap();
-    let prune = || destination.prune(&destination.catalog().unwrap(), &schedule());
-    assert_eq!(prune().unwrap_err().kind(), ErrorKind::Conflict);
-    assert_eq!(restore(home.path(), ReadOptions::default()).unwrap_err().kind(), ErrorKind::Conflict);
-    fs::remove_file(unrelated).unwrap();
-    assert_eq!(prune(), Ok(vec![names[1], names[0]]));
-    assert_eq!(destination.catalog().unwrap().backups.len(), 3);
 }

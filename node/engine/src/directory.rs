@@ -49,6 +49,9 @@ pub struct Directory {
     /// them. A build that does not know this field ignores it, and drops it when it changes the membership.
     #[prost(fixed64, repeated, tag = "3")]
     pub ancestors: Vec<u64>,
+    /// The backups that those restores used, encoded by the node. Older builds treat it like `ancestors`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub origins: Bytes,
 }
 
 impl Directory {

@@ -639,6 +639,7 @@ impl<T: Tickets> Engine<T> {
         Status {
             cluster: Some(self.config.cluster),
             ancestors: self.directory.ancestors.iter().copied().map(status::ClusterId).collect(),
+            origins: self.directory.origins.clone(),
             node: Some(self.config.id),
             slot: self.config.slot,
             phase: match self.stopping {

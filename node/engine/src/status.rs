@@ -109,6 +109,8 @@ pub struct Status {
     pub cluster: Option<ClusterId>,
     /// The clusters that this one was restored or recovered from, oldest first.
     pub ancestors: Vec<ClusterId>,
+    /// The backups that those restores used, encoded by the node.
+    pub origins: bytes::Bytes,
     /// This node's ID, or `None` before it has bootstrapped or joined a cluster.
     pub node: Option<NodeId>,
     /// This node's member slot: a stable number that its replacement takes over.
@@ -154,6 +156,7 @@ impl Default for Status {
         Status {
             cluster: None,
             ancestors: Vec::new(),
+            origins: bytes::Bytes::new(),
             node: None,
             slot: 0,
             phase: Phase::Founding,

@@ -71,9 +71,10 @@ impl<F: ReadAt> io::Read for Cursor<'_, F> {
 /// The first page of a database. bbolt alternates between two such pages, but in a snapshot the first is the current one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Meta {
-    page_bytes: u64,
+    pub(crate) page_bytes: u64,
     pages: u64,
     root: u64,
+    pub(crate) transaction: u64,
 }
 
 impl Meta {
@@ -81,7 +82,7 @@ impl Meta {
         let mut fields = &page[HEADER_BYTES..];
         let (magic, version, page_bytes) = (fields.get_u32_le(), fields.get_u32_le(), fields.get_u32_le());
         let (_flags, root, _sequence) = (fields.get_u32_le(), fields.get_u64_le(), fields.get_u64_le());
-        let (_free_list, pages, _transaction) =
+        let (_free_list, pages, transaction) =
             (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
         if magic != MAGIC || fields.get_u64_le() != meta_checksum(page) {
             return Err(Error::damaged("the checksum of its first page does not match"));
@@ -96,7 +97,7 @@ impl Meta {
         {
             return Err(Error::damaged(format!("it claims to have {pages} pages of {page_bytes} bytes")));
         }
-        Ok(Meta { page_bytes, pages, root })
+        Ok(Meta { page_bytes, pages, root, transaction })
     }
 
     /// Returns the size of the database, in bytes.

@@ -15,7 +15,7 @@ pub enum Error {
     /// The file is a database without the trailing SHA-256.
     #[error(
         "this etcd database has no SHA-256 at its end, so it cannot be verified. It is probably a copy of member/snap/db, \
-         which may also lack the latest writes: use `etcdctl snapshot save` instead"
+         which may also lack the latest writes: use `etcdctl snapshot save`, or add --skip-hash-check if etcd no longer starts"
     )]
     NoChecksum,
     /// The trailing SHA-256 is not that of the database.

@@ -8,6 +8,7 @@
 //! | `error` | the reasons for rejecting a file |
 //! | `bolt` | bbolt's pages and B+trees |
 //! | `checksum` | the file's length and SHA-256 |
+//! | `member_file` | the conversion of a member's own database to a snapshot |
 //! | `summary` | the description of a snapshot, and the choice about authentication |
 //! | `snapshot` | etcd's buckets and records |
 //! | `testing` | a writer of snapshots, behind the `testing` feature |
@@ -18,6 +19,7 @@ mod bolt;
 
 mod checksum;
 
+mod member_file;
 mod summary;
 
 mod snapshot;
@@ -31,5 +33,6 @@ mod tests;
 pub use bolt::{ReadAt, is_snapshot};
 pub use checksum::{Checksum, verify};
 pub use error::Error;
+pub use member_file::{UNVERIFIED, convert_member_file};
 pub use snapshot::{Change, KeyValue, Lease, Snapshot};
 pub use summary::{Authentication, Summary};

@@ -44,6 +44,11 @@ impl Config {
         require(BACKUP_INTERVALS_MS.contains(&interval), "backup_interval_ms", interval, || {
             "it must be between one second and 31 days; add a unit, as in 30s, 15m or 24h".into()
         })?;
+        if let Some(cluster) = self.restore_cluster {
+            require(self.restore_from.is_some(), "restore_cluster", cluster, || {
+                "nothing is restored without restore_from".into()
+            })?;
+        }
         let Some(Location::Local(directory)) = &self.backup_to else { return Ok(()) };
         let absolute = |path| std::path::absolute(path).unwrap_or_default();
         require(

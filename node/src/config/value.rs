@@ -5,7 +5,8 @@
 //! value such as `16M` is rejected with an error that gives both interpretations.
 
 use super::{InitialPeers, LogFormat, Roles};
-use balsa_backup::Location;
+use balsa_backup::{Location, Retention, parse_cluster};
+use balsa_engine::status::ClusterId;
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
 use balsa_wire::duration::parse_ms;
 use balsa_wire::secrets::masked;
@@ -81,6 +82,18 @@ impl Value for InitialPeers {
 impl Value for Roles {
     fn read(_: &str, text: &OsStr) -> Result<Roles, String> {
         given(text)?.parse()
+    }
+}
+
+impl Value for Retention {
+    fn read(_: &str, text: &OsStr) -> Result<Retention, String> {
+        given(text)?.parse()
+    }
+}
+
+impl Value for ClusterId {
+    fn read(_: &str, text: &OsStr) -> Result<ClusterId, String> {
+        parse_cluster(given(text)?).map(ClusterId)
     }
 }
 

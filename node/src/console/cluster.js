@@ -5,7 +5,7 @@ import { Command, ask, clock, count, page, size, span, useTicking, visible } fro
 /** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, disk_low: boolean }} Member */
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
 /** @typedef {{ code: string, tone: string, sentence: string, steps: { text: string, run: string }[] }} Finding */
-/** @typedef {{ destination: string, interval_ms: number, encrypted: boolean, newest?: { revision: number, bytes: number }, age_ms: number }} BackupStatus */
+/** @typedef {{ destination: string, interval_ms: number, encrypted: boolean, newest?: { revision: number, bytes: number }, age_ms: number, notes?: string[] }} BackupStatus */
 /** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[], backups?: BackupStatus }} Seen */
 /** @typedef {{ now_ms: number, at_ms: number[], events: { at_ms: number, text: string }[] } & Record<string, any[]>} Samples */
 
@@ -82,12 +82,13 @@ const ToDo = ({ finding }) => html`<section class=${'todo ' + TONES[finding.tone
   ${finding.steps.length > 0 && html`<ol>${finding.steps.map((step, index) => html`<li><b>${index + 1}</b><div>${visible(step.text)}<${Command} run=${step.run} /></div></li>`)}</ol>`}</section>`;
 
 /** Shows the newest scheduled backup and the destination. A failure is shown as a finding. @param {{ backups: BackupStatus }} props */
-const Backups = ({ backups: { newest, age_ms, destination, interval_ms, encrypted } }) => html`<section class="section" aria-label="Backups"><div class="row"><h2>Backups</h2></div>
+const Backups = ({ backups: { newest, age_ms, destination, interval_ms, encrypted, notes = [] } }) => html`<section class="section" aria-label="Backups"><div class="row"><h2>Backups</h2></div>
   <dl class="facts backups">${[
     ['Newest', newest ? `${span(age_ms)} old, ${size(newest.bytes)}, revision ${count(newest.revision)}` : 'none known'],
     ['Schedule', `every ${span(interval_ms)}, ${encrypted ? 'encrypted' : 'not encrypted'}`],
     ['Destination', destination],
-  ].map(([name, value]) => html`<div><dt>${name}</dt><dd>${visible(value)}</dd></div>`)}</dl></section>`;
+  ].map(([name, value]) => html`<div><dt>${name}</dt><dd>${visible(value)}</dd></div>`)}</dl>
+  ${notes.map(note => html`<p class="soft small">Note: ${visible(note)}.</p>`)}</section>`;
 
 /** @param {{ onName: (name: string) => void }} props */
 export function Cluster({ onName }) {

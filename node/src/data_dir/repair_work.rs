@@ -15,6 +15,8 @@ pub(crate) const RESTORE: &str = "restoring.json";
 pub(crate) const INCOMING: &str = "incoming.backup";
 /// Name of the file that marks the store as the work of a restore at bootstrap, for as long as there is no log.
 const INITIAL_RESTORE: &str = "restoring-at-bootstrap";
+/// Name of the file that `balsa-node restore --yes` creates first, and that remains if it fails.
+pub(crate) const EXPECTED: &str = "restore-expected";
 /// Prefix of the name of a [`ScratchDir`].
 const SCRATCH: &str = "sorting-";
 
@@ -37,7 +39,9 @@ pub(crate) fn has_temporary_files(folder: &DiskDir) -> io::Result<bool> {
 /// Returns whether the data directory at `path` is known to hold an unfinished repair.
 pub(crate) fn is_under_repair(path: &Path) -> bool {
     let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
-    matches!(unfinished_command(&folder), Ok(Some(_))) || has_temporary_files(&folder).unwrap_or(false)
+    matches!(unfinished_command(&folder), Ok(Some(_)))
+        || has_temporary_files(&folder).unwrap_or(false)
+        || is_restore_expected(&folder).unwrap_or(false)
 }
 
 /// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's lock.
@@ -45,6 +49,21 @@ pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
     ScratchDir::sweep(&folder.path)?;
     let left = folder.path.join(INCOMING);
     if folder.disk.exists(&left)? { folder.disk.remove(&left) } else { Ok(()) }
+}
+
+/// Records that the operator wants restored data in this directory.
+pub(crate) fn expect_restore(folder: &DiskDir) -> io::Result<()> {
+    // An empty file can be created even on a disk that has no space for data.
+    fs::File::create(folder.path.join(EXPECTED))?;
+    folder.disk.sync_dir(&folder.path)
+}
+
+pub(crate) fn is_restore_expected(folder: &DiskDir) -> io::Result<bool> {
+    folder.disk.exists(&folder.path.join(EXPECTED))
+}
+
+pub(crate) fn end_expected_restore(folder: &DiskDir) -> io::Result<()> {
+    if is_restore_expected(folder)? { folder.disk.remove(&folder.path.join(EXPECTED)) } else { Ok(()) }
 }
 
 /// Records that a restore at bootstrap is about to create the store.

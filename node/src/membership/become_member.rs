@@ -40,6 +40,9 @@ pub async fn become_member(
         // in place of the restored data.
         return Err(under_repair("restore"));
     }
+    if has_log {
+        repair_work::end_expected_restore(folder)?;
+    }
     repair_work::sweep(folder)?;
     repair_work::end_initial_restore(folder)?;
     let identity = match identity {
@@ -82,6 +85,13 @@ impl BlankNode<'_> {
                         has joined before, so it does not bootstrap a new one. If no configured peer is a \
                         member, pass a member's URL with --join";
             return self.join_by_peers(what.to_string(), calls).await;
+        }
+        if repair_work::is_restore_expected(self.folder)? {
+            let failed = MemberError::RestoreExpected(self.folder.path.join(repair_work::EXPECTED));
+            if self.settings.initial_peers.len() <= 1 && self.settings.kubernetes.is_none() {
+                return Err(failed);
+            }
+            return self.join_by_peers(format!("a peer that is a member, because {failed}"), calls).await;
         }
         let Some(slot) = self.settings.slot else {
             return Err(MemberError::Settings(
@@ -168,7 +178,8 @@ mod tests {
             node: 10 + u64::from(slot),
             peer_address: String::new(),
         });
-        let question = ControlRequest::Propose { cluster: 7, founders: founders.collect(), slot: 1 };
+        let question =
+            ControlRequest::Propose { restore: None, cluster: 7, founders: founders.collect(), slot: 1 };
         let (calls, received) = mpsc::channel(1);
         let (reply_to, reply) = oneshot::channel();
         calls.send((encode(&question), reply_to)).await.unwrap();
@@ -194,7 +205,7 @@ mod tests {
             .collect();
         let clients: BTreeMap<u32, String> = [(0, "a:3000".into()), (1, "b:3000".into())].into();
         let questions = [
-            ControlRequest::Propose { cluster: 7, founders: founders.clone(), slot: 1 },
+            ControlRequest::Propose { restore: None, cluster: 7, founders: founders.clone(), slot: 1 },
             ControlRequest::Begin { cluster: 7, clients: clients.clone(), closed: false },
         ];
         let (calls, received) = mpsc::channel(2);

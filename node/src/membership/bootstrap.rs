@@ -19,6 +19,7 @@
 
 use crate::data_dir::identity::{Identity, InitialMember};
 use crate::service::FIRST_ENTRIES;
+use balsa_backup::Ancestry;
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
 use balsa_raft::membership::Membership;
@@ -47,6 +48,9 @@ pub enum ControlRequest {
         founders: Vec<InitialMember>,
         /// The member slot that the proposer expects the recipient to have.
         slot: u32,
+        /// The proposer's intent to restore a backup. Versions before 0.3 neither send nor read it.
+        #[serde(default)]
+        restore: Option<RestoreIntent>,
     },
     /// Tells the peer that all initial members have agreed to the bootstrap proposal, so the peer must create its Raft
     /// log.
@@ -63,6 +67,30 @@ pub enum ControlRequest {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         closed: bool,
     },
+}
+
+/// The data that a node wants a new cluster to start with.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RestoreIntent {
+    /// A description of what the node would restore, such as `from s3://bucket`.
+    pub source: Option<String>,
+    /// Whether the node must not be part of an empty cluster.
+    pub expects_data: bool,
+}
+
+impl RestoreIntent {
+    /// Returns the reason why the node in `slot`, which has this intent, rejects the `proposed` one.
+    pub(super) fn objection(&self, slot: u32, proposed: &RestoreIntent) -> Option<String> {
+        let [own, other] = [self, proposed].map(|intent| intent.source.as_deref().unwrap_or("nothing"));
+        if own != other {
+            return Some(format!(
+                "slot {slot} would restore {own}, but the lowest slot would restore {other}; give all nodes the same restore_from \
+                 and restore_cluster"
+            ));
+        }
+        (self.expects_data && !proposed.expects_data).then(|| format!("slot {slot} expects to restore {own}, but the lowest slot may start empty; give all nodes the same \
+                 restore_allow_empty, or copy the backups to the lowest slot's directory"))
+    }
 }
 
 /// The initial state of a new cluster, from which every initial member builds the same first log entries.
@@ -201,7 +229,7 @@ pub fn answer(asked: &LocalState<'_>, question: &ControlRequest) -> ControlActio
     }
     match question {
         ControlRequest::Hello => only(ControlResponse::NoMember),
-        ControlRequest::Propose { cluster, founders, slot } => {
+        ControlRequest::Propose { cluster, founders, slot, .. } => {
             let agreed = ControlResponse::Agreed { client_address: asked.client_address.to_string() };
             if *slot != asked.slot {
                 let why = format!(
@@ -307,16 +335,20 @@ pub fn enabling_authentication() -> [Bytes; 2] {
 
 /// Builds the initial Raft membership, in which all initial members are voters.
 pub fn first_membership(founders: &[InitialMember], client_addresses: &BTreeMap<u32, String>) -> Membership {
-    membership_with_ancestors(founders, client_addresses, Vec::new())
+    membership_with_ancestors(founders, client_addresses, Ancestry::default())
 }
 
 /// Builds the initial Raft membership of a cluster that was restored from a backup.
 pub(super) fn membership_with_ancestors(
     founders: &[InitialMember],
     client_addresses: &BTreeMap<u32, String>,
-    ancestors: Vec<u64>,
+    ancestry: Ancestry,
 ) -> Membership {
-    let mut directory = Directory { ancestors, ..Directory::default() };
+    let mut directory = Directory {
+        origins: ancestry.encode_origins().into(),
+        ancestors: ancestry.ancestors,
+        ..Directory::default()
+    };
     for founder in founders {
         directory.put(Member {
             id: founder.node,
@@ -348,7 +380,7 @@ mod tests {
 
     fn question(proposal: &Identity, slot: u32) -> ControlRequest {
         let cluster = proposal.cluster.map_or(0, |cluster| cluster.0);
-        ControlRequest::Propose { cluster, founders: proposal.founders.clone(), slot }
+        ControlRequest::Propose { cluster, founders: proposal.founders.clone(), slot, restore: None }
     }
 
     fn begin(proposal: &Identity) -> ControlRequest {

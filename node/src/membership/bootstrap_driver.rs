@@ -152,17 +152,30 @@ async fn ask_to_agree(
         }
     }
     let mut clients = BTreeMap::from([(slot, blank.settings.client_address.clone())]);
+    let mut objection = String::new();
     while let Some(founder) = proposal.founders.iter().find(|founder| !clients.contains_key(&founder.slot)) {
         let (slot, address) = (founder.slot, &founder.peer_address);
-        blank.waiting.wait_for(format!("slot {slot} ({address}) to agree to bootstrap the cluster"));
+        blank
+            .waiting
+            .wait_for(format!("slot {slot} ({address}) to agree to bootstrap the cluster{objection}"));
+        objection.clear();
         let cluster = proposal.cluster.map_or(0, |cluster| cluster.0);
-        let question = ControlRequest::Propose { cluster, founders: proposal.founders.clone(), slot };
+        let question = ControlRequest::Propose {
+            cluster,
+            founders: proposal.founders.clone(),
+            slot,
+            restore: Some(blank.settings.restore_intent()),
+        };
         match ask(address, blank.settings.tls.as_ref(), &question).await {
             Ok(ControlResponse::Agreed { client_address }) => {
                 clients.insert(slot, client_address);
             }
             Ok(ControlResponse::Member { cluster, client_address }) => {
                 return Err(RunningCluster { cluster: ClusterId(cluster), client_address });
+            }
+            Ok(ControlResponse::Refused { why }) => {
+                objection = format!(" ({why})");
+                tokio::time::sleep(REFUSED_INTERVAL).await;
             }
             Ok(other) => {
                 tracing::warn!(slot, answer = ?other, "a peer rejected the bootstrap proposal");
@@ -209,6 +222,13 @@ async fn wait_for_proposal(
                 continue;
             }
         };
+        if let ControlRequest::Propose { restore: Some(proposed), .. } = &question
+            && let Some(why) = blank.settings.restore_intent().objection(slot, proposed)
+        {
+            waiting.wait_for(format!("the initial members to agree ({why})"));
+            let _ = reply_to.send(encode(&ControlResponse::Refused { why }));
+            continue;
+        }
         let client_address = &blank.settings.client_address;
         let asked = LocalState { identity: blank.identity.as_ref(), has_log: false, slot, client_address };
         let ControlAction { reply, record, begin } = bootstrap::answer(&asked, &question);

@@ -49,10 +49,6 @@ pub(super) fn log_start(
     founders: &[InitialMember],
     clients: &BTreeMap<u32, String>,
 ) -> SnapshotMeta {
-    let RestoredState { index, term, ancestors } = restored;
-    SnapshotMeta {
-        index,
-        term,
-        membership: Arc::new(membership_with_ancestors(founders, clients, ancestors)),
-    }
+    let RestoredState { index, term, ancestry } = restored;
+    SnapshotMeta { index, term, membership: Arc::new(membership_with_ancestors(founders, clients, ancestry)) }
 }

@@ -1,8 +1,10 @@
 //! The settings, result and error types for becoming a cluster member.
 
 use super::WaitReason;
+use super::bootstrap::RestoreIntent;
 use crate::data_dir::identity::{Identity, IdentityError};
 use crate::kubernetes::Api;
+use balsa_backup::Ancestry;
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::status::ClusterId;
 use balsa_log::LogConfig;
@@ -42,10 +44,19 @@ pub struct MembershipSettings {
     pub restore: Option<Arc<dyn InitialRestore>>,
 }
 
+impl MembershipSettings {
+    pub(super) fn restore_intent(&self) -> RestoreIntent {
+        self.restore.as_ref().map(|restore| restore.intent()).unwrap_or_default()
+    }
+}
+
 /// The source of the data that a new cluster starts with.
 pub trait InitialRestore: Debug + Send + Sync {
     /// Describes the source for the node's status.
     fn location(&self) -> String;
+
+    /// Returns what the other initial members must agree to. May list a directory.
+    fn intent(&self) -> RestoreIntent;
 
     /// Creates the node's store from a backup, and blocks until that is durable. Returns `None` if the cluster is to start
     /// empty. The error is a sentence for the operator.
@@ -59,8 +70,8 @@ pub struct RestoredState {
     pub index: Index,
     /// The term in which the new cluster starts.
     pub term: Term,
-    /// The IDs of the new cluster's ancestors, oldest first.
-    pub ancestors: Vec<u64>,
+    /// The new cluster's ancestry.
+    pub ancestry: Ancestry,
 }
 
 /// This node as a cluster member. Its identity is stored and its log exists.
@@ -117,6 +128,10 @@ pub enum MemberError {
          PersistentVolumeClaim and the Pod"
     )]
     UnderRepairOnKubernetes(&'static str),
+    /// A restore has failed, and the node would start without data. Contains the path of the file that records that.
+    #[error("a restore into this data directory has failed: run it again with a good backup. To bootstrap without it, delete {} \
+         (on Kubernetes, the volume) and restart the node", .0.display())]
+    RestoreExpected(std::path::PathBuf),
     /// A disk operation failed.
     #[error("the data directory cannot be read: {0}")]
     Io(#[from] std::io::Error),

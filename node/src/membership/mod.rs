@@ -19,6 +19,7 @@ mod wrong_cluster;
 
 pub use abandoned::wait_until_abandoned;
 pub use become_member::become_member;
+pub use bootstrap::RestoreIntent;
 pub(crate) use bootstrap_driver::{respond_as_member, tell_to_begin};
 pub use control::{Callers, ControlCall};
 pub use member::{InitialRestore, Member, MemberError, MembershipSettings, RestoredState};

@@ -8,7 +8,7 @@ use super::restore::{FIRST_TERM, succession};
 use super::{RepairError, authentication};
 use crate::config::Config;
 use crate::data_dir::repair_work;
-use crate::membership::{InitialRestore, RestoredState, WaitReason};
+use crate::membership::{InitialRestore, RestoreIntent, RestoredState, WaitReason};
 use balsa_backup::{Download, ErrorKind, Keys, Location, ReadOptions, Source};
 use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::Index;
@@ -38,7 +38,13 @@ impl BootstrapRestore {
     fn restore_newest(&self, waiting: &WaitReason) -> Result<RestoredState, RepairError> {
         let keys = self.config.backup_key.as_deref().map(Keys::read).transpose()?;
         Source::open(&self.location)?.read_newest_good(
-            ReadOptions { keys: keys.as_ref(), require_encryption: keys.is_some(), at_ms: None },
+            ReadOptions {
+                keys: keys.as_ref(),
+                require_encryption: keys.is_some(),
+                at_ms: None,
+                cluster: self.config.restore_cluster.map(|cluster| cluster.0),
+                is_unattended: true,
+            },
             |error| tracing::warn!(%error, "trying an older backup; the writes after it are lost"),
             |download| {
                 waiting.wait_for(format!("the restore of {} to finish", download.location()));
@@ -64,7 +70,11 @@ impl BootstrapRestore {
         store.succeed(to)?;
         let backup = download.location().to_string();
         tracing::info!(backup, keys = header.keys, revision = header.revision, "restored a backup");
-        Ok(RestoredState { index: Index(to.applied_index), term: FIRST_TERM, ancestors: verified.ancestors })
+        Ok(RestoredState {
+            index: Index(to.applied_index),
+            term: FIRST_TERM,
+            ancestry: verified.child(download.origin.take()),
+        })
     }
 
     /// Creates an empty store, in place of any that an earlier attempt has left.
@@ -103,6 +113,19 @@ impl BootstrapRestore {
 impl InitialRestore for BootstrapRestore {
     fn location(&self) -> String {
         self.location.to_string()
+    }
+
+    fn intent(&self) -> RestoreIntent {
+        let from = self.location().trim_start_matches("./").trim_end_matches('/').to_owned();
+        let cluster =
+            self.config.restore_cluster.map(|cluster| format!("cluster {cluster} ")).unwrap_or_default();
+        // Each machine may have its own directory, whose backups the lowest slot does not see.
+        let has_own_backups = matches!(self.location, Location::Local(_))
+            && !Source::open(&self.location).is_ok_and(|source| source.is_empty());
+        RestoreIntent {
+            source: Some(format!("{cluster}from {from}")),
+            expects_data: !self.config.restore_allow_empty || has_own_backups,
+        }
     }
 
     fn restore(&self, waiting: &WaitReason) -> Result<Option<RestoredState>, String> {

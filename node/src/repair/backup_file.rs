@@ -1,11 +1,12 @@
 //! Reads a backup file, and verifies its framing, its chunks, and that its header matches its contents.
 
-use super::RepairError;
 use super::progress::Progress;
-use super::successor::ancestors;
-use balsa_backup::Download;
+use super::{RepairError, now_ms};
+
+use balsa_backup::archive::read_start;
+use balsa_backup::{Ancestry, Download, origin};
 use balsa_store::{FEATURE_LEVEL, SnapshotSink, StoreError};
-use balsa_wire::backup::{BackupError, Header, Piece, Reader, mistaken};
+use balsa_wire::backup::{BackupError, Header, Origin, Piece, Reader, mistaken};
 use bytes::Bytes;
 use std::fs::File;
 use std::io::Read;
@@ -13,8 +14,6 @@ use std::path::Path;
 
 /// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 1 << 20;
-/// The number of bytes that identify the format of a file.
-const START_BYTES: u64 = 64;
 
 /// A backup that has been read and verified completely.
 #[derive(Debug)]
@@ -22,8 +21,17 @@ pub(crate) struct Verified {
     pub(crate) header: Header,
     /// The size of the backup, in bytes.
     pub(super) bytes: u64,
-    /// The ancestors of a cluster that is restored from the backup, oldest first.
-    pub(super) ancestors: Vec<u64>,
+    /// The ancestry of the backup's own cluster.
+    ancestry: Ancestry,
+}
+
+impl Verified {
+    /// Returns the ancestry of a cluster that is restored from the backup. `named` is the origin according to its file name.
+    pub(super) fn child(&self, named: Option<Origin>) -> Ancestry {
+        let Header { cluster, revision, .. } = &self.header;
+        let named = named.filter(|named| named.cluster == *cluster && named.revision == *revision);
+        self.ancestry.clone().child(named.unwrap_or_else(|| origin(cluster, *revision, now_ms())))
+    }
 }
 
 /// Verifies the backup at `path` while streaming all of it into `sink`.
@@ -79,10 +87,7 @@ fn read(
         }
         (_, None) => return Err(RepairError::Refused("the backup's state is incomplete".into())),
     };
-    let id = |text: &String| u64::from_str_radix(text, 16).ok();
-    let older = reader.extensions().ancestors.iter().filter_map(id).collect();
-    let ancestors = id(&header.cluster).map(|parent| ancestors(older, parent)).unwrap_or_default();
-    Ok(Verified { header, bytes: reader.taken(), ancestors })
+    Ok(Verified { header, bytes: reader.taken(), ancestry: Ancestry::from_header(reader.extensions()) })
 }
 
 /// Converts a backup error. If the file is not a backup at all, adds a guess of what kind of file it is.
@@ -91,13 +96,6 @@ pub(super) fn explained(error: BackupError, path: &Path) -> RepairError {
         Some(what) if error == BackupError::NotABackup => RepairError::Refused(format!("{error}: {what}")),
         _ => error.into(),
     }
-}
-
-/// Reads the first bytes of a file, which identify its format. Every backup is longer than that.
-pub(super) fn read_start(file: impl Read) -> std::io::Result<Vec<u8>> {
-    let mut start = Vec::new();
-    file.take(START_BYTES).read_to_end(&mut start)?;
-    Ok(start)
 }
 
 fn check_feature_level(header: Header) -> Result<Header, RepairError> {

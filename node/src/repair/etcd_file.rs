@@ -8,7 +8,7 @@ use super::progress::Progress;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
 use crate::etcd::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
-use balsa_etcd_snapshot::{Authentication, Change, KeyValue, Snapshot, Summary};
+use balsa_etcd_snapshot::{Authentication, Change, KeyValue, Snapshot, Summary, UNVERIFIED};
 use balsa_store::command::{Value, is_client_lease_id, lease_of_id};
 use balsa_store::import::{Import, ImportTotals, LargestKey, Sorter};
 use balsa_store::{DiskRows, Position, StagedSnapshot, Store, StoreError};
@@ -43,6 +43,8 @@ pub struct EtcdReport {
     pub totals: ImportTotals,
     /// Whether the new cluster requires authentication.
     pub authentication: Authentication,
+    /// Whether the user's file had a SHA-256.
+    pub had_checksum: bool,
 }
 
 impl EtcdFile {
@@ -89,7 +91,7 @@ impl EtcdFile {
         check_count("keys with a lease", totals.leased_keys, limits.leased_key_limit)?;
         Ok(EtcdFile {
             snapshot,
-            report: EtcdReport { summary, totals, authentication },
+            report: EtcdReport { summary, totals, authentication, had_checksum: true },
             import,
             _scratch: scratch,
         })
@@ -143,11 +145,15 @@ impl EtcdFile {
 
 impl fmt::Display for EtcdReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EtcdReport { summary, totals, authentication } = self;
+        let EtcdReport { summary, totals, authentication, had_checksum } = self;
         let Summary { version, revision, leases, checksum, .. } = summary;
         writeln!(f, "snapshot      of etcd {version}")?;
         writeln!(f, "state         revision {revision}, {} keys, {leases} leases", totals.keys)?;
-        writeln!(f, "undamaged     {} bytes", checksum.bytes)?;
+        if *had_checksum {
+            writeln!(f, "undamaged     {} bytes", checksum.bytes)?;
+        } else {
+            writeln!(f, "warning       {UNVERIFIED}")?;
+        }
         writeln!(f, "not imported  {}", summary.not_imported())?;
         if totals.keys_with_missing_lease > 0 {
             let keys = totals.keys_with_missing_lease;

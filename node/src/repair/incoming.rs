@@ -1,11 +1,12 @@
-//! Spools a backup or an etcd snapshot from a pipe to a temporary file in the data directory, because a restore reads it
+//! Spools a backup or an etcd snapshot from a pipe or an archive to a temporary file in the data directory, because a restore reads it
 //! more than once.
 
 use super::RepairError;
-use super::backup_file::{explained, read_start};
+use super::backup_file::explained;
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::repair_work::INCOMING;
+use balsa_backup::archive::{is_packed, read_start, unpack};
 use balsa_backup::{Download, Keys, Location};
 use balsa_etcd_snapshot::{is_snapshot, verify};
 use balsa_wire::backup::{Reader, is_encrypted};
@@ -26,40 +27,35 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Spools `file` (`-` for standard input) if it is a pipe. Returns `None` for a regular file, which can be read
-    /// again in place.
-    pub(super) fn of(file: &Path, config: &Config, check: Check) -> Result<Option<Incoming>, RepairError> {
-        if file.as_os_str() == "-" {
-            return Incoming::from_pipe(io::stdin().lock(), "standard input", config, check).map(Some);
-        }
-        let name = file.display().to_string();
-        let opened = std::fs::metadata(file).and_then(|found| {
-            if found.is_file() || found.is_dir() { Ok(None) } else { File::open(file).map(Some) }
-        });
-        match opened.map_err(|error| RepairError::BackupFile { path: name.clone(), error })? {
-            Some(pipe) => Incoming::from_pipe(pipe, &name, config, check).map(Some),
-            None => Ok(None),
-        }
-    }
-
-    /// Spools a pipe, and decrypts it if it is encrypted and a backup key is set.
-    fn from_pipe(
-        mut pipe: impl Read + 'static,
-        name: &str,
+    /// Spools `file` (`-` for standard input). Returns `None` for a plain file, which can be read again in place.
+    pub(super) fn of(
+        file: &Path,
         config: &Config,
+        skip_hash_check: bool,
         check: Check,
-    ) -> Result<Incoming, RepairError> {
-        let Some(key) = &config.backup_key else { return Incoming::take(&mut pipe, name, config, check) };
-        let start =
-            read_start(&mut pipe).map_err(|error| RepairError::BackupFile { path: name.into(), error })?;
-        let needs_key = is_encrypted(&start);
-        let mut input: Box<dyn Read> = Box::new(io::Cursor::new(start).chain(pipe));
-        if !needs_key {
-            return Incoming::take(&mut input, name, config, check);
+    ) -> Result<Option<Incoming>, RepairError> {
+        let is_stdin = file.as_os_str() == "-";
+        let name = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
+        let unreadable = |error| RepairError::BackupFile { path: name.clone(), error };
+        let mut input: Box<dyn Read> = if is_stdin {
+            Box::new(io::stdin().lock())
+        } else {
+            Box::new(File::open(file).map_err(unreadable)?)
+        };
+        let start = read_start(&mut input).map_err(unreadable)?;
+        if !is_stdin && file.is_file() && !needs_unpacking(&start, skip_hash_check) {
+            return Ok(None);
         }
-        let mut download = Download::new(Location::Local(name.into()), input, Some(&Keys::read(key)?))?;
-        Incoming::take(&mut download, name, config, check)
-            .map_err(|error| download.failure().cloned().map_or(error, RepairError::from))
+        let key = config.backup_key.as_ref().filter(|_| is_encrypted(&start));
+        let mut input = Box::new(io::Cursor::new(start).chain(input));
+        let Some(key) = key else {
+            return Incoming::take(&mut input, &name, config, skip_hash_check, check).map(Some);
+        };
+        let mut download =
+            Download::new(Location::Local(name.clone().into()), input, Some(&Keys::read(key)?))?;
+        download.allow_other_formats();
+        let taken = Incoming::take(&mut download, &name, config, skip_hash_check, check);
+        taken.map(Some).map_err(|error| download.failure().cloned().map_or(error, RepairError::from))
     }
 
     /// Copies a backup from `input` to the temporary file. Stops at the backup's end marker instead of at end of file,
@@ -68,6 +64,7 @@ impl Incoming {
         input: &mut impl Read,
         name: &str,
         config: &Config,
+        skip_hash_check: bool,
         check: Check,
     ) -> Result<Incoming, RepairError> {
         let _lock = DataDirLock::try_take(&config.data)?;
@@ -77,6 +74,11 @@ impl Incoming {
         let mut file = File::create(&incoming.path)?;
         let start = read_start(&mut *input).map_err(unreadable)?;
         let mut input = start.as_slice().chain(input);
+        if needs_unpacking(&start, skip_hash_check) {
+            unpack(&mut input, &config.data, &mut file)
+                .map_err(|error| RepairError::Refused(format!("{name} cannot be unpacked: {error}")))?;
+            return Ok(incoming);
+        }
         if is_snapshot(&start) {
             verify(input, |bytes| Ok::<_, RepairError>(file.write_all(bytes)?))?;
             return Ok(incoming);
@@ -99,6 +101,11 @@ impl Incoming {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Returns whether a file must be copied whole before it can be verified: an archive, or what may be an etcd member's database.
+fn needs_unpacking(start: &[u8], skip_hash_check: bool) -> bool {
+    is_packed(start) || skip_hash_check && is_snapshot(start)
 }
 
 impl Drop for Incoming {
@@ -161,7 +168,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         let bytes = backup();
-        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config(&data), check).unwrap();
+        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config(&data), false, check).unwrap();
         assert_eq!(std::fs::read(incoming.path()).unwrap(), bytes);
         drop(incoming);
         assert!(files(&data).is_empty());
@@ -171,10 +178,11 @@ mod tests {
     fn stops_at_the_checksum_of_an_etcd_snapshot() {
         let home = tempfile::tempdir().unwrap();
         let (bytes, config) = (balsa_etcd_snapshot::testing::etcd_3_4(), config(home.path()));
-        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config, check).unwrap();
+        let incoming = Incoming::take(&mut Open(&bytes), "a pipe", &config, false, check).unwrap();
         assert_eq!(std::fs::read(incoming.path()).unwrap(), bytes);
         drop(incoming);
-        let error = Incoming::take(&mut &bytes[..5_000], "a pipe", &config, check).unwrap_err().to_string();
+        let error =
+            Incoming::take(&mut &bytes[..5_000], "a pipe", &config, false, check).unwrap_err().to_string();
         assert!(error.contains("cut off at byte 5000"), "{error}");
         assert!(files(home.path()).is_empty());
     }
@@ -183,8 +191,9 @@ mod tests {
     fn a_corrupt_or_truncated_backup_is_rejected() {
         let home = tempfile::tempdir().unwrap();
         let bytes = backup();
-        let refused =
-            |mut bytes: &[u8]| Incoming::take(&mut bytes, "a pipe", &config(home.path()), check).unwrap_err();
+        let refused = |mut bytes: &[u8]| {
+            Incoming::take(&mut bytes, "a pipe", &config(home.path()), false, check).unwrap_err()
+        };
         assert!(matches!(refused(&bytes[..bytes.len() - 1]), RepairError::Backup(_)));
         let mut damaged = bytes.clone();
         damaged[bytes.len() / 2] ^= 1;
@@ -197,7 +206,9 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let bytes = backup();
         let refused = || {
-            Incoming::take(&mut &bytes[..], "a pipe", &config(home.path()), check).unwrap_err().to_string()
+            Incoming::take(&mut &bytes[..], "a pipe", &config(home.path()), false, check)
+                .unwrap_err()
+                .to_string()
         };
         {
             let _node = DataDirLock::try_take(home.path()).unwrap();

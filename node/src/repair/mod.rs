@@ -25,7 +25,7 @@ pub use clear_aside::clear_aside;
 pub use download::restore_from;
 pub use etcd_file::EtcdReport;
 pub use recover::{Recovery, recover};
-pub use restore::{Restoration, RestoreOptions, Tokens, restore};
+pub use restore::{Restoration, RestoreOptions, Tokens, announce_restore, restore};
 pub use set_aside::set_aside;
 
 use crate::data_dir::LockError;

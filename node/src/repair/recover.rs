@@ -19,12 +19,13 @@
 //! ```
 //! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
 
-use super::successor::{RepairDir, RevisionJump, Successor, ancestors};
+use super::successor::{RepairDir, RevisionJump, Successor};
 use super::{RepairError, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::identity::{self, hex_id};
 use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
+use balsa_backup::{Ancestry, origin};
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::directory::Directory;
 use balsa_engine::status::ClusterId;
@@ -254,8 +255,13 @@ impl RecoveryJob<'_> {
             others: others.map(|other| (other.slot, other.peer_address.clone())).collect(),
             new: None,
         };
-        let ancestors = ancestors(directory.ancestors, old_cluster.0);
-        Ok((found, Successor::mint(member.slot, member.peer_address, member.client_address, ancestors)))
+        // The origin gets its revision once the log has been applied.
+        let ancestry = Ancestry::decode(directory.ancestors, &directory.origins).child(origin(
+            &old_cluster.to_string(),
+            0,
+            now_ms(),
+        ));
+        Ok((found, Successor::mint(member.slot, member.peer_address, member.client_address, ancestry)))
     }
 
     fn begin(
@@ -317,7 +323,11 @@ impl RecoveryJob<'_> {
             )
         })?;
         let leap = RevisionJump::new(to, Term(recovered.hard_state.term.0 + 1));
-        self.0.record(&RecoveryRecord { leap: Some(leap), ..begun.clone() })
+        let mut record = RecoveryRecord { leap: Some(leap), ..begun.clone() };
+        if let Some(origin) = record.successor.ancestry.origins.last_mut() {
+            origin.revision = store.position().revision;
+        }
+        self.0.record(&record)
     }
 
     fn move_log(&self, begun: &RecoveryRecord) -> Result<(), RepairError> {

@@ -16,20 +16,21 @@
 //!
 //! An etcd snapshot takes the same steps. It differs only in how it is verified and converted to the store's rows ([`Source`]).
 
-use super::backup_file::Verified;
 use super::etcd_file::{EtcdFile, EtcdReport};
 use super::incoming::Incoming;
 use super::successor::{RepairDir, RevisionJump, Successor};
 use super::{RepairError, authentication, backup_file, now_ms};
 use crate::config::Config;
-use crate::data_dir::repair_work::{RESTORE, ScratchDir, unfinished_command};
+use crate::data_dir::repair_work::{self, RESTORE, ScratchDir, unfinished_command};
 use crate::data_dir::{DataDirLock, cluster_key, identity};
+use balsa_backup::Ancestry;
+use balsa_backup::archive::read_start;
 use balsa_engine::status::ClusterId;
-use balsa_etcd_snapshot::{Authentication, is_snapshot};
+use balsa_etcd_snapshot::{Authentication, convert_member_file, is_snapshot};
 use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::{NodeId, Term};
 use balsa_store::{SnapshotSink, StagedSnapshot, Store, Succession};
-use balsa_wire::backup::Header;
+use balsa_wire::backup::{Header, Origin};
 use balsa_wire::repair::{RestorationAnswer, RestoreReport, RestoreSource};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -54,7 +55,7 @@ struct RestoreRecord {
     authentication: Option<Authentication>,
 }
 
-/// The user's choices about access to the restored cluster.
+/// The user's choices for a restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RestoreOptions {
     /// Whether to keep the access tokens in a backup.
@@ -62,6 +63,8 @@ pub struct RestoreOptions {
     /// Whether the cluster requires authentication. Must be set for the snapshot of an etcd that required it. A backup can
     /// only be made stricter.
     pub authentication: Option<Authentication>,
+    /// Whether to accept an etcd database without a checksum.
+    pub skip_hash_check: bool,
 }
 
 /// Whether a restore keeps the access tokens that are stored in the backup.
@@ -193,23 +196,49 @@ pub fn restore(
     options: RestoreOptions,
     confirmed: bool,
 ) -> Result<Restoration, RepairError> {
-    match Incoming::of(file, config, check_restore_target)? {
-        Some(incoming) => restore_file(config, incoming.path(), options, confirmed),
-        None => restore_file(config, file, options, confirmed),
+    match Incoming::of(file, config, options.skip_hash_check, check_restore_target)? {
+        Some(incoming) => restore_incoming(config, &incoming, None, options, confirmed),
+        None => restore_file(config, file, None, options, confirmed),
     }
 }
 
+/// Keeps a node from starting an empty cluster in the data directory, in case the restore that is about to begin fails.
+pub fn announce_restore(config: &Config) -> Result<(), RepairError> {
+    let _lock = DataDirLock::try_take(&config.data)?;
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    repair_work::end_initial_restore(&folder)?;
+    check_restore_target(config)?;
+    Ok(repair_work::expect_restore(&folder)?)
+}
+
+/// Restores a temporary copy, which may be that of an etcd member's database.
+pub(super) fn restore_incoming(
+    config: &Config,
+    incoming: &Incoming,
+    origin: Option<Origin>,
+    options: RestoreOptions,
+    confirmed: bool,
+) -> Result<Restoration, RepairError> {
+    let is_converted = options.skip_hash_check
+        && convert_member_file(&File::options().read(true).write(true).open(incoming.path())?)?;
+    let mut restoration = restore_file(config, incoming.path(), origin, options, confirmed)?;
+    restoration.etcd.iter_mut().for_each(|etcd| etcd.had_checksum = !is_converted);
+    Ok(restoration)
+}
+
 /// Restores a backup from a regular file, which is read twice: once to verify it and once to install it.
-pub(super) fn restore_file(
+fn restore_file(
     config: &Config,
     file: &Path,
+    origin: Option<Origin>,
     options: RestoreOptions,
     confirmed: bool,
 ) -> Result<Restoration, RepairError> {
     // Opening an etcd snapshot creates a missing data directory temporarily.
     let has_directory = config.data.exists();
     let (source, tokens) = (Source::open(config, file, options.authentication)?, options.tokens);
-    let (Verified { header: backup, bytes, ancestors }, token_owners, etcd) = match &source {
+    let mut ancestry = Ancestry::default();
+    let (backup, bytes, token_owners, etcd) = match &source {
         Source::Backup(file, _) => {
             let mut sink = SnapshotSink::checking();
             let verified = backup_file::read_into(file, &mut sink)?;
@@ -217,15 +246,11 @@ pub(super) fn restore_file(
                 Tokens::Kept => truncate_names(sink.token_owners()),
                 Tokens::Dropped => Vec::new(),
             };
-            (verified, token_owners, None)
+            ancestry = verified.child(origin);
+            (verified.header, verified.bytes, token_owners, None)
         }
         Source::Etcd(etcd) => {
-            let verified = Verified {
-                header: etcd.header(),
-                bytes: etcd.report.summary.checksum.bytes,
-                ancestors: Vec::new(),
-            };
-            (verified, Vec::new(), Some(etcd.report.clone()))
+            (etcd.header(), etcd.report.summary.checksum.bytes, Vec::new(), Some(etcd.report.clone()))
         }
     };
     let to = succession(&backup)?;
@@ -243,7 +268,7 @@ pub(super) fn restore_file(
             if !confirmed {
                 return Ok(found);
             }
-            work.begin(&found.backup, ancestors, to, tokens)?;
+            work.begin(&found.backup, ancestry, to, tokens)?;
         }
         Some(begun) if begun.backup != found.backup => {
             return Err(RepairError::Refused(format!(
@@ -298,7 +323,9 @@ pub(super) fn check_restore_target(config: &Config) -> Result<(), RepairError> {
 
 fn require_blank(dir: &RepairDir<'_>) -> Result<(), RepairError> {
     let DiskDir { disk, path } = &dir.folder;
-    let blank = identity::load(&dir.folder)?.is_none_or(|own| own.is_joining())
+    // A node that has only waited for a bootstrap has never voted, so its identity can be replaced.
+    let blank = identity::load(&dir.folder)?
+        .is_none_or(|own| own.is_joining() || !(own.founders.is_empty() || own.begun || own.removed))
         && !dir.has_log()?
         && !disk.exists(&path.join("state"))?
         && unfinished_command(&dir.folder)?.is_none();
@@ -328,7 +355,7 @@ impl<'a> Source<'a> {
     ) -> Result<Source<'a>, RepairError> {
         let unreadable = |error| RepairError::BackupFile { path: path.display().to_string(), error };
         let file = File::open(path).map_err(unreadable)?;
-        if is_snapshot(&backup_file::read_start(&file).map_err(unreadable)?) {
+        if is_snapshot(&read_start(&file).map_err(unreadable)?) {
             return Ok(Source::Etcd(Box::new(EtcdFile::open(file, config, chosen, || {
                 make_scratch(config)
             })?)));
@@ -385,7 +412,7 @@ impl RestoreJob<'_> {
     fn begin(
         &self,
         backup: &Header,
-        ancestors: Vec<u64>,
+        ancestry: Ancestry,
         to: Succession,
         tokens: Tokens,
     ) -> Result<(), RepairError> {
@@ -394,7 +421,7 @@ impl RestoreJob<'_> {
             config.bootstrap_slot(),
             config.peer_address(),
             config.client_address(),
-            ancestors,
+            ancestry,
         );
         let leap = RevisionJump::new(to, FIRST_TERM);
         let authentication = self.source.authentication();
@@ -419,7 +446,10 @@ impl RestoreJob<'_> {
             RestoreStep::RevisionJump => self.jump(begun)?,
             RestoreStep::MakeLog => begun.successor.make_log(&self.dir, begun.leap)?,
             RestoreStep::Name => begun.successor.name(&self.dir)?,
-            RestoreStep::End => self.dir.forget()?,
+            RestoreStep::End => {
+                repair_work::end_expected_restore(&self.dir.folder)?;
+                self.dir.forget()?;
+            }
         }
         Ok(step)
     }

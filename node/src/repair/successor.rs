@@ -8,6 +8,7 @@ use super::RepairError;
 use crate::config::Config;
 use crate::data_dir::identity::{self, Identity, hex_id};
 use crate::data_dir::random_id;
+use balsa_backup::Ancestry;
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
@@ -20,15 +21,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The maximum number of ancestors that a cluster remembers. Retention keeps far fewer backups.
-const ANCESTORS_MAX: usize = 256;
-
-/// Returns the ancestors of a cluster that succeeds the cluster `parent`, whose own ancestors are `older`.
-pub(super) fn ancestors(mut older: Vec<u64>, parent: u64) -> Vec<u64> {
-    older.push(parent);
-    older.split_off(older.len().saturating_sub(ANCESTORS_MAX))
-}
-
 /// The IDs and addresses of the new cluster's only node. They are recorded before the first step of a repair, so that a
 /// resumed repair uses the same IDs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,9 +32,8 @@ pub(super) struct Successor {
     pub(super) slot: u32,
     pub(super) peer_address: String,
     pub(super) client_address: String,
-    /// The IDs of the new cluster's ancestors, oldest first.
-    #[serde(default)]
-    pub(super) ancestors: Vec<u64>,
+    #[serde(flatten)]
+    pub(super) ancestry: Ancestry,
 }
 
 /// The log index, revision and term that the new cluster starts at. The index and revision are far above the old
@@ -71,7 +62,7 @@ impl Successor {
         slot: u32,
         peer_address: String,
         client_address: String,
-        ancestors: Vec<u64>,
+        ancestry: Ancestry,
     ) -> Successor {
         Successor {
             new_cluster: random_id(),
@@ -79,7 +70,7 @@ impl Successor {
             slot,
             peer_address,
             client_address,
-            ancestors,
+            ancestry,
         }
     }
 
@@ -95,7 +86,11 @@ impl Successor {
 
     /// Creates an empty log that starts at the new cluster's starting index (`leap`), with this node as the only voter.
     pub(super) fn make_log(&self, dir: &RepairDir<'_>, leap: RevisionJump) -> Result<(), RepairError> {
-        let mut directory = Directory { ancestors: self.ancestors.clone(), ..Directory::default() };
+        let mut directory = Directory {
+            ancestors: self.ancestry.ancestors.clone(),
+            origins: self.ancestry.encode_origins().into(),
+            ..Directory::default()
+        };
         directory.put(Member {
             id: self.new_node,
             slot: self.slot,

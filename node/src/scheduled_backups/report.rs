@@ -30,12 +30,9 @@ impl Reporter {
         reporter
     }
 
-    /// Returns the time at which the node started to schedule backups, as Unix time in milliseconds.
-    pub(super) fn started_ms(&self) -> u64 {
-        self.started_ms
-    }
-
-    pub(super) fn set_newest(&mut self, backup: Option<Backup>) {
+    /// Records the newest backup and the notes from a listing.
+    pub(super) fn set_contents(&mut self, backup: Option<Backup>, notes: Vec<String>) {
+        self.status.notes = notes;
         self.failed_attempt
             .take_if(|(time_ms, _)| backup.is_some_and(|backup| backup.name.time_ms > *time_ms));
         self.status.newest = backup.map(|backup| {

@@ -12,6 +12,7 @@ use super::state::Service;
 use crate::fair::FairPermit;
 use crate::metrics::Metrics;
 use crate::pace::Pace;
+use balsa_backup::Ancestry;
 use balsa_engine::status::Status;
 use balsa_store::SnapshotSource;
 use balsa_store::access::ALL;
@@ -79,7 +80,8 @@ impl Service {
         let header = describe(&status, &source);
         let mut extensions = Extensions::default();
         extensions.sha256_trailer = ending == BackupEnding::Trailer;
-        extensions.ancestors = status.ancestors.iter().map(ToString::to_string).collect();
+        Ancestry::decode(status.ancestors.iter().map(|id| id.0), &status.origins)
+            .add_to_header(&mut extensions);
         let reader = BackupReader {
             source,
             ending,

@@ -148,7 +148,10 @@ async fn an_idle_backup_matches_every_node_and_a_corrupt_one_is_rejected() -> Ou
         let refused = backup::verify(&bad).await.unwrap_err();
         assert!(refused.0.contains(word), "{refused}");
         let data = restored.process(0).spec().data.clone();
-        assert_eq!(std::fs::read_dir(&data).context("look")?.count(), 0, "the directory must still be empty");
+        let mut files: Vec<_> =
+            std::fs::read_dir(&data).context("look")?.flatten().map(|file| file.file_name()).collect();
+        files.sort();
+        assert_eq!(files, ["lock", "restore-expected"]);
     }
     Ok(())
 }

@@ -138,7 +138,8 @@ async fn a_cluster_that_loses_all_disks_is_restored_once() -> Outcome<()> {
     assert_eq!(status(&cluster, 0).await?["cluster"], restored);
     assert_eq!(cluster.request_ok(0, Request::get("/a")).await?.json::<Value>()?["value"], 2);
 
-    // The new member has learnt the ancestors, so it accepts the destination.
+    // The new member has learnt where the cluster came from.
+    wait_for_text(&cluster, 0, "/backups/notes/0", "this cluster continues them").await?;
     let current = backups.wait_for_current(&cluster, 0).await?.name.cluster;
     assert_ne!(current, original);
     wait_for_text(&cluster, 0, "/backups/newest/name", &format!("{current:016x}")).await?;
@@ -217,7 +218,7 @@ async fn a_restore_waits_with_its_reason_and_never_starts_empty() -> Outcome<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recovered_and_restored_clusters_continue_but_an_unrelated_one_does_not() -> Outcome<()> {
+async fn recovered_and_restored_clusters_form_a_chain_until_a_copy_forks_it() -> Outcome<()> {
     let backups = Backups::new()?;
     let mut cluster = backups.start(1, &[]).await?;
     let (to, key) = (backups.path("backups"), backups.path("key"));
@@ -236,22 +237,92 @@ async fn recovered_and_restored_clusters_continue_but_an_unrelated_one_does_not(
         clusters.push(backups.wait_for_current(&cluster, 0).await?.name.cluster);
     }
     assert!(clusters[0] != clusters[1] && clusters[1] != clusters[2]);
-    // Retention keeps an ancestor's backup only if an hour has ended with it.
-    let pruned = async || {
-        let list = backups.list();
-        let ancestors = list.iter().filter(|backup| backup.name.cluster != clusters[2]).count();
-        Ok((ancestors <= 1 && list.len() <= 4).then_some(()))
-    };
-    cluster.explain(eventually("the ancestors' backups to expire", WAIT_TIMEOUT, pruned).await)?;
+    // A copy follows the chain, and both clusters keep taking backups.
+    let inherited: Vec<Backup> =
+        backups.list().into_iter().filter(|backup| backup.name.cluster != clusters[2]).collect();
+    let mut copy = backups.start(1, &[]).await?;
+    let copy_id = format!("{:016x}", backups.wait_for_current(&copy, 0).await?.name.cluster);
+    wait_for_text(&cluster, 0, "/backups/notes/0", &format!("--delete-cluster {copy_id}")).await?;
+    let revision =
+        cluster.request_ok(0, Request::put("/a", r#"{"value":1}"#)).await?.json::<Value>()?["revision"]
+            .take();
+    wait_for_text(&cluster, 0, "/backups/newest/name", &format!("-{revision}.")).await?;
+    wait_for_text(&copy, 0, "/backups/notes/0", "does not continue").await?;
+    copy.kill(0)?;
 
+    lose_all_disks(&mut cluster)?;
+    cluster.restart(0)?;
+    wait_for_text(&cluster, 0, "/waiting_for", "choose one with restore_cluster").await?;
     cluster.kill(0)?;
-    let before = backups.list();
-    let unrelated = Cluster::start(1, &["--backup-to", to, "--backup-interval-ms", "1s"]).await?;
-    wait_for_text(&unrelated, 0, "/backups/error", "backups of another cluster").await?;
-    wait_for_text(&unrelated, 0, "/findings/0/code", "BalsaBackupOld").await?;
-    assert_eq!(unrelated.metric(0, r#"balsa_backup_error{reason="conflict"}"#).await?, 1);
-    assert_eq!((backups.list(), &status(&unrelated, 0).await?["backups"]["newest"]), (before, &Value::Null));
+    cluster
+        .process(0)
+        .spec_mut()
+        .environment
+        .push(("BALSA_RESTORE_CLUSTER".into(), format!("{:016x}", clusters[2]).into()));
+    cluster.restart(0)?;
+    cluster.wait_until_ready(0).await?;
+    cluster.request_ok(0, Request::get("/a")).await?;
+    assert!(backups.list().ends_with(&inherited));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_the_backup_from_before_a_clear() -> Outcome<()> {
+    let backups = Backups::new()?;
+    let cluster = backups.start(1, &["--backup-retention", "last=1,hourly=0,daily=0,weekly=0"]).await?;
+    cluster.request_ok(0, Request::put("/a", r#"{"value":1}"#)).await?;
+    backups.wait_for_current(&cluster, 0).await?;
+    cluster.request_ok(0, Request { method: "POST", ..Request::get("/clear") }).await?;
+    wait_for_text(&cluster, 0, "/backups/notes/0", "-1.backup.age, which is kept until").await?;
+    cluster.request_ok(0, Request::put("/b", r#"{"value":1}"#)).await?;
+    let pruned =
+        async || Ok(backups.list().iter().map(|backup| backup.name.revision).eq([3, 1]).then_some(()));
+    eventually("only the newest and the held backup to remain", WAIT_TIMEOUT, pruned).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_disagree_about_restoring_wait_and_say_why() -> Outcome<()> {
+    let backups = Backups::new()?;
+    let to = backups.path("backups");
+    let mut cluster =
+        Cluster::start(2, &["--backup-to", to.to_str().unwrap(), "--backup-interval-ms", "1s"]).await?;
+    cluster.request_ok(0, Request::put("/a", r#"{"value":1}"#)).await?;
+    cluster.wait_until_digests_agree().await?;
+    backups.wait_for_current(&cluster, 0).await?;
+    lose_all_disks(&mut cluster)?;
+    let restore = |cluster: &mut Cluster, node| {
+        cluster.process(node).spec_mut().environment.push(("BALSA_RESTORE_FROM".into(), to.clone()));
+        cluster.restart(node)
+    };
+    cluster.restart(0)?;
+    restore(&mut cluster, 1)?;
+    for node in [0, 1] {
+        wait_for_text(&cluster, node, "/waiting_for", "the lowest slot would restore nothing").await?;
+    }
+    cluster.kill(0)?;
+    restore(&mut cluster, 0)?;
+    cluster.wait_until_all_are_ready().await?;
+    cluster.request_ok(1, Request::get("/a")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_restore_starts_no_empty_cluster_and_can_be_repeated() -> Outcome<()> {
+    let backups = Backups::new()?;
+    let mut cluster = Cluster::start(1, &[]).await?;
+    cluster.request_ok(0, Request::put("/a", r#"{"value":1}"#)).await?;
+    let (bytes, file) = (cluster.request_ok(0, Request::get("/v1/backup")).await?.body, backups.path("one"));
+    lose_all_disks(&mut cluster)?;
+    let arguments = [file.to_str().unwrap(), "--yes"];
+    fs::write(&file, &bytes[..bytes.len() - 20]).unwrap();
+    cluster.repair(0, "restore", &arguments).await.unwrap_err();
+    cluster.restart(0)?;
+    assert!(!cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?.success());
+    cluster.wait_for_log(0, "a restore into this data directory has failed").await?;
+    fs::write(&file, bytes).unwrap();
+    cluster.repair(0, "restore", &arguments).await?;
+    cluster.restart(0)?;
+    cluster.wait_until_ready(0).await?;
+    cluster.request_ok(0, Request::get("/a")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,6 +19,15 @@ pub struct BackupArgs {
     /// Verify the newest backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
     #[arg(long, value_name = "TIME", requires = "verify", value_parser = balsa_backup::time::parse)]
     pub at: Option<u64>,
+    /// Verify the newest backup of this cluster
+    #[arg(long, value_name = "ID", requires = "verify", value_parser = balsa_backup::parse_cluster)]
+    pub cluster: Option<u64>,
+    /// Delete all scheduled backups of this cluster from a destination. Without --yes, only list them
+    #[arg(long, value_name = "ID", conflicts_with_all = ["verify", "list", "at", "cluster"], value_parser = balsa_backup::parse_cluster)]
+    pub delete_cluster: Option<u64>,
+    /// Confirm --delete-cluster
+    #[arg(long, requires = "delete_cluster")]
+    pub yes: bool,
     /// File with the keys that decrypt a scheduled backup for --verify [default: $BALSA_BACKUP_KEY]
     // clap does not read the variable, because the flag is an error when taking a backup, but the variable is not.
     #[arg(long, value_name = "FILE")]
@@ -31,7 +40,7 @@ pub struct BackupArgs {
 impl BackupArgs {
     /// Returns whether the command takes a new backup, instead of reading existing ones.
     pub(in crate::cli) fn takes_backup(&self) -> bool {
-        !self.verify && !self.list
+        !self.verify && !self.list && self.delete_cluster.is_none()
     }
 }
 

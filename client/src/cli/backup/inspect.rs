@@ -1,4 +1,4 @@
-//! `balsa backup --list` and `--verify`, which read existing backups without contacting a node.
+//! `balsa backup --list`, `--verify` and `--delete-cluster`, which work on existing backups without contacting a node.
 
 use crate::VerifyError;
 use crate::backup::verify_from;
@@ -7,7 +7,7 @@ use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::{Output, backup_text};
 use crate::cli::table::{Cell, table};
-use balsa_backup::{Backup, Destination, Download, Keys, Location, ReadOptions, Source, time};
+use balsa_backup::{Backup, Catalog, Destination, Download, Keys, Location, ReadOptions, Source, time};
 use balsa_wire::backup::{BackupAnswer, BackupError, is_encrypted, mistaken};
 use balsa_wire::duration::spoken;
 use balsa_wire::setting;
@@ -28,7 +28,14 @@ pub(in crate::cli) async fn inspect(output: &Output, args: BackupArgs) -> Result
     let output = output.clone();
     let inspected = tokio::task::spawn_blocking(move || {
         let location = Location::from_argument(&args.file)?;
-        if args.list { list(&location, &output) } else { verify(&location, &args, &output) }
+        match args.delete_cluster {
+            Some(cluster) => delete_cluster(&location, cluster, args.yes, &output),
+            None if args.list => {
+                list(&location, &Destination::open(&location)?.catalog()?, &output);
+                Ok(())
+            }
+            None => verify(&location, &args, &output),
+        }
     });
     inspected.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
@@ -50,7 +57,7 @@ struct Listed {
 }
 
 impl Listed {
-    fn new(Backup { name, bytes, is_verified }: Backup, location: &Location, now_ms: u64) -> Listed {
+    fn new(Backup { name, bytes, is_verified, .. }: Backup, location: &Location, now_ms: u64) -> Listed {
         Listed {
             time: time::format(name.time_ms),
             time_ms: name.time_ms,
@@ -79,8 +86,39 @@ impl Listed {
     }
 }
 
-fn list(location: &Location, output: &Output) -> Result<(), CliError> {
-    let catalog = Destination::open(location)?.catalog()?;
+fn delete_cluster(
+    location: &Location,
+    cluster: u64,
+    is_confirmed: bool,
+    output: &Output,
+) -> Result<(), CliError> {
+    let destination = Destination::open(location)?;
+    let mut catalog = destination.catalog()?;
+    let remaining = catalog
+        .backups
+        .extract_if(.., |backup| backup.name.cluster != cluster)
+        .filter(|backup| backup.is_verified)
+        .count();
+    catalog.others.clear();
+    if !catalog.backups.is_empty() {
+        list(location, &catalog, output);
+    } else if catalog.claims.iter().all(|claim| claim.cluster != cluster) {
+        return Err(CliError::Failed(format!("{location} has no backup of cluster {cluster:016x}")));
+    }
+    let counts = format!(
+        "backups of cluster {cluster:016x}: {}; verified backups of other clusters: {remaining}",
+        catalog.backups.len()
+    );
+    if is_confirmed {
+        destination.delete_cluster(cluster)?;
+        output.note(&format!("deleted {counts}"));
+    } else {
+        output.note(&format!("nothing was done; --yes deletes {counts}"));
+    }
+    Ok(())
+}
+
+fn list(location: &Location, catalog: &Catalog, output: &Output) {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let backups = catalog.backups.iter().map(|backup| Listed::new(*backup, location, now_ms));
     if catalog.backups.is_empty() {
@@ -107,7 +145,6 @@ fn list(location: &Location, output: &Output) -> Result<(), CliError> {
             output.escaped(&names)
         ));
     }
-    Ok(())
 }
 
 fn size(bytes: u64) -> String {
@@ -131,13 +168,20 @@ struct Verified {
 
 fn verify(location: &Location, args: &BackupArgs, output: &Output) -> Result<(), CliError> {
     let verified = match location {
-        Location::Local(path) if args.at.is_none() && (path.as_os_str() == "-" || !path.is_dir()) => {
+        Location::Local(path)
+            if args.at.or(args.cluster).is_none() && (path.as_os_str() == "-" || !path.is_dir()) =>
+        {
             Verified { summary: verify_file(path, args)?, url: None }
         }
         // Unlike a restore, this never falls back to an older backup: the user wants to know whether the newest is good.
         _ => {
             let keys = keys(args)?;
-            let options = ReadOptions { keys: keys.as_ref(), require_encryption: false, at_ms: args.at };
+            let options = ReadOptions {
+                keys: keys.as_ref(),
+                at_ms: args.at,
+                cluster: args.cluster,
+                ..ReadOptions::default()
+            };
             let mut download = Source::open(location)?.newest(options)?;
             Verified { summary: download.verify()?, url: Some(download.location().to_string()) }
         }

@@ -40,6 +40,7 @@ pub(super) fn describe(backups: &Backups) -> Vec<String> {
         report.destination,
         if report.encrypted { "encrypted" } else { "not encrypted" },
     )];
+    lines.extend(report.notes.iter().cloned());
     let mut errors: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (slot, report) in backups {
         if let Some(error) = &report.error {

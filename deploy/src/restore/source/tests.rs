@@ -4,6 +4,7 @@ use balsa_backup::{BackupName, time};
 use balsa_etcd_snapshot::testing::etcd_3_6;
 use balsa_wire::backup::{Header, Writer};
 use std::io::Read;
+use std::path::Path;
 
 fn verify(file: &Path, at: Option<&str>) -> Outcome<Source> {
     let at_ms = at.map(|at| time::parse(at).unwrap());

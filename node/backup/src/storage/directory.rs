@@ -60,7 +60,7 @@ impl Storage for Directory {
 
     fn put(&self, name: &str, contents: &[u8]) -> Result<(), Error> {
         let write = || {
-            let mut file = File::create(self.0.join(name))?;
+            let mut file = File::create_new(self.0.join(name))?;
             file.write_all(contents)?;
             file.sync_all()?;
             self.sync()

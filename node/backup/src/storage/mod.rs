@@ -34,7 +34,7 @@ pub(crate) trait Storage: Debug {
     /// Opens a file for reading.
     fn open(&self, name: &str) -> Result<Box<dyn Read>, Error>;
 
-    /// Creates or replaces a small file.
+    /// Creates a small file. Callers never use a name twice, because some stores forbid overwriting.
     fn put(&self, name: &str, contents: &[u8]) -> Result<(), Error>;
 
     /// Starts to write a file, which stays invisible until [`Upload::finish`].

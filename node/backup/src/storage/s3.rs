@@ -1,175 +1,250 @@
-//! Storage under a prefix of an S3-compatible bucket. `rusty-s3` signs the requests, and `reqwest` sends them.
+//! Storage under a prefix of an S3-compatible bucket, through `object_store`.
 //!
-//! Every upload is a multipart upload, which the store shows only once it is complete. No request has a checksum header,
-//! because many stores reject them; reading the backup back checks more.
+//! Every backup is a multipart upload, which the store shows only once it is complete.
 
-mod client;
+mod certificates;
 mod environment;
+mod failure;
+mod transport;
+
 #[cfg(test)]
 mod tests;
 
-use super::{Capacity, MapError, Storage, Upload};
+use super::{Capacity, Storage, Upload};
 use crate::catalog::Entry;
 use crate::{Error, ErrorKind, location};
-use bytes::{Bytes, BytesMut};
-use client::{Client, Request};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::{Buf, Bytes, BytesMut};
 use environment::Variables;
-use reqwest::header::ETAG;
-use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2, ListObjectsV2Response};
+use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+use http::{HeaderMap, HeaderValue};
+use md5::{Digest, Md5};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path;
+use object_store::{ClientOptions, ObjectStoreExt};
+use std::fmt;
 use std::io::{self, Read, Write};
+use std::rc::Rc;
+use tokio::runtime::{self, Runtime};
 
 /// The size of the parts of an upload, which is also the memory that it needs.
 const PART_BYTES: usize = 8 << 20;
 /// The number of parts to plan for. S3 allows twice as many, and some stores require parts of equal size.
 const PARTS: u64 = 5_000;
 /// The maximum number of objects in a listing.
-const OBJECTS_MAX: usize = 100_000;
-const S3_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+const OBJECTS_MAX: usize = 1_000_000;
 
-#[derive(Debug)]
+/// The address of a bucket.
+#[derive(Clone)]
+struct Bucket {
+    name: String,
+    region: String,
+    /// The URL of the bucket itself, in path style or in virtual-hosted style.
+    url: reqwest::Url,
+}
+
+/// A prefix in a bucket. Its requests run on the calling thread.
+#[derive(Clone)]
 pub(super) struct Prefix {
-    client: Client,
+    bucket: Bucket,
     prefix: String,
+    builder: AmazonS3Builder,
+    store: AmazonS3,
+    runtime: Rc<Runtime>,
 }
 
 impl Prefix {
+    /// Creates a client. Fails without a source of credentials, so that no anonymous request is ever sent.
     pub(super) fn new(bucket: &str, key: &str, variables: Variables<'_>) -> Result<Prefix, Error> {
-        Ok(Prefix { client: Client::new(bucket, variables)?, prefix: location::prefix(key) })
+        let bucket = environment::bucket(bucket, variables)?;
+        let builder = environment::builder(&bucket, variables)?;
+        let store = builder.clone().build().map_err(failure::setup)?;
+        let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(failure::setup)?;
+        Ok(Prefix { bucket, prefix: location::prefix(key), builder, store, runtime: Rc::new(runtime) })
     }
 
-    fn key(&self, name: &str) -> String {
-        format!("{}{name}", self.prefix)
+    fn path(&self, name: &str) -> Result<Path, Error> {
+        Path::parse(format!("{}{name}", self.prefix)).map_err(failure::setup)
     }
 
-    fn list_page(&self, prefix: &str, token: Option<&str>) -> Result<ListObjectsV2Response, Error> {
-        let mut action = self.client.bucket().list_objects_v2(self.client.credentials());
-        action.with_prefix(prefix);
-        action.with_delimiter("/");
-        if let Some(token) = token {
-            action.with_continuation_token(token);
-        }
-        let text = self.client.text(&Request::new("list", prefix, &action))?;
-        ListObjectsV2::parse_response(&with_s3_namespace(&text, "ListBucketResult"))
-            .map_err(|_| self.client.invalid_response())
+    /// Runs a request. `verb` and `name` describe it in an error.
+    fn run<T>(
+        &self,
+        verb: &str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, Error> {
+        self.runtime.block_on(async {
+            let credential = self
+                .store
+                .credentials()
+                .get_credential()
+                .await
+                .map_err(|error| failure::no_credentials(&error))?;
+            request.await.map_err(|error| {
+                let url = format!("s3://{}/{}{name}", self.bucket.name, self.prefix);
+                failure::Request { bucket: &self.bucket, credential: &credential, verb, url }.explain(&error)
+            })
+        })
+    }
+
+    /// Returns a client that sends the signed `Content-MD5` of `body`. A bucket with Object Lock requires a checksum, and many
+    /// stores reject the newer kinds that the library offers.
+    fn store_for(&self, body: &[u8]) -> Result<AmazonS3, Error> {
+        let mut headers = HeaderMap::new();
+        headers.insert(
+            "content-md5",
+            HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(failure::setup)?,
+        );
+        self.builder
+            .clone()
+            .with_client_options(ClientOptions::new().with_default_headers(headers))
+            .build()
+            .map_err(failure::setup)
+    }
+
+    /// Returns the size of an object from a listing. Some stores answer a HEAD request for a prefix as if it were an object.
+    fn size(&self, name: &str) -> Result<Option<u64>, Error> {
+        let (path, objects) = (self.path(name)?, self.list_page(name, None)?.result.objects);
+        Ok(objects.iter().find(|object| object.location == path).map(|object| object.size))
+    }
+
+    fn list_page(&self, start: &str, page_token: Option<String>) -> Result<PaginatedListResult, Error> {
+        let options = PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
+        self.run("list", start, self.store.list_paginated(Some(&format!("{}{start}", self.prefix)), options))
+    }
+}
+
+impl fmt::Debug for Prefix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3://{}/{}", self.bucket.name, self.prefix)
     }
 }
 
 impl Storage for Prefix {
     fn list(&self) -> Result<Vec<Entry>, Error> {
-        let (mut entries, mut token, mut objects) = (Vec::new(), None, 0);
+        let (folder, mut entries, mut token, mut objects) = (self.path("")?, Vec::new(), None, 0);
         while objects <= OBJECTS_MAX {
-            let page = self.list_page(&self.prefix, token.as_deref())?;
-            objects += (page.contents.len() + page.common_prefixes.len()).max(1);
-            for object in &page.contents {
+            let page = self.list_page("", token)?;
+            objects += page.result.objects.len().max(10);
+            for object in page.result.objects.iter().filter(|object| object.location != folder) {
                 // Skipping a key that the store has encoded in an unexpected way could make a destination look empty.
-                let name =
-                    object.key.strip_prefix(&self.prefix).ok_or_else(|| self.client.invalid_response())?;
-                entries.push(Entry { name: name.to_owned(), bytes: object.size.unwrap_or(1) });
+                let name = object
+                    .location
+                    .as_ref()
+                    .strip_prefix(&self.prefix)
+                    .ok_or_else(|| failure::not_s3(&self.bucket))?;
+                entries.push(Entry { name: name.to_owned(), bytes: object.size });
             }
-            token = page.next_continuation_token;
+            token = page.page_token.filter(|token| !token.is_empty());
             if token.is_none() {
                 return Ok(entries);
             }
         }
-        let url = self.client.url(&self.prefix);
         Err(Error::new(
             ErrorKind::Settings,
-            format!("{url} has over {OBJECTS_MAX} objects; give backups their own prefix"),
+            format!("{self:?} has too many objects; delete old backups, or give them their own prefix"),
         ))
     }
 
     fn exists(&self, name: &str) -> Result<bool, Error> {
-        // Some stores answer a HEAD request for a prefix as if it were an object.
-        let key = self.key(name);
-        Ok(self.list_page(&key, None)?.contents.iter().any(|object| object.key == key))
+        Ok(self.size(name)?.is_some())
     }
 
     fn open(&self, name: &str) -> Result<Box<dyn Read>, Error> {
-        let key = self.key(name);
-        let action = self.client.bucket().get_object(self.client.credentials(), &key);
-        let response = self.client.send(&Request::new("read", &key, &action))?;
-        let url = self.client.url(&key);
-        Ok(Box::new(MapError(response, move |error| {
-            Error::new(
-                ErrorKind::Unreachable,
-                format!("the download of {url} was interrupted: {}", client::cause(&error)),
-            )
-        })))
+        let object = self.run("read", name, self.store.get(&self.path(name)?))?;
+        let bytes_left = if object.meta.size > 0 { object.meta.size } else { self.size(name)?.unwrap_or(0) };
+        Ok(Box::new(ObjectReader {
+            chunks: object.into_stream(),
+            chunk: Bytes::new(),
+            bytes_left,
+            name: name.to_owned(),
+            storage: self.clone(),
+        }))
     }
 
     fn put(&self, name: &str, contents: &[u8]) -> Result<(), Error> {
-        let key = self.key(name);
-        let action = self.client.bucket().put_object(self.client.credentials(), &key);
-        let request = Request::new("write to", &self.prefix, &action).body(Bytes::copy_from_slice(contents));
-        self.client.send(&request).map(drop)
+        self.run("write to", "", self.store_for(contents)?.put(&self.path(name)?, contents.to_vec().into()))
+            .map(drop)
     }
 
     fn begin(&self, name: &str, capacity: &Capacity) -> Result<Box<dyn Upload + '_>, Error> {
-        let key = self.key(name);
-        let action = self.client.bucket().create_multipart_upload(self.client.credentials(), &key);
-        let text = self.client.text(&Request::new("write to", &self.prefix, &action).body(Bytes::new()))?;
-        let created =
-            CreateMultipartUpload::parse_response(&with_s3_namespace(&text, "InitiateMultipartUploadResult"))
-                .map_err(|_| self.client.invalid_response())?;
+        let path = self.path(name)?;
+        let id = self.run("write to", "", self.store.create_multipart(&path))?;
         let part_bytes =
             usize::try_from(capacity.expected_bytes / PARTS).unwrap_or(usize::MAX).max(PART_BYTES);
-        let id = created.upload_id().to_owned();
         Ok(Box::new(MultipartUpload {
             storage: self,
-            key,
+            path,
             id,
             part_bytes,
             part: BytesMut::new(),
-            etags: Vec::new(),
+            uploaded: Vec::new(),
         }))
     }
 
     fn abort(&self, name: &str, upload_id: &str) -> Result<(), Error> {
-        let key = self.key(name);
-        let action = self.client.bucket().abort_multipart_upload(self.client.credentials(), &key, upload_id);
-        ignore_not_found(self.client.send(&Request::new("abort the upload of", &key, &action)).map(drop))
+        ignore_not_found(self.run(
+            "abort the upload of",
+            name,
+            self.store.abort_multipart(&self.path(name)?, &upload_id.to_owned()),
+        ))
     }
 
     fn delete(&self, name: &str) -> Result<(), Error> {
-        let key = self.key(name);
-        let action = self.client.bucket().delete_object(self.client.credentials(), &key);
-        ignore_not_found(self.client.send(&Request::new("delete", &key, &action)).map(drop))
+        ignore_not_found(self.run("delete", name, self.store.delete(&self.path(name)?)))
     }
-}
-
-/// Puts the element `root` into Amazon's XML namespace. `rusty-s3` requires that, but some stores use another one or none.
-fn with_s3_namespace(xml: &str, root: &str) -> String {
-    let parts = xml.split_once(&format!("<{root}")).and_then(|(_, rest)| rest.split_once('>'));
-    let Some((attributes, content)) = parts else { return xml.to_owned() };
-    let others: Vec<&str> = attributes.split_whitespace().filter(|it| !it.starts_with("xmlns=")).collect();
-    format!(r#"<{root} xmlns="{S3_NAMESPACE}" {}>{content}"#, others.join(" "))
 }
 
 fn ignore_not_found(result: Result<(), Error>) -> Result<(), Error> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// A download, which the library resumes after a broken connection.
+struct ObjectReader {
+    chunks: BoxStream<'static, object_store::Result<Bytes>>,
+    chunk: Bytes,
+    bytes_left: u64,
+    name: String,
+    storage: Prefix,
+}
+
+impl Read for ObjectReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            self.chunk = match self.storage.run("read", &self.name, self.chunks.try_next())? {
+                Some(chunk) => chunk,
+                None if self.bytes_left == 0 => return Ok(0),
+                None => {
+                    let message = format!("the download of {:?}{} was interrupted", self.storage, self.name);
+                    return Err(Error::new(ErrorKind::Unreachable, message).into());
+                }
+            };
+            self.bytes_left = self.bytes_left.saturating_sub(self.chunk.len() as u64);
+        }
+        (&mut self.chunk).reader().read(buffer)
+    }
+}
+
 struct MultipartUpload<'a> {
     storage: &'a Prefix,
-    key: String,
+    path: Path,
     id: String,
     part_bytes: usize,
     /// The data of the next part. Its allocation is reused once the previous part has been sent.
     part: BytesMut,
-    /// The entity tag of each uploaded part.
-    etags: Vec<String>,
+    uploaded: Vec<PartId>,
 }
 
 impl MultipartUpload<'_> {
     fn send_part(&mut self) -> Result<(), Error> {
-        let Prefix { client, prefix } = self.storage;
-        // The store rejects a part number above its limit.
-        let number = u16::try_from(self.etags.len() + 1).unwrap_or(u16::MAX);
-        let action = client.bucket().upload_part(client.credentials(), &self.key, number, &self.id);
-        let response =
-            client.send(&Request::new("write to", prefix, &action).body(self.part.split().freeze()))?;
-        let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
-        self.etags.push(etag.ok_or_else(|| client.invalid_response())?.to_owned());
+        let store = self.storage.store_for(&self.part)?;
+        let request =
+            store.put_part(&self.path, &self.id, self.uploaded.len(), self.part.split().freeze().into());
+        self.uploaded.push(self.storage.run("write to", "", request)?);
         Ok(())
     }
 }
@@ -198,11 +273,8 @@ impl Upload for MultipartUpload<'_> {
 
     fn finish(&mut self) -> Result<(), Error> {
         self.send_part()?;
-        let Prefix { client, prefix } = self.storage;
-        let etags = self.etags.iter().map(String::as_str);
-        let action =
-            client.bucket().complete_multipart_upload(client.credentials(), &self.key, &self.id, etags);
-        let request = Request::new("write to", prefix, &action).body(action.body().into());
-        client.text(&request).map(drop)
+        let request =
+            self.storage.store.complete_multipart(&self.path, &self.id, std::mem::take(&mut self.uploaded));
+        self.storage.run("write to", "", request).map(drop)
     }
 }

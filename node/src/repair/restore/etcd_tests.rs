@@ -8,8 +8,11 @@ use balsa_store::{DiskRows, View};
 use bytes::Bytes;
 use std::path::PathBuf;
 
-const REQUIRED: RestoreOptions =
-    RestoreOptions { tokens: Tokens::Kept, authentication: Some(Authentication::Required) };
+const REQUIRED: RestoreOptions = RestoreOptions {
+    skip_hash_check: false,
+    tokens: Tokens::Kept,
+    authentication: Some(Authentication::Required),
+};
 
 /// A snapshot file, and the settings of a node whose data directory and its parent do not exist yet.
 struct Setup {
@@ -235,7 +238,7 @@ fn resumes_after_any_step_with_the_same_snapshot_and_choice() {
         let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, source };
         work.begin(
             &backup,
-            Vec::new(),
+            Ancestry::default(),
             Succession::of(backup.index, backup.revision, now_ms()).unwrap(),
             Tokens::Kept,
         )
@@ -257,4 +260,20 @@ fn resumes_after_any_step_with_the_same_snapshot_and_choice() {
         check_fixture(&setup.store());
         assert!(!names(&config.data).iter().any(|name| name.starts_with("sorting")));
     }
+}
+
+#[test]
+fn a_members_database_needs_the_flag_and_is_not_changed() {
+    let mut database = etcd_3_4();
+    database.truncate(database.len() - 32);
+    database.extend([0; 8192]);
+    let setup = Setup::new(&database);
+    assert!(setup.rejection().contains("--skip-hash-check"));
+    let report = setup
+        .restore(RestoreOptions { skip_hash_check: true, ..RestoreOptions::default() })
+        .unwrap()
+        .to_string();
+    assert!(report.contains("has no checksum") && !report.contains("undamaged"), "{report}");
+    check_fixture(&setup.store());
+    assert!(std::fs::read(&setup.file).unwrap() == database);
 }

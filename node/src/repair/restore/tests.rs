@@ -132,7 +132,7 @@ fn resumes_after_any_step_with_the_same_identity() {
         let backup = restore(&config, &file, RestoreOptions::default(), false).unwrap().backup;
         work.begin(
             &backup,
-            Vec::new(),
+            Ancestry::default(),
             Succession::of(backup.index, backup.revision, now_ms()).unwrap(),
             Tokens::Kept,
         )
@@ -169,7 +169,7 @@ fn an_interrupted_restore_rejects_a_different_backup() {
     let other = Header { node: "b".into(), ..backup.clone() };
     work.begin(
         &other,
-        Vec::new(),
+        Ancestry::default(),
         Succession::of(backup.index, backup.revision, now_ms()).unwrap(),
         Tokens::Kept,
     )
@@ -244,7 +244,7 @@ fn tokens_are_restored_unless_dropped() {
         let home = tempfile::tempdir().unwrap();
         let (file, config) = (home.path().join("backup"), config(home.path()));
         std::fs::write(&file, backup(&store, &header(&store))).unwrap();
-        let options = RestoreOptions { tokens, authentication: None };
+        let options = RestoreOptions { tokens, ..RestoreOptions::default() };
         let told = restore(&config, &file, options, false).unwrap();
         assert_eq!(told.token_owners, owners);
         assert_eq!(told.to_string().contains("--without-tokens"), tokens == Tokens::Kept, "{told}");

@@ -1,6 +1,6 @@
 //! Retention, checked against a table of dates: for a cluster's own backups, an ancestor's, and an unrelated cluster's.
 
-use super::fixture::{Fixture, OFTEN, ONCE, POLL_INTERVAL, PREFIX, Settings};
+use super::fixture::{Fixture, ONCE, POLL_INTERVAL, PREFIX, Settings};
 use crate::cluster::{WAIT_TIMEOUT, eventually_at};
 use crate::failure::{Failure, Outcome, ensure};
 use crate::http::Request;
@@ -50,19 +50,8 @@ async fn run_on(fixture: &mut Fixture, store: &Seaweed) -> Outcome<String> {
     let others = OTHER_OBJECTS.into_iter().chain([UNRELATED_BACKUP]);
     plant(&bucket, kept.iter().chain(&deleted).map(String::as_str).chain(others)).await?;
 
-    let before = bucket.list(PREFIX).await?;
-    fixture.restart_with(&Settings::backups(store, &bucket, OFTEN)).await?;
-    let error = fixture.wait_for_error("another cluster (00000000000000ab)").await?;
-    fixture.wait_until_overdue().await?;
-    let (after, uploads) = (bucket.list(PREFIX).await?, bucket.uploads(PREFIX).await?);
-    ensure(after == before && uploads.is_empty(), || {
-        format!("the bucket has changed: {after:?} {uploads:?}")
-    })?;
-    println!("retention: {error}");
-
-    fixture.restart_with(&Settings::default()).await?;
-    bucket.delete(&format!("{PREFIX}{UNRELATED_BACKUP}")).await?;
-    let newest = ensure_pruned(fixture, store, &bucket, &kept).await?;
+    let newest =
+        ensure_pruned(fixture, store, &bucket, &[&kept[..], &[UNRELATED_BACKUP.to_owned()]].concat()).await?;
     println!(
         "retention: of the cluster's own backups, {} are kept and {} deleted",
         kept.len(),
@@ -71,12 +60,15 @@ async fn run_on(fixture: &mut Fixture, store: &Seaweed) -> Outcome<String> {
 
     // The restored cluster finds the same table, but the backups are now those of its ancestor.
     fixture.destroy()?;
+    Settings::access(store)
+        .balsa(&["backup", "--delete-cluster", "00000000000000ab", &bucket.url(PREFIX), "--yes"])
+        .await?;
     fixture.restart_with(&Settings::access(store).with("BALSA_RESTORE_FROM", bucket.url(PREFIX))).await?;
     ensure(fixture.cluster_id().await? != first, || "the restored cluster has kept its ID".to_owned())?;
     bucket.delete(&format!("{PREFIX}{newest}")).await?;
     plant(&bucket, deleted.iter().map(String::as_str)).await?;
-    ensure_pruned(fixture, store, &bucket, &kept).await?;
-    println!("retention: a restored cluster keeps and deletes the same backups of its ancestor");
+    ensure_pruned(fixture, store, &bucket, &[&kept[..], &deleted].concat()).await?;
+    println!("retention: a restored cluster deletes no backup of its ancestor");
     fixture.destroy()?;
     bucket.remove().await?;
     Ok(format!("retention matches {} dates", kept.len() + deleted.len()))

@@ -1,18 +1,31 @@
-//! The S3 settings in the usual `AWS_…` environment variables. There is no other source of credentials.
+//! The S3 settings in the usual `AWS_…` environment variables.
+//!
+//! The library's own `from_env` is not used, because it falls back to the instance metadata service without being asked.
 
+use super::transport::{Authorization, Transport};
+use super::{Bucket, certificates, failure};
 use crate::{Error, ErrorKind};
 use balsa_wire::secrets::text_of;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::{BackoffConfig, RetryConfig};
 use reqwest::Url;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
-use rusty_s3::{Bucket, Credentials, UrlStyle};
-use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const DEFAULT_REGION: &str = "us-east-1";
+/// The retries span more than a second, because some stores allow one change per second to an object. The timeout also limits
+/// how late a download can be resumed.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(400),
+        max_backoff: Duration::from_secs(2),
+        base: 3.0,
+    },
+    max_retries: 3,
+    retry_timeout: Duration::from_secs(3_600),
+};
 
 /// A function that returns the value of an environment variable.
 pub(in crate::storage) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -26,21 +39,6 @@ fn first(variables: Variables<'_>, names: &[&str]) -> Option<String> {
         .find(|value| !value.is_empty())
 }
 
-pub(super) fn credentials(variables: Variables<'_>) -> Result<Credentials, Error> {
-    let missing = match (first(variables, &[KEY_ID]), first(variables, &[SECRET])) {
-        (Some(id), Some(secret)) => {
-            return Ok(match first(variables, &["AWS_SESSION_TOKEN"]) {
-                Some(token) => Credentials::new_with_token(id, secret, token),
-                None => Credentials::new(id, secret),
-            });
-        }
-        (None, Some(_)) => format!("{KEY_ID} is"),
-        (Some(_), None) => format!("{SECRET} is"),
-        (None, None) => format!("{KEY_ID} and {SECRET} are"),
-    };
-    Err(Error::new(ErrorKind::Credentials, format!("there are no S3 credentials: {missing} not set")))
-}
-
 /// Returns the bucket `name` at the configured endpoint, or at AWS if there is none.
 pub(super) fn bucket(name: &str, variables: Variables<'_>) -> Result<Bucket, Error> {
     let region =
@@ -51,19 +49,46 @@ pub(super) fn bucket(name: &str, variables: Variables<'_>) -> Result<Bucket, Err
             "AWS_REGION is not the name of a region, such as eu-west-1",
         ));
     }
-    let (endpoint, style) =
-        match first(variables, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]) {
-            Some(endpoint) if endpoint.contains("://") => (endpoint, UrlStyle::Path),
-            Some(host) => (format!("https://{host}"), UrlStyle::Path),
-            None => {
-                let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-                // The wildcard certificate of AWS does not cover a bucket name with dots.
-                let style = if name.contains('.') { UrlStyle::Path } else { UrlStyle::VirtualHost };
-                (format!("https://s3.{region}.{domain}"), style)
-            }
-        };
-    let url = Url::parse(&endpoint).ok().filter(|url| url.username().is_empty() && url.password().is_none());
-    url.and_then(|url| Bucket::new(url, style, name.to_owned(), region).ok()).ok_or_else(|| {
+    let custom = first(variables, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
+    // The wildcard certificate of AWS does not cover a bucket name with dots.
+    let is_label = name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'));
+    let is_virtual = wants_virtual_host(variables)?.unwrap_or(custom.is_none() && is_label);
+    let mut url = endpoint(custom, "s3", &region)?;
+    if !is_virtual {
+        url.set_path(&format!("{}/{name}", url.path().trim_end_matches('/')));
+    } else if url.domain().is_none_or(|host| host.split_once('.').is_none_or(|(label, _)| label != name)) {
+        let host = url.domain().map(|host| format!("{name}.{host}"));
+        url.set_host(host.as_deref()).map_err(|_| {
+            Error::new(ErrorKind::Settings, "virtual-hosted style needs a host name in AWS_ENDPOINT_URL")
+        })?;
+    }
+    Ok(Bucket { name: name.to_owned(), region, url })
+}
+
+fn wants_virtual_host(variables: Variables<'_>) -> Result<Option<bool>, Error> {
+    match first(variables, &["AWS_S3_ADDRESSING_STYLE"]).map(|style| style.to_lowercase()).as_deref() {
+        None | Some("auto") => Ok(None),
+        Some("virtual") => Ok(Some(true)),
+        Some("path") => Ok(Some(false)),
+        Some(_) => {
+            Err(Error::new(ErrorKind::Settings, "AWS_S3_ADDRESSING_STYLE must be virtual, path or auto"))
+        }
+    }
+}
+
+/// Returns the `custom` endpoint, or else that of `service` at AWS.
+fn endpoint(custom: Option<String>, service: &str, region: &str) -> Result<Url, Error> {
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
+    let text = custom.unwrap_or_else(|| format!("{service}.{region}.{domain}"));
+    let url = Url::parse(&if text.contains("://") { text } else { format!("https://{text}") }).ok();
+    url.filter(|url| {
+        matches!(url.scheme(), "http" | "https") && !url.authority().contains('@') && url.query().is_none()
+    })
+    .ok_or_else(|| {
         Error::new(
             ErrorKind::Settings,
             "AWS_ENDPOINT_URL is not of the form https://HOST or http://HOST:PORT",
@@ -71,25 +96,72 @@ pub(super) fn bucket(name: &str, variables: Variables<'_>) -> Result<Bucket, Err
     })
 }
 
-/// Returns a TLS configuration that trusts the public CAs, those of the system, and those in `AWS_CA_BUNDLE`.
-pub(super) fn tls(variables: Variables<'_>) -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if let Some(path) = first(variables, &["AWS_CA_BUNDLE"]) {
-        let unusable = |why: &dyn Display| {
-            // A certificate in place of its path would fill the message.
-            let path: String = path.chars().take(200).collect();
-            Error::new(ErrorKind::Settings, format!("cannot use the file in AWS_CA_BUNDLE ({path}): {why}"))
-        };
-        let text = text_of(&std::fs::read(&path).map_err(|error| unusable(&error))?);
-        let (added, _) =
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(text.as_bytes()).flatten());
-        if added == 0 {
-            return Err(unusable(&"it has no certificate in PEM format"));
-        }
+/// Returns a builder whose clients share their connections and their cached credentials.
+pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<AmazonS3Builder, Error> {
+    let tls = certificates::config(first(variables, &["AWS_CA_BUNDLE"]))?;
+    let builder = AmazonS3Builder::new()
+        .with_bucket_name(&bucket.name)
+        .with_region(&bucket.region)
+        .with_endpoint(bucket.url.as_str().trim_end_matches('/'))
+        // This only keeps the library from appending the bucket's name to the URL.
+        .with_virtual_hosted_style_request(true)
+        .with_disable_bulk_delete(true)
+        .with_retry(RETRY)
+        .with_http_connector(Transport::new(&tls)?);
+    let source = with_credentials(builder.clone(), &bucket.region, &tls, variables)?
+        .build()
+        .map_err(failure::setup)?;
+    Ok(builder.with_credentials(Arc::clone(source.credentials())))
+}
+
+/// Selects the source of credentials, in the order of the AWS SDKs.
+fn with_credentials(
+    builder: AmazonS3Builder,
+    region: &str,
+    tls: &rustls::ClientConfig,
+    variables: Variables<'_>,
+) -> Result<AmazonS3Builder, Error> {
+    let get = |name: &str| first(variables, &[name]);
+    let missing = |what: String| {
+        Error::new(ErrorKind::Credentials, format!("there are no S3 credentials: {what} not set"))
+    };
+    let require = |name: &str| get(name).ok_or_else(|| missing(format!("{name} is")));
+    let optional = |builder: AmazonS3Builder, key, name| {
+        get(name).into_iter().fold(builder, |builder, value| builder.with_config(key, value))
+    };
+    if get(KEY_ID).or(get(SECRET)).is_some() {
+        let builder = builder.with_access_key_id(require(KEY_ID)?).with_secret_access_key(require(SECRET)?);
+        return Ok(optional(builder, Key::Token, "AWS_SESSION_TOKEN"));
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Error::new(ErrorKind::Node, format!("cannot set up TLS: {error}")))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    if let Some(file) = get("AWS_WEB_IDENTITY_TOKEN_FILE") {
+        let sts = endpoint(first(variables, &["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]), "sts", region)?;
+        let builder = builder
+            .with_config(Key::WebIdentityTokenFile, file)
+            .with_config(Key::RoleArn, require("AWS_ROLE_ARN")?);
+        return Ok(optional(
+            builder.with_config(Key::StsEndpoint, sts),
+            Key::RoleSessionName,
+            "AWS_ROLE_SESSION_NAME",
+        ));
+    }
+    let token = get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
+        .map(Authorization::File)
+        .or(get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(Authorization::Token));
+    let mut builder =
+        builder.with_http_connector(Transport::for_local_agent(tls, token.unwrap_or(Authorization::None))?);
+    if let Some(url) = get("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
+        builder = builder.with_metadata_endpoint(url.trim_end_matches('/'));
+    }
+    if let Some(uri) = get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+        Ok(builder.with_config(Key::ContainerCredentialsRelativeUri, uri))
+    } else if let Some(uri) = get("AWS_CONTAINER_CREDENTIALS_FULL_URI") {
+        // The transport adds the optional token. Without any file, the library would use the instance metadata service instead.
+        Ok(builder
+            .with_config(Key::ContainerCredentialsFullUri, uri)
+            .with_config(Key::ContainerAuthorizationTokenFile, "/dev/null"))
+    } else if get("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+        Ok(builder)
+    } else {
+        Err(missing(format!("{KEY_ID} and {SECRET} are")))
+    }
 }

@@ -14,6 +14,11 @@ fn variables(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
 
 /// Starts a server that sends each of `responses` once, and returns the request heads that it has received.
 fn serve(responses: Vec<String>) -> (Prefix, JoinHandle<Vec<String>>) {
+    serve_with(&[("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)], responses)
+}
+
+/// Starts such a server for a client with these variables. An empty value stands for the server's URL.
+fn serve_with(pairs: &[(&str, &str)], responses: Vec<String>) -> (Prefix, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}/\n", listener.local_addr().unwrap());
     let server = std::thread::spawn(move || {
@@ -32,8 +37,9 @@ fn serve(responses: Vec<String>) -> (Prefix, JoinHandle<Vec<String>>) {
         };
         responses.into_iter().map(respond).collect()
     });
-    let pairs =
-        [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET), ("AWS_ENDPOINT_URL", &endpoint)];
+    let pairs = pairs.iter().chain(&[("AWS_ENDPOINT_URL", ""), ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "")]);
+    let pairs: Vec<_> =
+        pairs.map(|&(name, value)| (name, if value.is_empty() { &endpoint } else { value })).collect();
     (Prefix::new("bucket", "orders", &variables(&pairs)).unwrap(), server)
 }
 
@@ -70,24 +76,35 @@ fn missing_credentials_are_named() {
 #[test]
 fn the_endpoint_follows_from_the_variables() {
     let url = |bucket, pairs: &[(&str, &str)]| {
-        environment::bucket(bucket, &variables(pairs)).map(|it| it.base_url().to_string())
+        environment::bucket(bucket, &variables(pairs)).map(|it| it.url.to_string())
     };
     assert_eq!(
         url("b", &[("AWS_DEFAULT_REGION", "eu-west-1\n")]).unwrap(),
         "https://b.s3.eu-west-1.amazonaws.com/"
     );
-    assert_eq!(url("a.b", &[]).unwrap(), "https://s3.us-east-1.amazonaws.com/a.b/");
+    assert_eq!(url("a.b", &[]).unwrap(), "https://s3.us-east-1.amazonaws.com/a.b");
     assert_eq!(
         url("b", &[("AWS_ENDPOINT_URL", "store.example:9000")]).unwrap(),
-        "https://store.example:9000/b/"
+        "https://store.example:9000/b"
     );
     assert!(url("b", &[("AWS_ENDPOINT_URL", "https://id:secret@store.example")]).is_err());
     assert!(url("b", &[("AWS_REGION", "x.example/")]).is_err());
+    assert_eq!(
+        url("Big", &[("AWS_REGION", "eusc-de-east-1")]).unwrap(),
+        "https://s3.eusc-de-east-1.amazonaws.eu/Big"
+    );
+    let hosted =
+        |endpoint| url("b", &[("AWS_S3_ADDRESSING_STYLE", "virtual"), ("AWS_ENDPOINT_URL", endpoint)]);
+    assert_eq!(
+        ["store.example", "b.store.example"].map(|endpoint| hosted(endpoint).unwrap()),
+        ["https://b.store.example/"; 2]
+    );
+    assert!(hosted("127.0.0.1").is_err());
 }
 
 #[test]
 fn each_failure_is_one_sentence_without_credentials() {
-    let echo = format!("{KEY_ID} may not\nGET /?X-Amz-Credential=x");
+    let echo = format!("{KEY_ID} may not\nGET /");
     for (response, kind, expected) in [
         (rejection(404, "NoSuchBucket", ""), ErrorKind::NotFound, "the bucket bucket does not exist"),
         (rejection(404, "NoSuchKey", ""), ErrorKind::Settings, "must not include the name of the bucket"),
@@ -99,6 +116,15 @@ fn each_failure_is_one_sentence_without_credentials() {
             ErrorKind::Settings,
             "eu-west-1; set AWS_REGION",
         ),
+        (rejection(403, "RequestTimeTooSkewed", ""), ErrorKind::Settings, "clocks"),
+        (rejection(403, "PathStyleDomainForbidden", ""), ErrorKind::Settings, "AWS_S3_ADDRESSING_STYLE"),
+        (rejection(400, "ExpiredToken", ""), ErrorKind::Credentials, "has expired"),
+        (rejection(507, "XMinioStorageFull", ""), ErrorKind::Full, "StorageFull"),
+        (
+            document("ListBucketResult", "<IsTruncated>true</IsTruncated>"),
+            ErrorKind::Storage,
+            "like an S3 store",
+        ),
         (response(307, "location: http://127.0.0.1:1/\r\n", ""), ErrorKind::Storage, "307"),
         (response(200, "", "<html></html>"), ErrorKind::Storage, "does not respond like an S3 store"),
     ] {
@@ -106,7 +132,7 @@ fn each_failure_is_one_sentence_without_credentials() {
         let error = storage.list().unwrap_err();
         let message = error.to_string();
         assert!(error.kind() == kind && message.contains(expected), "{error:?}");
-        assert!(![KEY_ID, SECRET, "X-Amz-"].iter().any(|secret| message.contains(secret)), "{message}");
+        assert!(![KEY_ID, SECRET].iter().any(|secret| message.contains(secret)), "{message}");
         server.join().unwrap();
     }
 }
@@ -116,11 +142,18 @@ fn a_listing_is_retried_and_follows_its_pages() {
     let page = |key: &str, more: &str| {
         document(
             "ListBucketResult",
-            &format!("<Contents><Key>orders/{key}</Key><Size>5</Size></Contents>{more}"),
+            &format!(
+                "<Contents><Key>orders/{key}</Key><Size>5</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>{more}"
+            ),
         )
     };
     let more = "<IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>";
-    let (storage, server) = serve(vec![page("a", more), rejection(503, "SlowDown", ""), page("b", "")]);
+    let (storage, server) = serve(vec![
+        page("a", more),
+        rejection(400, "RequestTimeout", ""),
+        page("", more),
+        page("b", "<CommonPrefixes><Prefix>orders//</Prefix></CommonPrefixes>"),
+    ]);
     assert_eq!(storage.list().unwrap(), ["a", "b"].map(|name| Entry { name: name.into(), bytes: 5 }));
     assert!(server.join().unwrap()[2].contains("continuation-token=next"));
 }
@@ -128,7 +161,7 @@ fn a_listing_is_retried_and_follows_its_pages() {
 #[test]
 fn responses_in_another_namespace_or_in_none_are_understood() {
     let listing = "<?xml version='1.0'?><ListBucketResult xmlns='http://doc.s3.amazonaws.com/2006-03-01'><Name>b</Name>\
-                   <Contents><Key>orders/a</Key><Generation>1</Generation><Size>5</Size></Contents></ListBucketResult>";
+                   <Contents><Key>orders/a</Key><Generation>1</Generation><Size>5</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents></ListBucketResult>";
     let created = "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>";
     let (storage, server) = serve(vec![response(200, "", listing), response(200, "", created)]);
     assert_eq!(storage.list().unwrap(), [Entry { name: "a".into(), bytes: 5 }]);
@@ -137,20 +170,27 @@ fn responses_in_another_namespace_or_in_none_are_understood() {
 }
 
 #[test]
-fn an_upload_has_equal_parts_and_no_checksums_and_notices_a_late_error() {
+fn an_upload_has_equal_parts_and_signed_checksums_and_notices_a_late_error() {
     let created = document("InitiateMultipartUploadResult", "<UploadId>u</UploadId>");
     let stored = response(200, "etag: \"e\"\r\n", "");
-    let (storage, server) =
-        serve(vec![created, stored.clone(), stored, rejection(200, "InternalError", "try again")]);
+    let (storage, server) = serve(vec![created, stored.clone(), stored, rejection(200, "InvalidPart", "")]);
     let mut upload = storage.begin("name", &Capacity::default()).unwrap();
     upload.write_all(&vec![0; PART_BYTES + 1]).unwrap();
-    assert!(upload.finish().unwrap_err().to_string().contains("InternalError"));
+    assert!(upload.finish().unwrap_err().to_string().contains("InvalidPart"));
     let heads = server.join().unwrap();
     assert!(
         heads[1].contains(&format!("content-length: {PART_BYTES}")) && heads[2].contains("partNumber=2"),
         "{heads:?}"
     );
-    assert!(!heads.iter().any(|head| head.contains("checksum") || head.contains("md5")), "{heads:?}");
+    assert!(
+        heads[2].contains("content-md5: k7iFrf4NoInN9jSQT9WfcQ==")
+            && heads[2].contains("SignedHeaders=content-md5;"),
+        "{heads:?}"
+    );
+    assert!(
+        !heads.iter().any(|head| head.contains("checksum") || head.contains("X-Amz-Signature")),
+        "{heads:?}"
+    );
 }
 
 #[test]
@@ -160,4 +200,67 @@ fn a_broken_download_is_not_mistaken_for_a_damaged_backup() {
     let error = Error::inside(&error).unwrap();
     assert!(error.kind() == ErrorKind::Unreachable && !error.to_string().contains(KEY_ID), "{error:?}");
     server.join().unwrap();
+}
+
+#[test]
+fn a_broken_download_is_resumed() {
+    let broken = "HTTP/1.1 200 OK\r\netag: \"e\"\r\ncontent-length: 6\r\n\r\nabc".to_owned();
+    let (storage, _) =
+        serve(vec![broken, response(206, "etag: \"e\"\r\ncontent-range: bytes 3-5/6\r\n", "def")]);
+    assert_eq!(io::read_to_string(storage.open("name").unwrap()).unwrap(), "abcdef");
+}
+
+#[test]
+fn temporary_credentials_are_fetched_once_from_the_configured_source() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "proof\n").unwrap();
+    let file = file.path().to_str().unwrap();
+    let json = r#"{"AccessKeyId":"temporary","SecretAccessKey":"s","Token":"t","Expiration":"2200-01-01T00:00:00Z"}"#;
+    let xml = "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>temporary</AccessKeyId>\
+               <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>2200-01-01T00:00:00Z</Expiration>\
+               </Credentials></AssumeRoleWithWebIdentityResult></Response>";
+    let container = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "");
+    for (pairs, bodies, expected) in [
+        (
+            vec![("AWS_WEB_IDENTITY_TOKEN_FILE", file), ("AWS_ROLE_ARN", "role")],
+            vec![xml],
+            "WebIdentityToken=proof",
+        ),
+        (
+            vec![container, ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file)],
+            vec![json],
+            "authorization: proof",
+        ),
+        (vec![container, ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "proof")], vec![json], "authorization: proof"),
+        (vec![container], vec![json], "GET / "),
+        (vec![("AWS_EC2_METADATA_DISABLED", "false")], vec!["token", "role", json], "PUT /latest/api/token"),
+    ] {
+        let (storage, server) = serve_with(
+            &pairs,
+            bodies.iter().chain(&["", ""]).map(|body| response(200, "etag: e\r\n", body)).collect(),
+        );
+        storage.put("a", b"").and_then(|()| storage.delete("a")).unwrap();
+        let heads = server.join().unwrap();
+        assert!(
+            heads[0].contains(expected) && heads.last().unwrap().contains("Credential=temporary/"),
+            "{heads:?}"
+        );
+
+        let error =
+            serve_with(&pairs, vec![rejection(400, "InvalidIdentityToken", "proof")]).0.list().unwrap_err();
+        assert!(
+            error.kind() == ErrorKind::Credentials && error.to_string().ends_with("InvalidIdentityToken"),
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn a_download_without_a_length_is_compared_with_the_listing() {
+    let object = "<Contents><Key>orders/a</Key><Size>5</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>";
+    for (body, is_whole) in [("whole", true), ("cut", false)] {
+        let (storage, _) =
+            serve(vec![format!("HTTP/1.1 200 OK\r\n\r\n{body}"), document("ListBucketResult", object)]);
+        assert_eq!(io::read_to_string(storage.open("a").unwrap()).is_ok(), is_whole);
+    }
 }

@@ -1,0 +1,36 @@
+//! The remarks in a node's status about backups that an operator should know of.
+
+use crate::{Ancestry, Catalog, time};
+
+/// The maximum number of notes of each kind.
+const NOTES_MAX: usize = 5;
+
+/// Describes the held backups of `cluster`, and the backups of other clusters.
+pub fn notes(catalog: &Catalog, cluster: u64, ancestry: &Ancestry, now_ms: u64) -> Vec<String> {
+    let held = catalog.of(cluster).filter_map(|backup| {
+        let until = time::format(backup.held_until_ms.filter(|until_ms| *until_ms > now_ms)?);
+        Some(format!(
+            "the number of keys fell by more than half after {}, which is kept until {until}",
+            backup.name
+        ))
+    });
+    // Deleting another cluster's backups must not be suggested while they are the only ones.
+    let has_own = catalog.of(cluster).any(|backup| backup.is_verified);
+    let others =
+        catalog.newest_of_each().into_iter().filter(|newest| has_own && newest.cluster != cluster).map(
+            |newest| {
+                let (other, count, time) =
+                    (newest.cluster, catalog.of(newest.cluster).count(), time::format(newest.time_ms));
+                let relation = if ancestry.continues(cluster, other, catalog) {
+                    "this cluster continues them"
+                } else {
+                    "this cluster does not continue them, so a restore may need a cluster ID"
+                };
+                format!(
+                    "another cluster has backups here ({count}, the newest from {time}); {relation}; \
+             `balsa backup --delete-cluster {other:016x} DESTINATION` deletes them"
+                )
+            },
+        );
+    held.take(NOTES_MAX).chain(others.take(NOTES_MAX)).collect()
+}
