@@ -94,11 +94,17 @@ backup:
   to: ""
   # -- Interval between backups, such as `15m` or `24h`
   interval: 1h
+  # -- Backups to keep, such as `daily=30,weekly=12`. Omitted numbers are those of `last=3,hourly=24,daily=7,weekly=5,drop_days=7`
+  retention: ""
+  # -- Use the S3 credentials that the platform provides for the nodes' ServiceAccount, instead of `backup.secret`
+  workloadIdentity: false
   # -- Name of a Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and optionally `AWS_SESSION_TOKEN`,
   # `AWS_ENDPOINT_URL` and `AWS_REGION`. A Pod reads it only when it starts
   secret: ""
   # -- URL of an S3-compatible store; overrides the one in `backup.secret`. If neither has one, Amazon S3 is used
   endpoint: ""
+  # -- `virtual` for a store that needs the bucket in the host name, or `path`. If empty, only Amazon S3 gets `virtual`
+  addressingStyle: ""
   # -- Region of the bucket; overrides the one in `backup.secret`. If neither has one, `us-east-1` is used
   region: ""
   # -- Name of a ConfigMap whose `ca.crt` holds the certificate of the store's private CA
@@ -113,6 +119,8 @@ restore:
   # -- Destination whose newest backup a new cluster starts with, or a single backup; read with the Secrets and the volume under
   # `backup`. It has no effect on an existing cluster, so it can equal `backup.to` and stay set
   from: ""
+  # -- ID of the cluster to restore, in quotes, if `restore.from` holds backups of clusters that have forked
+  cluster: ""
   # -- Start an empty cluster if `restore.from` holds no backups, so that the same values work for the first installation. An
   # unreachable store or a missing key never leads to an empty cluster
   allowEmpty: false

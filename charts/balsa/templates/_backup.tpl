@@ -11,12 +11,16 @@ deploy/src/backup_settings.rs relies on the names of the variables and volumes. 
 {{- define "balsa.backupEnv" -}}
 {{- $backup := .Values.backup | default dict -}}
 {{- $restore := .Values.restore | default dict -}}
-{{- $values := dict "AWS_ENDPOINT_URL" $backup.endpoint "AWS_REGION" $backup.region -}}
+{{- $values := dict "AWS_ENDPOINT_URL" $backup.endpoint "AWS_REGION" $backup.region "AWS_S3_ADDRESSING_STYLE" $backup.addressingStyle -}}
+{{- if include "balsa.isOn" $backup.workloadIdentity -}}
+{{- /* The general endpoint would also receive the web identity token. */ -}}
+{{- $values = merge (omit $values "AWS_ENDPOINT_URL") (dict "AWS_ENDPOINT_URL_S3" $backup.endpoint "AWS_ROLE_SESSION_NAME" "balsa") -}}
+{{- end -}}
 {{- with $backup.to -}}
-{{- $values = merge $values (dict "BALSA_BACKUP_TO" . "BALSA_BACKUP_INTERVAL_MS" $backup.interval) -}}
+{{- $values = merge $values (dict "BALSA_BACKUP_TO" . "BALSA_BACKUP_INTERVAL_MS" $backup.interval "BALSA_BACKUP_RETENTION" $backup.retention) -}}
 {{- end -}}
 {{- with $restore.from -}}
-{{- $values = merge $values (dict "BALSA_RESTORE_FROM" . "BALSA_RESTORE_ALLOW_EMPTY" (include "balsa.isOn" $restore.allowEmpty)) -}}
+{{- $values = merge $values (dict "BALSA_RESTORE_FROM" . "BALSA_RESTORE_CLUSTER" $restore.cluster "BALSA_RESTORE_ALLOW_EMPTY" (include "balsa.isOn" $restore.allowEmpty)) -}}
 {{- end -}}
 {{- with $backup.keySecret }}{{ $_ := set $values "BALSA_BACKUP_KEY" (printf "/etc/balsa/secrets/%s/backup.key" .) }}{{ end -}}
 {{- with $backup.caConfigMap }}{{ $_ := set $values "AWS_CA_BUNDLE" (printf "/etc/balsa/configmaps/%s/ca.crt" .) }}{{ end -}}
@@ -87,7 +91,7 @@ credential. */}}
 {{- $backup := .Values.backup | default dict -}}
 {{- $restore := .Values.restore | default dict -}}
 
-{{- $replacements := dict "BALSA_BACKUP_TO" "backup.to" "BALSA_BACKUP_INTERVAL_MS" "backup.interval" "BALSA_BACKUP_KEY" "backup.keySecret" "BALSA_RESTORE_FROM" "restore.from" "BALSA_RESTORE_ALLOW_EMPTY" "restore.allowEmpty" -}}
+{{- $replacements := dict "BALSA_BACKUP_TO" "backup.to" "BALSA_BACKUP_INTERVAL_MS" "backup.interval" "BALSA_BACKUP_KEY" "backup.keySecret" "BALSA_BACKUP_RETENTION" "backup.retention" "BALSA_RESTORE_CLUSTER" "restore.cluster" "BALSA_RESTORE_FROM" "restore.from" "BALSA_RESTORE_ALLOW_EMPTY" "restore.allowEmpty" -}}
 {{- range $setting, $_ := .Values.config -}}
 {{- with get $replacements (include "balsa.variable" $setting) -}}
 {{- fail (printf "config.%s cannot be set: use %s" $setting .) -}}
@@ -126,6 +130,12 @@ credential. */}}
 {{- fail "backup.to and restore.from need version 0.2.0 or later: an older image would ignore them, take no backups and start empty. Change image.tag" -}}
 {{- end -}}
 
+{{- if and (or $backup.retention $restore.cluster) (regexMatch ":v?0\\.[12]\\.[0-9]+([-@]|$)" (include "balsa.image" .)) -}}
+{{- fail "backup.retention and restore.cluster need version 0.3.0 or later: an older image would ignore them. Change image.tag" -}}
+{{- end -}}
+{{- if and $restore.cluster (not $restore.from) -}}
+{{- fail "restore.cluster is set, but restore.from is empty, so nothing would be restored" -}}
+{{- end -}}
 {{- with $backup.to }}{{ include "balsa.checkLocation" (list $ "backup.to" .) }}{{ end -}}
 {{- with $restore.from }}{{ include "balsa.checkLocation" (list $ "restore.from" .) }}{{ end -}}
 {{- if and (include "balsa.isOn" $restore.allowEmpty) (not $restore.from) -}}
@@ -141,10 +151,10 @@ credential. */}}
 {{- if regexMatch "/\\.\\.?(/|$)" $location -}}
 {{- fail (printf "%s cannot contain `.` or `..` between slashes" $name) -}}
 {{- else if regexMatch "^(?i:s3)://[A-Za-z0-9][A-Za-z0-9._-]*(/[^?]*)?$" $location -}}
-  {{- $hasCredentials := ($values.backup).secret -}}
+  {{- $hasCredentials := or ($values.backup).secret (include "balsa.isOn" ($values.backup).workloadIdentity) -}}
   {{- range $values.extraEnv }}{{ if eq .name "AWS_ACCESS_KEY_ID" }}{{ $hasCredentials = true }}{{ end }}{{ end -}}
   {{- if not $hasCredentials -}}
-  {{- fail (printf "%s is an S3 URL, but backup.secret is empty: name a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" $name) -}}
+  {{- fail (printf "%s is an S3 URL, but backup.secret is empty: name a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set backup.workloadIdentity" $name) -}}
   {{- end -}}
 {{- else if regexMatch "^(file://)?/" $location -}}
   {{- if not ($values.backup).existingClaim -}}

@@ -74,6 +74,8 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["enabled=false"], "add `condition: balsa.enabled`"),
     (&["replicas=3"], "'replicas' not allowed"),
     (&["backup.url=s3://bucket"], "'url' not allowed"),
+    (&["restore.cluster=00000000000000ab"], "restore.from is empty"),
+    (&["backup.retention=last=0"], "retention"),
     (&["backup.to=s3://bucket"], "backup.to is an S3 URL, but backup.secret is empty"),
     (&["restore.from=s3://bucket"], "restore.from is an S3 URL, but backup.secret is empty"),
     (&["backup.to=s3:/bucket"], "backup.to must be s3://BUCKET/PREFIX/"),
