@@ -57,9 +57,9 @@ pub async fn execute(
     let claim = context.ensure_claim(SLOT).await?;
     progress.say(&format!("restoring into {claim}"));
     let run = async |plan: &Plan, progress: &mut Progress| {
-        let (argument, input) = source.for_pod();
+        let (arguments, input) = source.for_pod();
         MaintenancePod::new(context, SLOT, &claim)
-            .run_on(&plan.command(argument), input, timeout, progress)
+            .run_on(&plan.command(&arguments), input, timeout, progress)
             .await
     };
     let output = match run(plan, progress).await {
@@ -73,7 +73,14 @@ pub async fn execute(
         }
         output => output?,
     };
-    let RestoreReport { answer: done, keys_with_missing_lease, .. } = source::parse_report(&output)?;
+    let RestoreReport { answer: done, keys_with_missing_lease, source: used } =
+        source::parse_report(&output)?;
+    if let Some(used) = used.filter(|used| used.url != source.name) {
+        progress.say(&format!(
+            "warning: the destination has changed since it was verified, so {} was restored",
+            used.url
+        ));
+    }
     let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;
     progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", done.new_revision));

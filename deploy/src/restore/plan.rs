@@ -60,13 +60,13 @@ impl Plan {
     }
 
     /// Returns the `balsa-node` arguments that restore from `source`.
-    pub(super) fn command<'a>(&self, source: &'a str) -> Vec<&'a str> {
+    pub(super) fn command<'a>(&self, source: &[&'a str]) -> Vec<&'a str> {
         let more = self.without_tokens.then_some("--without-tokens");
         let auth = self.authentication.map(|choice| match choice {
             Authentication::Required => "--auth=required",
             Authentication::Disabled => "--auth=disabled",
         });
-        ["restore", source, "--json", "--yes"].into_iter().chain(more).chain(auth).collect()
+        [&["restore"], source, &["--json", "--yes"]].concat().into_iter().chain(more).chain(auth).collect()
     }
 }
 
@@ -169,7 +169,7 @@ mod tests {
         let open = installation(0, "", None);
         for contents in [snapshot(), backup(2)] {
             let plan = plan(&open, &contents, with_auth(Authentication::Required)).unwrap();
-            assert_eq!(plan.command("-"), ["restore", "-", "--json", "--yes", "--auth=required"]);
+            assert_eq!(plan.command(&["-"]), ["restore", "-", "--json", "--yes", "--auth=required"]);
             assert!(plan.may_have_roles && plan.to_string().contains("rejects clients"), "{plan}");
         }
         let disabled = with_auth(Authentication::Disabled);
@@ -184,8 +184,8 @@ mod tests {
         for contents in [snapshot(), backup(2), backup(3)] {
             for options in [Options::default(), with_auth(Authentication::Disabled)] {
                 let plan = plan(&observed, &contents, options).unwrap();
-                assert!(plan.may_have_roles && plan.command("-").contains(&"--auth=required"), "{plan}");
-                let older = plan.for_older_image().ok().map(|plan| plan.command("-"));
+                assert!(plan.may_have_roles && plan.command(&["-"]).contains(&"--auth=required"), "{plan}");
+                let older = plan.for_older_image().ok().map(|plan| plan.command(&["-"]));
                 assert_eq!(older, (contents == backup(3)).then(|| vec!["restore", "-", "--json", "--yes"]));
             }
         }
@@ -225,11 +225,11 @@ mod tests {
             with.may_have_roles && with.to_string().contains("unless you add --without-tokens"),
             "{with}"
         );
-        assert_eq!(with.command("-"), ["restore", "-", "--json", "--yes"]);
+        assert_eq!(with.command(&["-"]), ["restore", "-", "--json", "--yes"]);
         let without =
             plan(&scaled_to_zero, &backup(3), Options { without_tokens: true, ..Options::default() })
                 .unwrap();
         assert!(without.to_string().contains("without its tokens"), "{without}");
-        assert_eq!(without.command("-").last(), Some(&"--without-tokens"));
+        assert_eq!(without.command(&["-"]).last(), Some(&"--without-tokens"));
     }
 }

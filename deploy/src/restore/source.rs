@@ -57,6 +57,8 @@ pub struct Source {
     pub skipped: u64,
     /// The plaintext on this machine, or `None` if a maintenance Pod reads the source itself.
     file: Option<File>,
+    /// The arguments with which a maintenance Pod has chosen the source.
+    selection: Vec<String>,
 }
 
 /// The data in a [`Source`].
@@ -87,12 +89,15 @@ impl Source {
         verified.map_err(|error| Failure(error.to_string()))?
     }
 
-    /// Returns the argument that names this source for `balsa-node restore`, and the input that the command needs. The
-    /// argument never names a whole destination, so the backup that was verified is the one that is restored.
-    pub(super) fn for_pod(&self) -> (&str, Input<'_>) {
+    /// Returns the arguments that name this source for `balsa-node restore`, and the input that the command needs.
+    pub(super) fn for_pod(&self) -> (Vec<&str>, Input<'_>) {
         match &self.file {
-            Some(file) => ("-", Input::Upload { file, name: &self.name }),
-            None => (&self.name, Input::Destination),
+            Some(file) => (vec!["-"], Input::Upload { file, name: &self.name }),
+            // The Pod must skip damaged backups itself, so that the new cluster records them. They would look like a fork otherwise.
+            None if self.skipped > 0 => {
+                (self.selection.iter().map(String::as_str).collect(), Input::Destination)
+            }
+            None => (vec![&self.name], Input::Destination),
         }
     }
 }
@@ -154,8 +159,9 @@ async fn verify_in_pod(
     let name = location.to_string();
     let cluster = args.cluster.map(|cluster| format!("--cluster={cluster:016x}"));
     let at = args.at_ms.map(|ms| format!("--at={}", format_exactly(ms)));
+    let selection: Vec<String> = [name.clone()].into_iter().chain(at).chain(cluster).collect();
     let arguments: Vec<&str> =
-        ["restore", &name, "--json"].into_iter().chain(at.as_deref()).chain(cluster.as_deref()).collect();
+        ["restore", "--json"].into_iter().chain(selection.iter().map(String::as_str)).collect();
     let pod = MaintenancePod::without_volume(context);
     let output = pod.run_on(&arguments, Input::Destination, timeout, &mut Progress::quiet()).await;
     let output = output.map_err(|Failure(why)| {
@@ -171,7 +177,7 @@ async fn verify_in_pod(
         )));
     }
     let contents = Contents::Backup(BackupAnswer { backup: answer.backup, bytes: answer.bytes });
-    Ok(Source { name: url, contents, skipped, file: None })
+    Ok(Source { name: url, contents, skipped, file: None, selection })
 }
 
 /// Parses the output of `balsa-node restore --json`.
@@ -224,7 +230,7 @@ fn verify_file(name: String, mut file: File) -> Outcome<Source> {
         )
     };
     let file = Some(from_start()?);
-    Ok(Source { name, contents, skipped: 0, file })
+    Ok(Source { name, contents, skipped: 0, file, selection: Vec::new() })
 }
 
 /// Copies the plaintext of the newest undamaged backup at `location` into a temporary file.
@@ -244,6 +250,11 @@ fn download(location: &Location, args: &SourceArgs) -> Outcome<Source> {
         },
         |download| save(download, args),
     )?;
+    if skipped > 0 {
+        eprintln!(
+            "warning: move the damaged backups out of {location}, or a later restore takes them for a fork"
+        );
+    }
     Ok(Source { skipped, ..source })
 }
 

@@ -32,7 +32,8 @@ fn a_directory_gives_its_newest_undamaged_backup() {
     let text = source.to_string();
     assert!(text.starts_with(&format!("{}: revision 2,", second.display())), "{text}");
     assert!(text.ends_with("damaged: 1"), "{text}");
-    let ("-", Input::Upload { mut file, .. }) = source.for_pod() else { panic!("{source:?}") };
+    let (arguments, Input::Upload { mut file, .. }) = source.for_pod() else { panic!("{source:?}") };
+    assert_eq!(arguments, ["-"]);
     let mut uploaded = Vec::new();
     file.read_to_end(&mut uploaded).unwrap();
     assert_eq!(uploaded, std::fs::read(&second).unwrap());
