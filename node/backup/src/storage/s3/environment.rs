@@ -14,6 +14,9 @@ use std::time::Duration;
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
+const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+const RELATIVE_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
+const FULL_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const DEFAULT_REGION: &str = "us-east-1";
 /// The retries span more than a second, because some stores allow one change per second to an object. The timeout also limits
 /// how late a download can be resumed.
@@ -98,6 +101,12 @@ fn endpoint(custom: Option<String>, service: &str, region: &str) -> Result<Url, 
 
 /// Returns a builder whose clients share their connections and their cached credentials.
 pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<AmazonS3Builder, Error> {
+    if first(variables, &[KEY_ID, SECRET, WEB_IDENTITY, RELATIVE_URI, FULL_URI]).is_none()
+        && first(variables, &["AWS_EC2_METADATA_DISABLED"])
+            .is_none_or(|value| !value.eq_ignore_ascii_case("false"))
+    {
+        return Err(missing(&format!("{KEY_ID} and {SECRET} are")));
+    }
     let tls = certificates::config(first(variables, &["AWS_CA_BUNDLE"]))?;
     let builder = AmazonS3Builder::new()
         .with_bucket_name(&bucket.name)
@@ -114,7 +123,7 @@ pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<Amazo
     Ok(builder.with_credentials(Arc::clone(source.credentials())))
 }
 
-/// Selects the source of credentials, in the order of the AWS SDKs.
+/// Selects the source of credentials, in the order of the AWS SDKs. The last one is the instance metadata service.
 fn with_credentials(
     builder: AmazonS3Builder,
     region: &str,
@@ -122,10 +131,7 @@ fn with_credentials(
     variables: Variables<'_>,
 ) -> Result<AmazonS3Builder, Error> {
     let get = |name: &str| first(variables, &[name]);
-    let missing = |what: String| {
-        Error::new(ErrorKind::Credentials, format!("there are no S3 credentials: {what} not set"))
-    };
-    let require = |name: &str| get(name).ok_or_else(|| missing(format!("{name} is")));
+    let require = |name: &str| get(name).ok_or_else(|| missing(&format!("{name} is")));
     let optional = |builder: AmazonS3Builder, key, name| {
         get(name).into_iter().fold(builder, |builder, value| builder.with_config(key, value))
     };
@@ -133,7 +139,7 @@ fn with_credentials(
         let builder = builder.with_access_key_id(require(KEY_ID)?).with_secret_access_key(require(SECRET)?);
         return Ok(optional(builder, Key::Token, "AWS_SESSION_TOKEN"));
     }
-    if let Some(file) = get("AWS_WEB_IDENTITY_TOKEN_FILE") {
+    if let Some(file) = get(WEB_IDENTITY) {
         let sts = endpoint(first(variables, &["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]), "sts", region)?;
         let builder = builder
             .with_config(Key::WebIdentityTokenFile, file)
@@ -152,16 +158,18 @@ fn with_credentials(
     if let Some(url) = get("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(url.trim_end_matches('/'));
     }
-    if let Some(uri) = get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+    if let Some(uri) = get(RELATIVE_URI) {
         Ok(builder.with_config(Key::ContainerCredentialsRelativeUri, uri))
-    } else if let Some(uri) = get("AWS_CONTAINER_CREDENTIALS_FULL_URI") {
+    } else if let Some(uri) = get(FULL_URI) {
         // The transport adds the optional token. Without any file, the library would use the instance metadata service instead.
         Ok(builder
             .with_config(Key::ContainerCredentialsFullUri, uri)
             .with_config(Key::ContainerAuthorizationTokenFile, "/dev/null"))
-    } else if get("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("false")) {
-        Ok(builder)
     } else {
-        Err(missing(format!("{KEY_ID} and {SECRET} are")))
+        Ok(builder)
     }
+}
+
+fn missing(what: &str) -> Error {
+    Error::new(ErrorKind::Credentials, format!("there are no S3 credentials: {what} not set"))
 }
