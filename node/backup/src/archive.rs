@@ -4,7 +4,6 @@
 
 use balsa_wire::backup::is_restorable;
 use flate2::read::MultiGzDecoder;
-
 use std::io::{self, Read, Write};
 use std::path::Path;
 
@@ -23,7 +22,6 @@ impl Format {
     fn of(start: &[u8]) -> Option<Format> {
         match start {
             [0x1F, 0x8B, ..] => Some(Format::Gzip),
-
             [b'P', b'K', 3, 4, ..] => Some(Format::Zip),
             _ => (start.get(257..262) == Some(b"ustar")).then_some(Format::Tar),
         }
