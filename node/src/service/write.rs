@@ -10,8 +10,10 @@ use crate::metrics::GaugeGuard;
 use crate::shell::WriteProgress;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::RENEWAL_BATCHES_LEVEL;
+use balsa_store::access::ANONYMOUS;
 use balsa_store::command::{self, Command, CommandResult, Forbidden, Operation, Priority, Reply, RequestId};
 use futures_util::future::Either;
+use std::sync::Arc;
 
 /// The optional parts of a write.
 #[derive(Default)]
@@ -133,7 +135,7 @@ impl RequestContext {
             let reply = self.propose(command).await?;
             match reply.result.ok_or(Error::UnexpectedReply)? {
                 CommandResult::Forbidden(missing) => {
-                    if !Box::pin(self.reauthorize_grant(command)).await? {
+                    if !Box::pin(self.reauthorize(command)).await? {
                         return Err(self.forbidden(command, missing));
                     }
                 }
@@ -146,6 +148,24 @@ impl RequestContext {
                 result => return Ok((result, reply.replayed)),
             }
         }
+    }
+
+    /// Authorizes a denied command again, and returns whether to retry it. A node that has not applied the first role yet, as
+    /// after a restart, records no caller, so the store takes its commands for anonymous ones.
+    async fn reauthorize(&self, command: &mut Command) -> Result<bool, Error> {
+        let lacks_caller =
+            command.caller.is_none() && self.caller.is_authorized_at(0) && self.caller.name() != ANONYMOUS;
+        let Some(operation) = command.operation.as_ref().filter(|_| lacks_caller) else {
+            return self.reauthorize_grant(command).await;
+        };
+        let caught_up = RequestContext {
+            service: Arc::clone(&self.service),
+            caller: self.caught_up_caller().await?,
+            trace: Arc::clone(&self.trace),
+            timeout: self.timeout,
+        };
+        command.caller = caught_up.authorize_write(operation).await?;
+        Ok(command.caller.is_some())
     }
 
     /// Submits a command to the engine, and records how long its stages took.
@@ -185,7 +205,7 @@ impl RequestContext {
         let has_effects =
             matches!(command.operation, Some(Operation::RevokeLease(_) | Operation::ReleaseLock(_)));
         if self.caller.is_authorized_at(0) {
-            // The command names no caller, because this node did not know yet that the cluster has roles.
+            // This node did not know yet that the cluster has roles, and may have ignored the credentials.
             ReadError::Unavailable(Unavailable::NoLeader).into()
         } else if has_effects && self.caller.lacks(&missing) {
             self.caller.denied(missing).into()

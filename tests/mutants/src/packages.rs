@@ -82,7 +82,7 @@ pub(crate) const PACKAGES: &[Package] = &[
                 "node/src/service/compat.rs",
                 &["authorize_effects", "must_authorize_effects", "reauthorize_grant"],
             ),
-            ("node/src/service/write.rs", &["authorize_write", "execute", "forbidden"]),
+            ("node/src/service/write.rs", &["authorize_write", "execute", "forbidden", "reauthorize"]),
             (
                 "node/src/service/context.rs",
                 &[

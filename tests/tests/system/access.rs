@@ -33,10 +33,6 @@ async fn upgraded_cluster() -> Outcome<(Cluster, KeyFiles)> {
         cluster.restart(node)?;
     }
     cluster.wait_until_all_are_ready().await?;
-    // A ready node may not have applied the roles yet. A linearizable read waits for that.
-    for node in 0..3 {
-        cluster.request_ok(node, Request::get("/v1/kv")).await?;
-    }
     Ok((cluster, files))
 }
 
@@ -60,6 +56,28 @@ async fn request(
     let body = if method == "PUT" { "{\"value\":1}" } else { "" };
     let headers = [("authorization", caller), ("content-type", "application/json")];
     Ok(cluster.request(node, Request { method, path, headers: &headers, body }).await.unwrap())
+}
+
+#[tokio::test]
+async fn a_write_succeeds_on_a_node_that_has_not_applied_the_roles_yet() -> Outcome<()> {
+    let (mut cluster, _folder) = authenticated_cluster().await?;
+    cluster.kill_all()?;
+    cluster.restart(0)?;
+    eventually("the node to listen", WAIT_TIMEOUT, async || cluster.cluster_view(0).await).await?;
+    let address = cluster.address(0).to_owned();
+    let write = http::send(&address, Request::put("/v1/kv/a", r#"{"value":1}"#), WAIT_TIMEOUT);
+    let restore_quorum = async {
+        eventually("the write to wait for a leader", WAIT_TIMEOUT, async || {
+            Ok((cluster.metric(0, "balsa_proposals_pending").await? == 1).then_some(()))
+        })
+        .await?;
+        cluster.restart(1)?;
+        cluster.restart(2)
+    };
+    let (response, restored) = tokio::join!(write, restore_quorum);
+    restored?;
+    response.unwrap().ensure_success("write as the local administrator")?;
+    Ok(())
 }
 
 #[tokio::test]
