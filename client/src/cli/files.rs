@@ -89,11 +89,14 @@ fn save(output: &Output, found: BTreeMap<String, Item>, args: ExportArgs) -> Res
 fn warn_about_export(output: &Output, found: &[Item], args: &ExportArgs) {
     let mut lossy = found.iter().filter(|item| !formats::is_preserved(item, args.format));
     if let Some(first) = lossy.next() {
+        let key = output.escaped(&first.key);
+        let values = match lossy.count() {
+            0 => format!("`{key}`"),
+            others => format!("{} values, such as `{key}`", others + 1),
+        };
         output.note(&format!(
-    "warning: this format does not preserve the type or exact bytes of {} values, such as `{}`; --format items does",
-    1 + lossy.count(),
-    output.escaped(&first.key)
-));
+            "warning: this format does not preserve the type or exact bytes of {values}; --format items does"
+        ));
     }
     output.warn_about(
         keys(found, |item| item.lease.is_some()),

@@ -57,6 +57,10 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         let keys = describe_keys(&report.state.members, &keys);
         let is_open = output.status(&report, keys, &backups::describe(&backups));
         for (address, why) in &round.silent {
+            let why = match why {
+                Cause::NoAnswer { error, .. } => error.clone(),
+                other => other.to_string(),
+            };
             output.note(&format!("{address} does not answer: {why}"));
         }
         let conflict = one_cluster::conflict(&round.clusters);
