@@ -71,6 +71,12 @@ impl Download {
 
     /// Reads the rest of the backup, and returns its header and the size of its plaintext.
     pub fn verify(&mut self) -> Result<BackupAnswer, Error> {
+        if !self.is_checked {
+            return Err(Error::new(
+                ErrorKind::Damaged,
+                format!("{}: {}", self.location, BackupError::NotABackup),
+            ));
+        }
         io::copy(self, &mut io::sink()).map_err(|error| read_error(&self.location, &error))?;
         self.reader.summary().map_err(|error| self.format_error(&error))
     }

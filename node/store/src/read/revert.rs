@@ -41,7 +41,7 @@ pub struct RevertBatch {
     /// The transaction that reverts the keys, unless one of them changes first.
     pub txn: Txn,
     /// The size of the keys and their previous values.
-    pub bytes: usize,
+    bytes: usize,
     /// Whether the revision changed further keys.
     pub more: bool,
 }
