@@ -330,6 +330,11 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
+    /// Returns the process IDs of the running nodes.
+    pub fn pids(&self) -> Vec<u32> {
+        self.nodes.iter().filter_map(|node| node.process.pid()).collect()
+    }
+
     /// Returns a node's process.
     pub fn process(&mut self, node: usize) -> &mut Process {
         &mut self.nodes[node].process

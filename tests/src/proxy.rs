@@ -1,5 +1,5 @@
-//! A fault-injecting TCP proxy between nodes. It can cut or pause snapshot streams after a given number of bytes, and
-//! reject TLS connections as a node without a cluster key would.
+//! A fault-injecting TCP proxy in front of a node. It can cut or pause snapshot streams after a given number of bytes, drop
+//! requests, and reject TLS connections as a node without a cluster key would.
 
 use crate::failure::{Context, Outcome};
 use std::collections::VecDeque;
@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 const FIRST_BYTE_OF_TLS: u8 = 0x16;
 /// The first bytes of the HTTP request that opens a snapshot stream, by which the proxy recognizes such a stream.
 const BULK: &[u8] = b"POST /peer/v1/bulk";
+const LEADER_HEADER: &[u8] = b"\r\nbalsa-leader:";
 
 /// Forwards connections to a node. Dropping it stops accepting new ones.
 #[derive(Debug)]
@@ -37,6 +38,8 @@ struct Shared {
     cuts: Mutex<VecDeque<u64>>,
     /// The value of `bulk_bytes` at which the proxy pauses bulk (snapshot) streams.
     pause_at: watch::Sender<Option<u64>>,
+    /// The text of the requests to drop.
+    dropped: watch::Sender<Option<&'static str>>,
 }
 
 impl Proxy {
@@ -53,6 +56,7 @@ impl Proxy {
             bulk_bytes: AtomicU64::new(0),
             cuts: Mutex::new(cuts.iter().copied().collect()),
             pause_at: watch::Sender::new(None),
+            dropped: watch::Sender::new(None),
         });
         let forwarding = Arc::clone(&shared);
         let task = tokio::spawn(async move {
@@ -66,6 +70,11 @@ impl Proxy {
     /// Sets whether the proxy rejects TLS connections in the way that a plain HTTP server would.
     pub fn break_tls(&self, breaks: bool) {
         self.shared.breaks_tls.store(breaks, Ordering::Relaxed);
+    }
+
+    /// Silently drops the requests that contain `text`. `None` forwards all requests again.
+    pub fn drop_requests_with(&self, text: Option<&'static str>) {
+        self.shared.dropped.send_replace(text);
     }
 
     /// Returns the numbers of TLS and plaintext connections so far.
@@ -137,6 +146,13 @@ async fn forward(shared: Arc<Shared>, mut near: TcpStream) {
         let mut buffer = vec![0; 64 << 10];
         let mut is_bulk = None;
         while let Ok(length @ 1..) = near_in.read(&mut buffer).await {
+            if shared
+                .dropped
+                .borrow()
+                .is_some_and(|text| String::from_utf8_lossy(&buffer[..length]).contains(text))
+            {
+                continue;
+            }
             let bulk = *is_bulk.get_or_insert_with(|| buffer.starts_with(BULK));
             if bulk {
                 shared.wait_while_bulk_is_paused().await;
@@ -150,10 +166,23 @@ async fn forward(shared: Arc<Shared>, mut near: TcpStream) {
         }
     };
     let back = async {
-        let _ = tokio::io::copy(&mut far_in, &mut near_out).await;
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(length @ 1..) = far_in.read(&mut buffer).await {
+            hide_leader(&mut buffer[..length]);
+            if near_out.write_all(&buffer[..length]).await.is_err() {
+                return;
+            }
+        }
     };
     tokio::select! {
         () = there => {}
         () = back => {}
+    }
+}
+
+/// Renames the header with the leader's address, which would let a client bypass the proxy.
+fn hide_leader(response: &mut [u8]) {
+    if let Some(start) = response.windows(LEADER_HEADER.len()).position(|bytes| bytes == LEADER_HEADER) {
+        response[start..][..LEADER_HEADER.len()].copy_from_slice(b"\r\nbalsa-hidden:");
     }
 }

@@ -35,8 +35,8 @@ pub fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
     disk::require_real()?;
     let runtime = runtime()?;
     let start = |binary| runtime.block_on(Cluster::start_build(binary, Disks::Normal, NODES, &[]));
-    let (mut now, mut before) = (start(binary::node()?)?, start(before)?);
-    let (now, before) = (target(&mut now), target(&mut before));
+    let (now, before) = (start(binary::node()?)?, start(before)?);
+    let (now, before) = (target(&now), target(&before));
     let (mut ratios, mut costs) = (LOADS.map(|_| Vec::new()), LOADS.map(|_| Vec::new()));
     for pair in 0..pairs {
         for (((name, load), ratios), costs) in LOADS.iter().zip(&mut ratios).zip(&mut costs) {

@@ -59,7 +59,7 @@ fn measure(options: &Options) -> Outcome<(Report, Duration)> {
         "no etcd to compare with: put it on the PATH, or set BALSA_ETCD to its binary".to_owned()
     })?;
     let runtime = runtime()?;
-    let mut cluster = runtime.block_on(Cluster::start(NODES, &[]))?;
+    let cluster = runtime.block_on(Cluster::start(NODES, &[]))?;
     let etcd = match &etcd_binary {
         Some(binary) => {
             println!("beside {} ({})", etcd::version(binary)?, binary.display());
@@ -71,7 +71,7 @@ fn measure(options: &Options) -> Outcome<(Report, Duration)> {
         }
     };
     let baseline = Baseline::start(&binary::cli()?).context("start the baseline")?;
-    let mut targets = vec![Target::from(&baseline), target(&mut cluster)];
+    let mut targets = vec![Target::from(&baseline), target(&cluster)];
     targets.extend(etcd.iter().map(|etcd| Target {
         kind: Kind::Etcd,
         endpoints: etcd.addresses(),
@@ -105,11 +105,8 @@ pub fn runtime() -> Outcome<Runtime> {
 }
 
 /// Returns a cluster's client addresses and process IDs as a target for the load generator.
-pub(super) fn target(cluster: &mut Cluster) -> Target {
-    let nodes = 0..cluster.size();
-    let endpoints = nodes.clone().map(|node| cluster.address(node).to_owned()).collect();
-    let pids = nodes.filter_map(|node| cluster.process(node).pid()).collect();
-    Target { kind: Kind::Balsa, endpoints, pids }
+pub(super) fn target(cluster: &Cluster) -> Target {
+    Target { kind: Kind::Balsa, endpoints: cluster.addresses(), pids: cluster.pids() }
 }
 
 /// A benchmark figure and the limit that it must meet.

@@ -6,15 +6,14 @@
 
 use super::disk;
 use super::load::{self, Keys, Operation, Stats};
+use super::servers::{Servers, with_peak};
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
 use crate::http::{Request, Response, send};
-use crate::process::Process;
 use crate::random::Random;
 use balsa_wire::cluster::ClusterAnswer;
 use clap::ValueEnum;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -97,19 +96,16 @@ async fn measure(cluster: &mut Cluster, shape: Shape, scale: &Scale) -> Outcome<
     let name = format!("{} keys of {} B", thousands(keys), thousands(value_bytes as u64));
     println!("{name}");
     let address = cluster.address(0).to_owned();
-    let process = &*cluster.process(0);
-    let scenario =
-        Scenario { address, data: process.spec().data.clone(), keys, value_bytes, connections, scale };
-    let mut peaks = Peaks::default();
-    let outcome = tokio::select! {
-        outcome = scenario.run() => outcome,
-        Err(failure) = peaks.track(process) => Err(failure),
-    };
-    let (directory, anonymous) = (mib(peaks.directory_bytes), mib(peaks.anonymous_bytes));
+    let servers = Servers::of_balsa(cluster);
+    let scenario = Scenario { address, data: servers.data[0].clone(), keys, value_bytes, connections, scale };
+    let work = with_peak(|| servers.disk_bytes(), async { Ok(scenario.run().await) });
+    let ((outcome, disk_bytes), anonymous_bytes) = with_peak(|| servers.anonymous_bytes(), work).await?;
+    let (disk_bytes, anonymous_bytes) = disk_bytes.zip(anonymous_bytes).expect("the node was sampled");
+    let (directory, anonymous) = (mib(disk_bytes), mib(anonymous_bytes));
     let peak_figures = format!("peak directory {directory}, peak anonymous memory {anonymous}");
     println!("  {peak_figures}");
     let figures = outcome?;
-    ensure(peaks.anonymous_bytes < scale.anonymous_bytes_max, || {
+    ensure(anonymous_bytes < scale.anonymous_bytes_max, || {
         format!("{name}: anonymous memory reached {anonymous}, over {}", mib(scale.anonymous_bytes_max))
     })?;
     Ok(format!("{name}: {figures}, {peak_figures}"))
@@ -256,22 +252,4 @@ impl Scenario<'_> {
 
 fn describe(writes: &Stats) -> String {
     format!("{:.0} put/s, longest {} ms", writes.per_second(), writes.succeeded.max().as_millis())
-}
-
-/// The node's peak resource usage sampled so far.
-#[derive(Default)]
-struct Peaks {
-    directory_bytes: u64,
-    anonymous_bytes: u64,
-}
-
-impl Peaks {
-    /// Samples the node's resource usage until the future is dropped, or a measurement fails.
-    async fn track(&mut self, process: &Process) -> Outcome<Infallible> {
-        loop {
-            self.directory_bytes = self.directory_bytes.max(disk::taken_bytes(&process.spec().data)?);
-            self.anonymous_bytes = self.anonymous_bytes.max(process.anonymous_bytes()?);
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-        }
-    }
 }

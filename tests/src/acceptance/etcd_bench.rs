@@ -4,6 +4,7 @@
 
 use super::disk;
 use super::etcd::{self, Etcd};
+use super::servers::Servers;
 use super::verdict::{Verdict, miss};
 use crate::cluster::{Cluster, OWN_ADDRESS};
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -53,12 +54,6 @@ struct Figures {
     cost_us: f64,
 }
 
-/// The client endpoints and process IDs of a cluster to benchmark.
-struct Target {
-    endpoints: String,
-    pids: Vec<u32>,
-}
-
 /// Runs the `etcd-bench` test. `scale` is the length of each benchmark run as a percentage of the full length.
 pub async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
     disk::require_real()?;
@@ -73,11 +68,7 @@ pub async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
     println!("beside {}", etcd::version(&binary)?);
     let etcd = Etcd::start(&binary, 3).await?;
     let mut cluster = Cluster::start(3, &["--etcd-listen", OWN_ADDRESS]).await?;
-    let own: Vec<String> =
-        (0..3).map(|node| cluster.argument(node, "--etcd-listen")).collect::<Outcome<_>>()?;
-    let pids = (0..3).filter_map(|node| cluster.process(node).pid()).collect();
-    let ours = Target { endpoints: own.join(","), pids };
-    let theirs = Target { endpoints: etcd.addresses().join(","), pids: etcd.pids() };
+    let (ours, theirs) = (Servers::of_balsa(&mut cluster), Servers::of_etcd(&etcd));
 
     let (mut lines, mut misses) = (Vec::new(), Vec::new());
     for row in &ROWS {
@@ -111,10 +102,18 @@ pub async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
 }
 
 /// Runs the load generator with 64 clients.
-async fn measure(generator: &Path, target: &Target, row: &Row, total: u64) -> Outcome<Figures> {
+async fn measure(generator: &Path, target: &Servers, row: &Row, total: u64) -> Outcome<Figures> {
     let counted = if row.name == "watch-latency" { "--put-total" } else { "--total" };
     let mut command = Command::new(generator);
-    command.args(["--precise", "--endpoints", &target.endpoints, "--conns", "8", "--clients", "64"]);
+    command.args([
+        "--precise",
+        "--endpoints",
+        &target.endpoints.join(","),
+        "--conns",
+        "8",
+        "--clients",
+        "64",
+    ]);
     command.args(row.arguments).args([counted, &total.to_string()]);
     let used = || used_by_all(&target.pids).context("read the servers' processor time");
     let before = used()?;

@@ -53,6 +53,7 @@ pub mod membership;
 pub mod nemesis;
 pub mod overload;
 pub mod security;
+mod servers;
 pub mod slow_follower;
 pub mod soak;
 pub mod ttl_churn;

@@ -35,8 +35,8 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const SMALL_SEGMENT_BYTES: u64 = 9 << 20;
 /// `SMALL_SEGMENT_BYTES` as a command line argument.
 const SMALL_SEGMENT: &str = "9437184";
-/// Reduced retention limits for a one-minute run.
-const SMALL: [&str; 8] = [
+/// Retention limits with which every bounded buffer and cache fills within a minute.
+pub(super) const SMALL: [&str; 8] = [
     "--history-revisions",
     "2000",
     "--overlay-bytes",

@@ -8,6 +8,7 @@
 use super::disk;
 use super::leases::gone;
 use super::load::{self, Keys, Operation};
+use super::soak;
 use super::verdict::{Verdict, mib, miss, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome, ensure};
@@ -18,17 +19,6 @@ const NODES: usize = 3;
 const ROUNDS: usize = 3;
 /// The number of connections that write keys.
 const CONNECTIONS: usize = 96;
-/// Small limits, so that every bounded buffer and cache is full before the first measurement.
-const SETTINGS: [&str; 8] = [
-    "--history-revisions",
-    "2000",
-    "--overlay-bytes",
-    "4194304",
-    "--log-segment-bytes",
-    "9437184",
-    "--log-margin-bytes",
-    "9437184",
-];
 /// The count and size of filler writes, which together exceed the amount of log that a node retains.
 const FILL: (usize, usize) = (12, 1 << 20);
 /// The TTL of each key.
@@ -44,7 +34,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs the `ttl-churn` test with `keys` expiring keys per round, and returns its measurements.
 pub async fn run(keys: u64) -> Outcome<Verdict> {
     disk::require_real()?;
-    let mut cluster = Cluster::start(NODES, &SETTINGS).await?;
+    let mut cluster = Cluster::start(NODES, &soak::SMALL).await?;
     let outcome = run_on(&mut cluster, keys).await;
     cluster.explain(outcome)
 }

@@ -14,18 +14,17 @@ mod fill;
 mod measure;
 mod messages;
 mod report;
-mod servers;
 mod watch;
 mod workload;
 
 use super::disk;
 use super::etcd::{self, Etcd};
+use super::servers::Servers;
 use super::verdict::{Verdict, thousands};
 use crate::cluster::{Cluster, OWN_ADDRESS};
 use crate::failure::{Failure, Outcome};
 use clap::{Args, ValueEnum, value_parser};
 use report::Figures;
-use servers::Servers;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use workload::Workload;
@@ -123,14 +122,7 @@ fn find_etcd() -> Outcome<PathBuf> {
 async fn measure_balsa(workload: Workload) -> Outcome<Figures> {
     println!("Balsa");
     let mut cluster = Cluster::start(MEMBERS, &["--etcd-listen", OWN_ADDRESS]).await?;
-    let servers = Servers {
-        name: "Balsa",
-        endpoints: (0..MEMBERS)
-            .map(|node| cluster.argument(node, "--etcd-listen"))
-            .collect::<Outcome<_>>()?,
-        pids: (0..MEMBERS).filter_map(|node| cluster.process(node).pid()).collect(),
-        data: (0..MEMBERS).map(|node| cluster.process(node).spec().data.clone()).collect(),
-    };
+    let servers = Servers::of_balsa(&mut cluster);
     let outcome = measure::run(&servers, workload).await;
     cluster.explain(outcome)
 }
@@ -138,11 +130,6 @@ async fn measure_balsa(workload: Workload) -> Outcome<Figures> {
 async fn measure_etcd(binary: &Path, workload: Workload) -> Outcome<Figures> {
     println!("{}", etcd::version(binary)?);
     let etcd = Etcd::start_with(binary, MEMBERS, &ETCD_ARGUMENTS).await?;
-    let servers = Servers {
-        name: "etcd",
-        endpoints: etcd.addresses(),
-        pids: etcd.pids(),
-        data: etcd.data_directories(),
-    };
+    let servers = Servers::of_etcd(&etcd);
     measure::run(&servers, workload).await.map_err(|why| Failure(format!("{why}\n{}", etcd.log_tail())))
 }

@@ -1,6 +1,6 @@
 //! The results of a run, the table that compares them, and the verdict.
 
-use super::servers::PeakMemory;
+use crate::acceptance::servers::PeakMemory;
 use crate::acceptance::verdict::{Verdict, miss};
 use crate::failure::{Outcome, ensure};
 use std::time::Duration;

@@ -6,13 +6,12 @@ use balsa_client::Client;
 use balsa_tests::binary;
 use balsa_tests::cluster::{WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
+use balsa_tests::proxy::Proxy;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(6);
@@ -32,58 +31,6 @@ enum Loss {
     /// The lock expires, because the holder's keep-alives get no response.
     Expiry,
     Partition,
-}
-
-/// A proxy between a lock holder and its node.
-struct Link {
-    address: String,
-    /// The proxy silently drops requests that contain this text.
-    blocked: watch::Sender<Option<&'static str>>,
-}
-
-impl Link {
-    async fn to(node: String) -> Outcome<Link> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("open a proxy")?;
-        let address = listener.local_addr().context("open a proxy")?.to_string();
-        let (blocked, rule) = watch::channel(None);
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward(client, node.clone(), rule.clone()));
-            }
-        });
-        Ok(Link { address, blocked })
-    }
-}
-
-async fn forward(
-    mut client: TcpStream,
-    node: String,
-    blocked: watch::Receiver<Option<&'static str>>,
-) -> std::io::Result<()> {
-    let mut node = TcpStream::connect(node).await?;
-    let (mut request, mut response) = ([0; 4096], [0; 4096]);
-    loop {
-        tokio::select! {
-            read = client.read(&mut request) => {
-                let text = String::from_utf8_lossy(&request[..read?]);
-                let is_blocked = blocked.borrow().is_some_and(|blocked| text.contains(blocked));
-                if text.is_empty() {
-                    return Ok(());
-                } else if !is_blocked {
-                    node.write_all(text.as_bytes()).await?;
-                }
-            }
-            read = node.read(&mut response) => {
-                // Hide the `balsa-leader` header, because the client would bypass the proxy if it learned the leader's
-                // address.
-                let text = String::from_utf8_lossy(&response[..read?]).replace("balsa-leader:", "hidden:");
-                if text.is_empty() {
-                    return Ok(());
-                }
-                client.write_all(text.as_bytes()).await?;
-            }
-        }
-    }
 }
 
 /// Starts `balsa lock` or `balsa elect` with a shell script as its command.
@@ -118,14 +65,14 @@ async fn wait_for_queue(client: &Client, name: &str, waiting: u64) -> Outcome<()
 }
 
 async fn lose(client: Client, node: String, subcommand: &str, loss: Loss) -> Outcome<()> {
-    let (name, link) = (format!("{subcommand}/{loss:?}"), Link::to(node).await?);
+    let (name, proxy) = (format!("{subcommand}/{loss:?}"), Proxy::start(node, &[]).await?);
     let trap = if loss == Loss::UnlockOfStubbornCommand { "trap '' TERM; " } else { "" };
-    let mut balsa = start(&link.address, subcommand, &name, &format!("{trap}{WORKS}"))?;
+    let mut balsa = start(&proxy.address, subcommand, &name, &format!("{trap}{WORKS}"))?;
     let command = command_of(&mut balsa).await?;
     let is_running = || test_kill_process(command).is_ok();
     let holder = client.lock_state(&name).await.context("read the lock")?.holder.expect("a holder");
 
-    link.blocked.send_replace(match loss {
+    proxy.drop_requests_with(match loss {
         Loss::UnlockUnseen => Some("GET /v1/locks/"),
         Loss::Expiry => Some("/keepalive"),
         Loss::Partition => Some(""),
@@ -148,7 +95,7 @@ async fn lose(client: Client, node: String, subcommand: &str, loss: Loss) -> Out
         assert!(lost.elapsed() < TTL, "{name}: the command still runs after a time to live");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    link.blocked.send_replace(None);
+    proxy.drop_requests_with(None);
     assert_eq!(exit_code(balsa).await?, Some(1), "{name}");
     Ok(())
 }

@@ -1,18 +1,20 @@
 //! The cluster under test, and probes for its members' CPU time, memory and disk use.
 
-use crate::acceptance::disk;
+use super::disk;
+use super::etcd::Etcd;
+use crate::cluster::Cluster;
 use crate::failure::{Context, Outcome};
 use crate::process::status_bytes;
 use balsa_client::bench::cpu::used_by_all;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running cluster. Without `pids` or `data`, the probes that need them return `None`.
 pub(super) struct Servers {
     pub(super) name: &'static str,
+    /// The addresses of the members that serve etcd's API.
     pub(super) endpoints: Vec<String>,
     pub(super) pids: Vec<u32>,
     pub(super) data: Vec<PathBuf>,
@@ -27,6 +29,28 @@ pub(super) struct PeakMemory {
 }
 
 impl Servers {
+    pub(super) fn of_balsa(cluster: &mut Cluster) -> Servers {
+        let nodes = 0..cluster.size();
+        Servers {
+            name: "Balsa",
+            endpoints: nodes
+                .clone()
+                .filter_map(|node| cluster.argument(node, "--etcd-listen").ok())
+                .collect(),
+            pids: cluster.pids(),
+            data: nodes.map(|node| cluster.process(node).spec().data.clone()).collect(),
+        }
+    }
+
+    pub(super) fn of_etcd(etcd: &Etcd) -> Servers {
+        Servers {
+            name: "etcd",
+            endpoints: etcd.addresses(),
+            pids: etcd.pids(),
+            data: etcd.data_directories(),
+        }
+    }
+
     /// Returns the CPU time that all members together have used.
     pub(super) fn cpu_time(&self) -> Outcome<Option<Duration>> {
         (!self.pids.is_empty())
@@ -52,25 +76,29 @@ impl Servers {
         &self,
         work: impl Future<Output = Outcome<T>>,
     ) -> Outcome<(T, PeakMemory)> {
-        let mut peak = PeakMemory::default();
-        let result = tokio::select! {
-            result = work => result?,
-            Err(failure) = self.sample_memory(&mut peak) => return Err(failure),
-        };
-        Ok((result, peak))
-    }
-
-    async fn sample_memory(&self, peak: &mut PeakMemory) -> Outcome<Infallible> {
-        loop {
-            peak.anonymous_bytes = peak.anonymous_bytes.max(self.anonymous_bytes()?);
-            peak.resident_bytes = peak.resident_bytes.max(self.largest_status_bytes("VmRSS:")?);
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-        }
+        let work = with_peak(|| self.anonymous_bytes(), work);
+        let ((result, anonymous_bytes), resident_bytes) =
+            with_peak(|| self.largest_status_bytes("VmRSS:"), work).await?;
+        Ok((result, PeakMemory { anonymous_bytes, resident_bytes }))
     }
 
     fn largest_status_bytes(&self, name: &str) -> Outcome<Option<u64>> {
         self.pids
             .iter()
             .try_fold(None, |largest: Option<u64>, &pid| Ok(largest.max(Some(status_bytes(pid, name)?))))
+    }
+}
+
+/// Runs `work`, and also returns the highest value that `probe` reported in the meantime.
+pub(super) async fn with_peak<T>(
+    probe: impl Fn() -> Outcome<Option<u64>>,
+    work: impl Future<Output = Outcome<T>>,
+) -> Outcome<(T, Option<u64>)> {
+    let (mut work, mut peak) = (Box::pin(work), None);
+    loop {
+        peak = peak.max(probe()?);
+        if let Ok(result) = tokio::time::timeout(SAMPLE_INTERVAL, &mut work).await {
+            return Ok((result?, peak));
+        }
     }
 }
