@@ -1,5 +1,5 @@
 //! Balsa's own file format for recorded histories: one JSON object per line for each operation.
-//! `docs/internals/linearizability-checker.md` describes it.
+//! `balsa check --help` describes it.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text, Txn, is_ordered};
 use serde::{Deserialize, Deserializer, Serialize};

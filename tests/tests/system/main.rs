@@ -13,6 +13,7 @@ mod disk_faults;
 mod etcd;
 mod etcd_import;
 mod failover;
+mod hazards;
 mod kubernetes;
 mod membership;
 mod nemesis;

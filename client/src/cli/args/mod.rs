@@ -1,6 +1,7 @@
 //! The clap definition of `balsa`. The doc comments on commands and arguments are the text of `--help`.
 
 mod access;
+mod check;
 mod cluster;
 mod duration;
 mod kv;
@@ -435,10 +436,7 @@ A removed node stops serving requests. If it is restarted, it sets its old data 
         slot: Option<u32>,
     },
     /// Check offline whether a recorded history of operations is linearizable
-    #[command(after_help = "\
-The file has one JSON object per line, one line per operation; docs/internals/linearizability-checker.md describes the format.
-
-Exit codes: 0 linearizable, 1 violation, 2 the file cannot be read or the check is inconclusive.")]
+    #[command(after_help = check::HELP)]
     Check {
         /// History file to check; `-` for standard input
         file: PathBuf,

@@ -68,7 +68,10 @@ async fn run_page(page: &str) -> Outcome<(usize, usize, usize)> {
     // A documentation page may refer to the cluster's data directory by name.
     let data = text.split_once("dev --data ").and_then(|(_, rest)| rest.split(['`', ' ', '\n']).next());
     let link = data.map_or_else(String::new, |data| format!("ln -s balsa-data {data}\n"));
-    let ran = shell_on_cluster::run(&format!("{PRELUDE}{link}"), &scripts, PAGE_TIME).await?;
+    let client = root.join("client").display().to_string().replace('\'', r"'\''");
+    let ran =
+        shell_on_cluster::run(&format!("{PRELUDE}{link}ln -s '{client}' client\n"), &scripts, PAGE_TIME)
+            .await?;
     let mut compared = 0;
     for (step, Ran { status, out, err }) in steps.iter().zip(&ran.ran) {
         let explain = |what: &str| {

@@ -1,7 +1,7 @@
 //! Parses a documentation page into steps, each a command with its expected output.
 //!
-//! Every code fence must be tagged, so that no command goes untested by accident. `sh run` blocks are executed, as are
-//! programs in the languages of `INTERPRETERS`. `sh shown` blocks are skipped, for example because they need another
+//! Every code fence must be tagged, so that no command goes untested by accident. `sh run` blocks are executed.
+//! `sh shown` blocks are skipped, for example because they need another
 //! tool or machine. An `output` fence directly after a block gives its expected output, in which `…` matches any text
 //! within a line. In tables, each cell of the columns `Balsa`, `balsa` and `curl` is executed.
 
@@ -20,13 +20,6 @@ pub struct Step {
 
 /// Titles of the table columns whose cells contain commands to run.
 const RUN_COLUMNS: [&str; 3] = ["Balsa", "balsa", "curl"];
-
-/// Maps a code fence's tag to the command that runs the block from standard input.
-const INTERPRETERS: [(&str, &str); 3] = [
-    ("python run", "python3 -"),
-    ("js run", "node --input-type=module -"),
-    ("go run", "{ cat >main.go && go run main.go; }"),
-];
 
 /// Parses a documentation page. Returns the scripts to run and the number of skipped `sh shown` blocks.
 pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
@@ -52,12 +45,8 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
                 block.push('\n');
             }
             let was_run = std::mem::take(&mut may_have_output);
-            let interpreter = INTERPRETERS.iter().find(|(marked, _)| *marked == info.trim());
-            if let Some((_, run)) = interpreter {
-                block = format!("{run} <<'END'\n{block}END\n");
-            }
             match info.trim() {
-                info if info == "sh run" || interpreter.is_some() => {
+                "sh run" => {
                     steps.push(Step { line: at + 1, script: block, output: None });
                     may_have_output = true;
                 }
@@ -73,7 +62,7 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
                 "text" | "json" | "yaml" => {}
                 other => {
                     return Err(Failure(format!(
-                        "line {}: unknown block type `{other}`: use `sh run`, `sh shown`, `output`, `text`, `json`, `yaml`, or `LANGUAGE run`",
+                        "line {}: unknown block type `{other}`: use `sh run`, `sh shown`, `output`, `text`, `json` or `yaml`",
                         at + 1
                     )));
                 }
@@ -145,8 +134,8 @@ echo a
 ```output
 a
 ```
-```python run
-print(1)
+```sh run
+echo b
 ```
 ```sh shown
 etcdctl get a
@@ -160,7 +149,7 @@ text `balsa x`
         assert_eq!(shown, 1);
         let expected = [
             (2, "echo a\n", Some("a\n")),
-            (9, "python3 - <<'END'\nprint(1)\nEND\n", None),
+            (9, "echo b\n", None),
             (17, "balsa get a\n", None),
             (17, "balsa get b\n", None),
         ];

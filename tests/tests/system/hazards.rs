@@ -1,0 +1,18 @@
+//! Keeps `tests/hazards.txt` current when tests are renamed or moved.
+
+use std::fs;
+use std::path::Path;
+
+#[test]
+fn every_cited_test_exists() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let hazards = fs::read_to_string(root.join("tests/hazards.txt")).unwrap();
+    let exists = |citation: &&str| match citation.split_once("::") {
+        Some((file, test)) => {
+            fs::read_to_string(root.join(file)).is_ok_and(|code| code.contains(&format!("fn {test}(")))
+        }
+        None => root.join(citation).is_file(),
+    };
+    let (found, missing): (Vec<_>, Vec<_>) = hazards.split('`').skip(1).step_by(2).partition(exists);
+    assert!(!found.is_empty() && missing.is_empty(), "missing: {missing:#?}");
+}
