@@ -1,4 +1,4 @@
-// Shows compare-and-swap, a safe retry and a resumable watch on the cluster of `balsa-node dev`.
+// Shows compare-and-swap, a safe retry and a resumable watch on the node whose URL is the optional argument.
 package main
 
 import (
@@ -25,7 +25,7 @@ type entry struct {
 	Cursor   string
 }
 
-const base = "http://localhost:3000/v1"
+var base = "http://localhost:3000/v1"
 
 var client = http.Client{Timeout: 10 * time.Second}
 
@@ -121,6 +121,9 @@ func must(err error) {
 }
 
 func main() {
+	if len(os.Args) > 1 {
+		base = os.Args[1] + "/v1"
+	}
 	_, _, err := call("PUT", "/kv/go/color", "blue")
 	must(err)
 	found, response, err := call("GET", "/kv/go/color", "")

@@ -1,9 +1,10 @@
-// Shows compare-and-swap, a safe retry and a resumable watch on the cluster of `balsa-node dev`.
+// Shows compare-and-swap, a safe retry and a resumable watch on the node whose URL is the optional argument.
 
+const node = process.argv[2] ?? "http://localhost:3000";
 const json = { "Content-Type": "application/json" };
 const call = async (method, path, value, headers = {}, signal) => {
   const body = value === undefined ? undefined : JSON.stringify({ value });
-  const response = await fetch(`http://localhost:3000/v1${path}`, { method, body, signal, headers: { ...json, ...headers } });
+  const response = await fetch(`${node}/v1${path}`, { method, body, signal, headers: { ...json, ...headers } });
   if (!response.ok) throw Object.assign(new Error(await response.text()), { status: response.status });
   return response;
 };

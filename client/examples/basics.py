@@ -1,7 +1,8 @@
-"""Shows compare-and-swap, a safe retry and a resumable watch on the cluster of `balsa-node dev`."""
+"""Shows compare-and-swap, a safe retry and a resumable watch on the node whose URL is the optional argument."""
 
 import http.client
 import json
+import sys
 import time
 import urllib.parse
 import urllib.request
@@ -9,11 +10,13 @@ import uuid
 from collections.abc import Iterator
 from typing import Any
 
+NODE = sys.argv[1] if len(sys.argv) > 1 else "http://localhost:3000"
+
 
 def call(method: str, path: str, value: object = None, **headers: str) -> http.client.HTTPResponse:
     body = None if value is None else json.dumps({"value": value}).encode()
     headers = {name.replace("_", "-"): text for name, text in headers.items()}
-    request = urllib.request.Request("http://localhost:3000/v1" + path, body, headers, method=method)
+    request = urllib.request.Request(f"{NODE}/v1{path}", body, headers, method=method)
     response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=15)
     return response
 
