@@ -1,12 +1,14 @@
 //! The `soak` test: overwrites the same keys for a long time. Log size, store size and memory must plateau, because
 //! they are bounded by settings and must not depend on uptime.
 //!
-//! Every second, the test samples disk usage and resident memory. A series has plateaued if the mean of its last third
+//! The test first fills the history and the caches, which takes a number of writes rather than a fixed time.
+//!
+//! Every second after that, it samples disk usage and resident memory. A series has plateaued if the mean of its last third
 //! is at most slightly higher than the mean of its middle third. The margin is needed because files and memory grow and
 //! shrink with every flush and compaction.
 
 use super::disk;
-use super::load::{Load, Workload};
+use super::load::{Load, VALUE_BYTES, Workload};
 use super::verdict::{mib, thousands};
 use crate::cluster::Cluster;
 use crate::failure::{Outcome, ensure};
@@ -16,7 +18,7 @@ use tokio::time::MissedTickBehavior;
 /// Options of the `soak` test.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How long to overwrite keys.
+    /// How long to overwrite keys after the warm-up.
     pub duration: Duration,
     /// The number of clients.
     pub clients: usize,
@@ -46,6 +48,10 @@ pub(super) const SMALL: [&str; 8] = [
     "--log-margin-bytes",
     SMALL_SEGMENT,
 ];
+/// The number of writes whose values fill the default `history_budget_bytes`.
+const WARM_UP_WRITES: u64 = (1 << 30) / VALUE_BYTES as u64;
+/// The number of writes that fill the buffers and caches under the [`SMALL`] limits.
+const SMALL_WARM_UP_WRITES: u64 = 100_000;
 /// The maximum growth of disk or memory usage from the middle third of the run to the last third, in percent.
 const GROWTH_MAX_PERCENT: u64 = 5;
 /// An absolute margin for the growth of disk or memory usage, which covers one store flush regardless of the total
@@ -73,6 +79,7 @@ async fn soak(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
     println!("{NODES} nodes, {} clients in a closed loop, for {:?}", options.clients, options.duration);
     let workload = Workload { timeout: WRITE_TIMEOUT, ..Workload::overwrite(options.clients, KEYS) };
     let mut load = Load::start(&cluster.addresses(), workload).await?;
+    warm_up(&mut load, if options.small { SMALL_WARM_UP_WRITES } else { WARM_UP_WRITES }).await?;
     let mut written = 0;
     let started = Instant::now();
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
@@ -101,6 +108,16 @@ async fn soak(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
         thousands(written),
         took.as_secs_f64()
     ))
+}
+
+/// Waits until the load has completed `writes` writes.
+async fn warm_up(load: &mut Load, writes: u64) -> Outcome<()> {
+    println!("  warming up with {} writes", thousands(writes));
+    let mut written = 0;
+    while written < writes {
+        written += load.measure(Duration::from_secs(1)).await?.succeeded.count();
+    }
+    Ok(())
 }
 
 fn show(at: Duration, written: u64, sample: &Sample) {

@@ -211,7 +211,7 @@ enum Test {
     Locks,
     /// Overwrites 10,000 keys, and checks that log, store and memory stop growing. Quick: the nodes keep less history.
     Soak {
-        /// The duration in seconds [default: 1200, quick: 45]
+        /// The duration after the warm-up, in seconds [default: 1200, quick: 45]
         #[arg(long)]
         duration: Option<u64>,
         /// The number of clients, each with one request in flight.
