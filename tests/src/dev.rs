@@ -4,7 +4,9 @@ use crate::binary;
 use crate::cluster::{WAIT_TIMEOUT, eventually};
 use crate::failure::{Failure, Outcome};
 use crate::http::{Request, send};
+use crate::members::is_healthy_voter;
 use crate::process::{Process, ProcessSpec};
+use balsa_wire::cluster::{ClusterAnswer, Member};
 use rustix::process::Signal;
 use std::path::Path;
 use std::time::Duration;
@@ -39,6 +41,24 @@ pub async fn start(dev: &mut Process, base_port: u16) -> Outcome<()> {
     dev.start()?;
     for node in 0..NODES {
         wait_until_ready(dev, base_port + node).await?;
+    }
+    Ok(())
+}
+
+/// Waits until every node reports all members as healthy voters.
+///
+/// Readiness does not imply this: followers repeat the leader's last periodic report, which may predate a member's start.
+pub async fn wait_until_healthy(base_port: u16) -> Outcome<()> {
+    let is_healthy = |member: &&Member| is_healthy_voter(member) && member.version.is_some();
+    for port in base_port..base_port + NODES {
+        eventually("the dev cluster to be healthy", WAIT_TIMEOUT, async || {
+            let response =
+                send(&format!("127.0.0.1:{port}"), Request::get("/v1/cluster"), Duration::from_secs(1)).await;
+            let Ok(response) = response else { return Ok(None) };
+            let cluster: ClusterAnswer = response.json()?;
+            Ok((cluster.members.iter().filter(is_healthy).count() == usize::from(NODES)).then_some(()))
+        })
+        .await?;
     }
     Ok(())
 }

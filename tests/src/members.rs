@@ -81,7 +81,7 @@ impl Cluster {
     }
 }
 
-fn is_healthy_voter(member: &Member) -> bool {
+pub(crate) fn is_healthy_voter(member: &Member) -> bool {
     member.membership == MembershipKind::Voter
         && member.health == Health::Healthy
         && member.lag.is_some_and(|lag| lag < 1_000)

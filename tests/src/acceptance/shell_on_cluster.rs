@@ -58,6 +58,7 @@ async fn on_cluster(
     limit: Duration,
 ) -> Outcome<Page> {
     dev::start(dev, ports.cluster).await?;
+    dev::wait_until_healthy(ports.cluster).await?;
     programs(folder)?;
     let mut all = ports.put_into(prelude);
     for (at, script) in scripts.iter().enumerate() {
@@ -182,7 +183,10 @@ impl Ports {
         let mut text = text.to_owned();
         for host in ["localhost", "127.0.0.1"] {
             for (shown, real) in self.pairs() {
-                text = text.replace(&format!("{host}:{real}"), &format!("{host}:{shown}"));
+                // Match all five digits, because the first four can equal a documented port.
+                for digit in 0..10 {
+                    text = text.replace(&format!("{host}:{real}{digit}"), &format!("{host}:{shown}{digit}"));
+                }
             }
         }
         text
@@ -192,5 +196,23 @@ impl Ports {
         let urls: Vec<String> =
             (0..NODES).map(|node| format!("http://127.0.0.1:{}", self.cluster + node)).collect();
         urls.join(",")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documented_ports_are_restored_whichever_ports_replace_them() {
+        let text =
+            "127.0.0.1:3000 localhost:3002 127.0.0.1:3301 127.0.0.1:4000 127.0.0.1:5300 localhost:2379";
+        for offset in (0..21_000).step_by(10) {
+            let [cluster, others @ ..] = [0, 2_000, 4_000].map(|gap| 10_000 + (offset + gap) % 21_000);
+            let ports = Ports { cluster, others };
+            let replaced = ports.put_into(text);
+            assert!(replaced.starts_with(&format!("127.0.0.1:{cluster} ")), "{replaced}");
+            assert_eq!(ports.take_from(&replaced), text, "{replaced}");
+        }
     }
 }
