@@ -45,17 +45,17 @@ pub async fn start(dev: &mut Process, base_port: u16) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until every node reports all members as healthy voters.
+/// Waits until every node reports all members as healthy voters, and knows their versions.
 ///
 /// Readiness does not imply this: followers repeat the leader's last periodic report, which may predate a member's start.
 pub async fn wait_until_healthy(base_port: u16) -> Outcome<()> {
     let is_healthy = |member: &&Member| is_healthy_voter(member) && member.version.is_some();
     for port in base_port..base_port + NODES {
-        eventually("the dev cluster to be healthy", WAIT_TIMEOUT, async || {
+        eventually(&format!("port {port} to report a healthy cluster"), WAIT_TIMEOUT, async || {
             let response =
                 send(&format!("127.0.0.1:{port}"), Request::get("/v1/cluster"), Duration::from_secs(1)).await;
             let Ok(response) = response else { return Ok(None) };
-            let cluster: ClusterAnswer = response.json()?;
+            let cluster: ClusterAnswer = response.ensure_success("read the cluster's status")?.json()?;
             Ok((cluster.members.iter().filter(is_healthy).count() == usize::from(NODES)).then_some(()))
         })
         .await?;

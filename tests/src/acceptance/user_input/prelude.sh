@@ -1,6 +1,6 @@
 # Sourced before each transcript of tests/user-input and tests/cli-output.
 RELEASED=${BALSA_RELEASED-}
-unset ${!BALSA_@}
+unset ${!BALSA_@} VISUAL
 export BALSA_ENDPOINTS=http://127.0.0.1:3000
 
 # curl as people call it, but never for long, and never through a proxy.
@@ -60,7 +60,7 @@ start_node() {
 status_shows() { eventually sh -c 'balsa --timeout 1s status 2>&1 | grep -q "$0"' "$1"; }
 
 # What a person sees in a terminal, without colours.
-term() { script -qec "$(printf '%q ' "$@")" /dev/null </dev/null | tr -d '\r' | sed 's/\x1b\[[0-9;]*[A-Za-z]//g'; }
+term() { SHELL=$BASH script -qec "$(printf '%q ' "$@")" /dev/null </dev/null | tr -d '\r' | sed 's/\x1b\[[0-9;]*[A-Za-z]//g'; }
 
 # How far members are behind changes from one call to the next.
 without_lag() { sed -E 's/(healthy +)[0-9]+ +/\1N /'; }
