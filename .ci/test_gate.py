@@ -72,9 +72,10 @@ class GateTest(unittest.TestCase):
             self.assertEqual(self.gate("--resume"), (0, "a b"), change)
 
     def test_the_cause_of_a_failure_is_near_the_end_of_the_ci_output(self):
-        self.define(a="echo the cause; echo FAIL; false", b="seq 1000")
-        self.assertEqual(self.gate("--form ci"), (1, "a b"))
-        self.assertIn("the cause", self.output.splitlines()[-20:])
+        for output in ["echo the cause; echo FAIL", "echo ---- a_test stdout ----; echo the cause; seq 1000"]:
+            self.define(a=f"{output}; false", b="seq 1000")
+            self.assertEqual(self.gate("--form ci"), (1, "a b"))
+            self.assertIn("the cause", self.output.splitlines()[-20:])
 
     def test_an_interrupted_run_fails_and_can_be_resumed(self):
         self.define(a="true", b="test -e target/once || { touch target/once; until test -s target/gate/lock; do sleep 0.01; done; kill $PPID; sleep 600; }", c="true")
