@@ -4,7 +4,7 @@
 mod values;
 
 use balsa_tests::binary;
-use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT};
+use balsa_tests::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_tests::failure::{Context, Outcome};
 use std::process::{Output, Stdio};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -103,9 +103,15 @@ async fn a_closed_pipe_is_not_an_error() -> Outcome<()> {
 async fn without_a_quorum_a_write_is_known_not_to_be_applied() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     let leader = cluster.wait_for_leader(&cluster.running()).await?;
-    cluster.kill(leader)?;
+    let survivor = (leader + 2) % 3;
+    // The follower is killed first, or it could elect the survivor, which would then append the write.
     cluster.kill((leader + 1) % 3)?;
-    let left = format!("http://{}", cluster.address((leader + 2) % 3));
+    cluster.kill(leader)?;
+    eventually("the loss of the leader", WAIT_TIMEOUT, async || {
+        Ok(cluster.status(survivor).await?.leader.is_none().then_some(()))
+    })
+    .await?;
+    let left = format!("http://{}", cluster.address(survivor));
     let (code, said, err) = sh("$balsa put a 1", &left).await?;
     assert_eq!((code, said.as_str()), (Some(1), ""), "{err}");
     assert!(err.contains("not applied") && err.contains("no_leader"), "{err}");

@@ -35,11 +35,12 @@ async fn grant_two(cluster: &Cluster) -> Outcome<[u64; 2]> {
     Ok([grant().await?, grant().await?])
 }
 
+/// The log archive is disabled, because the leader would fill it instead of throttling writes.
 #[tokio::test]
 async fn during_a_slow_snapshot_the_learner_does_not_vote_and_only_large_writes_are_throttled() -> Outcome<()>
 {
     let limits = "--overlay-bytes 4MiB --log-segment-bytes 9MiB --log-margin-bytes 9MiB --log-hold-bytes 24MiB \
-                  --snapshot-bytes-per-second 64KiB";
+                  --snapshot-bytes-per-second 64KiB --log-archive-bytes 0";
     let mut cluster = Cluster::start(1, &limits.split(' ').chain(ETCD).collect::<Vec<_>>()).await?;
     let leases = grant_two(&cluster).await?;
     while cluster.status(0).await?.first_index == 1 {
