@@ -331,6 +331,7 @@ impl<T: Tickets> Engine<T> {
         self.maybe_expire();
         if self.ticks.is_multiple_of(self.config.deadline_ticks) {
             self.confirm_leadership();
+            self.request_catch_up_index();
             self.expire_writes();
             self.expire_reads();
             self.expire_admins();

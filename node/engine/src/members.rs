@@ -417,13 +417,15 @@ impl<T: Tickets> Engine<T> {
         since_ms + self.config.alive_ms < self.now_ms
     }
 
-    /// As leader, periodically broadcasts each member's progress and health, so that any node can report the cluster's
-    /// status.
+    /// As leader, periodically broadcasts the commit index and each member's progress and health, so that any node can
+    /// report the cluster's status.
     pub(super) fn broadcast_progress(&mut self) {
         if !self.raft.is_leader() || self.now_ms < self.members.progress_sent_ms + PROGRESS_INTERVAL_MS {
             return;
         }
         self.members.progress_sent_ms = self.now_ms;
+        // Followers before version 0.4 never request the commit index, and any single append may be lost.
+        self.raft.announce_commit();
         let standing = |member: &directory::Member| self.observed_progress(NodeId(member.id));
         let members: Vec<MemberProgress> = self.directory.members.iter().map(standing).collect();
         for to in self.other_members() {

@@ -24,6 +24,14 @@ struct Batch<T: Tickets> {
     asked_ms: u64,
 }
 
+/// A ReadIndex request without reads. Its retries within a term keep the ID, so that a slow response still counts.
+#[derive(Clone, Copy)]
+struct CatchUpRequest {
+    id: u64,
+    term: Term,
+    sent_ms: u64,
+}
+
 /// The pending linearizable reads, grouped by how far their ReadIndex request has progressed.
 pub(super) struct Reads<T: Tickets> {
     /// Reads for which no ReadIndex request has been sent yet.
@@ -38,6 +46,8 @@ pub(super) struct Reads<T: Tickets> {
     of_peers: BTreeMap<u64, (NodeId, u64)>,
     /// The ID and start time of the leader's pending check that it still leads.
     freshness: Option<(u64, u64)>,
+    /// This follower's pending request for the commit index that it must apply to count as caught up.
+    catch_up: Option<CatchUpRequest>,
     /// The total number of pending linearizable reads: not yet sent to the leader, awaiting its response, or confirmed.
     count: usize,
 }
@@ -51,6 +61,7 @@ impl<T: Tickets> Reads<T> {
             confirmed: BTreeMap::new(),
             of_peers: BTreeMap::new(),
             freshness: None,
+            catch_up: None,
             count: 0,
         }
     }
@@ -106,6 +117,22 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
+    /// As follower, requests the leader's commit index until this node knows how far it must catch up. In an idle cluster, no
+    /// new entry would bring that index.
+    pub(super) fn request_catch_up_index(&mut self) {
+        let LeaderRoute::Peer(leader) = self.route_to_leader() else { return };
+        let term = self.raft.term();
+        let pending = self.reads.catch_up.filter(|request| request.term == term);
+        if self.catch_up_to.is_some()
+            || pending.is_some_and(|request| self.now_ms < request.sent_ms + self.config.read_retry_ms)
+        {
+            return;
+        }
+        let id = pending.map_or_else(|| self.reads.asked.take_id(), |request| request.id);
+        self.reads.catch_up = Some(CatchUpRequest { id, term, sent_ms: self.now_ms });
+        self.effects.push(Effect::Send { to: leader, message: PeerMessage::ReadIndex { id, term } });
+    }
+
     /// Handles a follower's ReadIndex request.
     pub(super) fn handle_read_index(&mut self, from: NodeId, peer_id: u64, term: Term) {
         let id = self.reads.asked.take_id();
@@ -123,6 +150,11 @@ impl<T: Tickets> Engine<T> {
     /// Handles the leader's ReadIndex response for a batch of reads. If the response has no index, leadership was not
     /// confirmed, and the reads are retried.
     pub(super) fn handle_read_index_reply(&mut self, from: NodeId, id: u64, index: Option<Index>) {
+        let term = self.raft.term();
+        let is_answered = |request: &mut CatchUpRequest| (request.id, request.term) == (id, term);
+        if index.is_some() && self.reads.catch_up.take_if(is_answered).is_some() {
+            return self.heard_from_leader(index);
+        }
         let Some(batch) = self.reads.asked.responded(from, id) else { return };
         match index {
             Some(index) => self.release_reads(batch.reads, index),

@@ -51,7 +51,8 @@ pub(crate) struct Progress {
     state: State,
     /// The tick at which replication to the follower last made progress or was last retried.
     moved_at: u64,
-    /// Whether to send an empty append to detect whether the appends in flight were lost.
+    /// Whether an append is due even without new entries, to announce the commit index or to detect whether the appends in
+    /// flight were lost. Only sending an append clears it.
     empty_append_due: bool,
     /// The last index and size in bytes of each unacknowledged append.
     inflight: VecDeque<(Index, usize)>,
@@ -302,7 +303,6 @@ impl Progress {
         self.inflight.clear();
         self.inflight_bytes = 0;
         self.gathering_after = None;
-        self.empty_append_due = false;
     }
 }
 
@@ -364,6 +364,15 @@ mod tests {
         peer.become_snapshot();
         peer.unreachable();
         assert_eq!(peer.state(), PeerState::Snapshot);
+    }
+
+    #[test]
+    fn a_requested_append_survives_a_late_acknowledgement() {
+        let mut peer = with_three_in_flight();
+        peer.unreachable();
+        peer.request_append();
+        peer.accepted(Index(8), Index::ZERO, 101);
+        assert_eq!(sending(&peer), Sending::Empty);
     }
 
     #[test]
