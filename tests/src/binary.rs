@@ -196,6 +196,6 @@ fn add_files(path: &Path, files: &mut Vec<PathBuf>) {
 }
 
 /// Converts a path to a string for use as a command line argument.
-pub(crate) fn text(path: &Path) -> Outcome<&str> {
+pub fn text(path: &Path) -> Outcome<&str> {
     path.to_str().ok_or_else(|| Failure(format!("{} is not UTF-8", path.display())))
 }

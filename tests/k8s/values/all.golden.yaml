@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -51,9 +51,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 spec:
   maxUnavailable: 2
   # Without a leader no Pod is ready, and each that is left may be the one that makes the quorum: then none is evicted.
@@ -75,9 +75,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
   annotations:
     example.com/role: balsa
 
@@ -105,9 +105,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 type: Opaque
 
 ---
@@ -123,9 +123,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -139,9 +139,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/metrics.yaml
@@ -154,9 +154,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
     grafana_dashboard: "1"
 data:
   balsa.json: |-
@@ -175,9 +175,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -288,9 +288,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -332,9 +332,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
     balsa.kv/scrape: "true"
 spec:
   clusterIP: None
@@ -364,9 +364,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
   annotations:
     example.com/internal: "true"
 spec:
@@ -391,9 +391,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "5"
@@ -731,9 +731,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
     release: prometheus
 spec:
   <files/alerts.yaml>
@@ -750,9 +750,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
     release: prometheus
 spec:
   # The headless Service: members that are not ready are the ones to look at. Two Services select the Pods; one is scraped.

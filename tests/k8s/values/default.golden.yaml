@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -42,9 +42,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 spec:
   maxUnavailable: 1
   # Without a leader no Pod is ready, and each that is left may be the one that makes the quorum: then none is evicted.
@@ -66,9 +66,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/tests/failover.yaml
@@ -94,9 +94,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 type: Opaque
 
 ---
@@ -112,9 +112,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -128,9 +128,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -144,9 +144,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -257,9 +257,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -301,9 +301,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
     balsa.kv/scrape: "true"
 spec:
   clusterIP: None
@@ -333,9 +333,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 spec:
   type: ClusterIP
   selector:
@@ -358,9 +358,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "3"
@@ -406,7 +406,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: balsa
-          image: balsa:0.3.0
+          image: balsa:0.4.0
           imagePullPolicy: IfNotPresent
           args: [serve]
           terminationMessagePolicy: FallbackToLogsOnError # `kubectl balsa status` shows it
@@ -566,7 +566,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: failover-test
-              image: balsa:0.3.0
+              image: balsa:0.4.0
               imagePullPolicy: IfNotPresent
               command: [/balsa-deploy]
               args:

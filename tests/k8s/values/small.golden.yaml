@@ -22,9 +22,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 type: Opaque
 
 ---
@@ -40,9 +40,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -56,9 +56,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 
 ---
 # Source: balsa/templates/access.yaml
@@ -72,9 +72,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -185,9 +185,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -229,9 +229,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
     balsa.kv/scrape: "true"
 spec:
   clusterIP: None
@@ -261,9 +261,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
 spec:
   type: ClusterIP
   selector:
@@ -286,9 +286,9 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.3.0
+    helm.sh/chart: balsa-0.4.0
   annotations:
     balsa.kv/initial-size: "1"
     balsa.kv/replica-count: "1"
@@ -334,7 +334,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: balsa
-          image: balsa:0.3.0
+          image: balsa:0.4.0
           imagePullPolicy: IfNotPresent
           args: [serve]
           terminationMessagePolicy: FallbackToLogsOnError # `kubectl balsa status` shows it
@@ -484,7 +484,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: failover-test
-              image: balsa:0.3.0
+              image: balsa:0.4.0
               imagePullPolicy: IfNotPresent
               command: [/balsa-deploy]
               args:

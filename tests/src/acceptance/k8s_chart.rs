@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// How long a Pod may take to be replaced and ready.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(120);
 /// The commits whose charts were released.
-const RELEASED: [&str; 3] = ["aa0670a", "35f9389", "95afe1c"];
+const RELEASED: [&str; 4] = ["aa0670a", "35f9389", "95afe1c", "2abac97"];
 /// A chart that has Balsa as a dependency.
 const PARENT: &str = "\
 apiVersion: v2
@@ -136,27 +136,27 @@ const TAKEN: &[(&[&str], &str)] = &[
     // Ways to name the container image that the chart must accept.
     (
         &["image.repository=registry.example:5000/team/balsa"],
-        "image: registry.example:5000/team/balsa:0.3.0\n",
+        "image: registry.example:5000/team/balsa:0.4.0\n",
     ),
     (&["image.repository=registry.example:5000/balsa:1.2"], "image: registry.example:5000/balsa:1.2\n"),
     (&["image.repository=registry.example/balsa@DIGEST"], "image: registry.example/balsa@DIGEST\n"),
     (&["image.tag=DIGEST"], "image: balsa@DIGEST\n"),
     (&["image.tag=1.2@DIGEST"], "image: balsa:1.2@DIGEST\n"),
     (&["--set-json=image.tag=20261224"], "image: balsa:20261224\n"),
-    (&["image.tag="], "image: balsa:0.3.0\n"),
+    (&["image.tag="], "image: balsa:0.4.0\n"),
     (&["imagePullSecrets[0]=registry"], "- name: registry\n"),
     (
         &["global.imagePullSecrets[0]=shared", "imagePullSecrets[0].name=own"],
         "- name: own\n        - name: shared\n",
     ),
-    (&["global.imageRegistry=mirror.example/"], "image: mirror.example/balsa:0.3.0\n"),
+    (&["global.imageRegistry=mirror.example/"], "image: mirror.example/balsa:0.4.0\n"),
     (
         &["global.imageRegistry=mirror.example", "image.repository=team/balsa"],
-        "image: mirror.example/team/balsa:0.3.0\n",
+        "image: mirror.example/team/balsa:0.4.0\n",
     ),
     (
         &["global.imageRegistry=mirror.example", "image.repository=hub:5000/a/balsa"],
-        "image: mirror.example/a/balsa:0.3.0\n",
+        "image: mirror.example/a/balsa:0.4.0\n",
     ),
     (
         &["global.imageRegistry=m.example/p", "image.repository=m.example/p/balsa:1"],

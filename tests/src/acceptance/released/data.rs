@@ -38,7 +38,9 @@ struct Exchange {
 
 impl Exchange {
     fn reads_history(&self) -> bool {
-        self.path.contains("revision=") || self.body.contains(r#""revision":"#)
+        self.path.starts_with("/v1/history")
+            || self.path.contains("revision=")
+            || self.body.contains(r#""revision":"#)
     }
 }
 

@@ -2,7 +2,8 @@
 //! request.
 //!
 //! Two loads run meanwhile, one from this build's client crate and one from the released CLI. Each restarted node also
-//! flushes and compacts its store, so that each build opens tables that the other one wrote.
+//! flushes and compacts its store, so that each build opens tables that the other one wrote. The cluster is then
+//! upgraded and rolled back again without any load, because no write may be needed to make a node ready.
 
 use crate::acceptance::failover::ensure_no_failures;
 use crate::binary;
@@ -82,6 +83,8 @@ pub(super) async fn there_and_back(
         format!("the released balsa saw errors: {}", String::from_utf8_lossy(&output))
     }));
     cluster.explain(agreed)?;
+    let idle = restart_while_idle(&mut cluster, &[&new, &old]).await;
+    cluster.explain(idle)?;
     Ok(format!(
         "{} times to this build and back{}, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms",
         ways.len(),
@@ -149,6 +152,21 @@ async fn go(
         }
     }
     Ok(stops)
+}
+
+/// Performs a rolling restart onto each of the given builds in turn, without a write. The followers go first, so that no
+/// election adds an entry before the leader's turn.
+async fn restart_while_idle(cluster: &mut Cluster, builds: &[&PathBuf]) -> Outcome<()> {
+    for build in builds {
+        let leader = cluster.wait_for_leader(&cluster.running()).await?;
+        for node in (1..=NODES).map(|offset| (leader + offset) % NODES) {
+            cluster.kill(node)?;
+            cluster.process(node).spec_mut().binary.clone_from(build);
+            cluster.restart(node)?;
+            cluster.wait_until_ready(node).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Overwrites a few keys until every node has flushed its overlay (memtable) several times.
