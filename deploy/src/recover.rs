@@ -98,7 +98,7 @@ impl fmt::Display for Plan {
         }
         write!(
             f,
-            "Writes that reached only the lost members are discarded. New revisions start at least 10^12 higher. If the lost \
+            "Writes that reached only the lost members are discarded. New revisions start above all earlier ones. If the lost \
              members can come back, wait for them instead. To proceed, run this command again with --yes."
         )
     }

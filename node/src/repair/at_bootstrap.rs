@@ -5,7 +5,7 @@
 
 use super::backup_file::download_into;
 use super::restore::{FIRST_TERM, revision_jump};
-use super::{RepairError, authentication};
+use super::{RepairError, authentication, clock};
 use crate::config::Config;
 use crate::data_dir::repair_work;
 use crate::membership::{InitialRestore, RestoreIntent, RestoredState, WaitReason};
@@ -68,6 +68,11 @@ impl BootstrapRestore {
         store.install_snapshot(sink.stage()?)?;
         self.secure(&mut store)?;
         let to = revision_jump(header)?;
+        if let Some(warning) =
+            clock::warning(&verified.position, download.origin.as_ref().map(|origin| origin.time_ms))
+        {
+            tracing::warn!("{warning}");
+        }
         store.jump_to(to)?;
         let backup = download.location().to_string();
         tracing::info!(backup, keys = header.keys, revision = header.revision, "restored a backup");

@@ -22,6 +22,8 @@ pub(crate) struct Verified {
     /// The size of the backup, in bytes.
     pub(super) bytes: u64,
     /// The ancestry of the backup's own cluster.
+    /// The position of the backup's state.
+    pub(super) position: balsa_store::Position,
     ancestry: Ancestry,
 }
 
@@ -79,14 +81,19 @@ fn read(
         on_progress(reader.taken());
     }
     let header = reader.summary()?.backup;
-    match sink.arrived().map_err(RepairError::Contents)? {
-        Some(arrived) if is_of(&header, arrived) => {}
+    let position = match sink.arrived().map_err(RepairError::Contents)? {
+        Some(arrived @ (position, _)) if is_of(&header, arrived) => position,
         Some(_) => {
             return Err(RepairError::Rejected("the backup's header does not match its contents".into()));
         }
         None => return Err(RepairError::Rejected("the backup's state is incomplete".into())),
-    }
-    Ok(Verified { header, bytes: reader.taken(), ancestry: Ancestry::from_header(reader.extensions()) })
+    };
+    Ok(Verified {
+        header,
+        position,
+        bytes: reader.taken(),
+        ancestry: Ancestry::from_header(reader.extensions()),
+    })
 }
 
 /// Converts a backup error. If the file is not a backup at all, adds a guess of what kind of file it is.

@@ -10,6 +10,7 @@ mod at_bootstrap;
 mod authentication;
 mod backup_file;
 mod clear_aside;
+mod clock;
 mod download;
 mod etcd_file;
 mod export;

@@ -5,7 +5,7 @@
 //! are lost.
 //!
 //! The new cluster gets a new cluster ID and node ID, so old members that come back cannot connect to it. Its revision
-//! and log index jump far above the old ones ([`balsa_store::RevisionJump`]), so no revision is used by both clusters.
+//! and log index jump above the old ones ([`balsa_store::RevisionJump`]), so no revision is used by both clusters.
 //!
 //! The steps run in this order:
 //!
@@ -20,19 +20,20 @@
 //! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
 
 use super::successor::{JumpRecord, RepairDir, Successor};
-use super::{RepairError, now_ms};
+use super::{RepairError, clock, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::identity::{self, hex_id};
 use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
 use balsa_backup::{Ancestry, origin};
+use balsa_engine::apply_stage::replay_entry;
 use balsa_engine::boot::{self, BootError};
 use balsa_engine::directory::Directory;
 use balsa_engine::status::ClusterId;
 use balsa_log::{DiskDir, Log, LogIdentity, RealDisk, Recovered};
 use balsa_raft::membership::Membership;
-use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
-use balsa_store::{REVISION_JUMP_MIN, Store};
+use balsa_raft::{EntryKind, Index, NodeId, Term};
+use balsa_store::{RevisionJump, Store};
 use balsa_wire::repair::RecoveryAnswer;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -87,6 +88,8 @@ pub struct Recovery {
     pub others: Vec<(u32, String)>,
     /// The new cluster ID and node ID, or `None` for a dry run.
     pub new: Option<(ClusterId, NodeId)>,
+    /// A warning if this machine's clock cannot be correct.
+    pub clock_warning: Option<String>,
 }
 
 impl Recovery {
@@ -99,7 +102,7 @@ impl Recovery {
             last_term: self.last.0.0,
             last_index: self.last.1.0,
             revision: self.revision,
-            generation: self.last.1.0 / REVISION_JUMP_MIN,
+            generation: RevisionJump::generation(self.last.1.0),
             voters: self.voters.iter().map(ToString::to_string).collect(),
             outgoing: self.outgoing.iter().map(ToString::to_string).collect(),
             new_cluster: self.new.map(|(cluster, _)| cluster.to_string()),
@@ -182,16 +185,20 @@ pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Re
     if let (Some(begun), false) = (&begun, confirmed) {
         return Err(RepairError::Begun(Box::new(work.left_of(begun))));
     }
-    if begun.is_none() {
-        let (found, successor) = work.look()?;
-        if !confirmed {
-            return Ok(found);
+    let clock_warning = match begun {
+        Some(begun) => work.renew_jump(begun)?,
+        None => {
+            let (found, successor) = work.look()?;
+            if !confirmed {
+                return Ok(found);
+            }
+            work.begin(&found, successor, new_cluster)?;
+            found.clock_warning
         }
-        work.begin(&found, successor, new_cluster)?;
-    }
+    };
     while let Some(begun) = work.begun()? {
         if work.take_step(&begun)? == RecoveryStep::End {
-            return Ok(work.done(&begun));
+            return Ok(Recovery { clock_warning, ..work.done(&begun) });
         }
     }
     Err(RepairError::Rejected(format!("{RECOVERY} disappeared during the recovery")))
@@ -242,7 +249,7 @@ impl RecoveryJob<'_> {
         // The store on disk lags behind the log. Applying the remaining entries without a flush changes only memory, so
         // the dry run writes nothing.
         for entry in &recovered.entries {
-            apply(&mut store, entry)?;
+            replay_entry(&mut store, entry)?;
         }
         let others = directory.members.iter().filter(|other| other.id != own.node.0);
         let found = Recovery {
@@ -255,6 +262,7 @@ impl RecoveryJob<'_> {
             outgoing: membership.outgoing.iter().copied().collect(),
             others: others.map(|other| (other.slot, other.peer_address.clone())).collect(),
             new: None,
+            clock_warning: clock::warning(&store.position(), None),
         };
         // The origin gets its revision once the log has been applied.
         let ancestry = Ancestry::decode(directory.ancestors, &directory.origins).child(origin(
@@ -281,6 +289,19 @@ impl RecoveryJob<'_> {
             revision: found.revision,
             jump: None,
         })
+    }
+
+    /// Computes the starting point of an interrupted recovery again, because another cluster may have been restored since.
+    /// Returns the warning about the clock, if any.
+    fn renew_jump(&self, begun: RecoveryRecord) -> Result<Option<String>, RepairError> {
+        let completed = self.completed(&begun)?;
+        let Some(jump) = begun.jump.filter(|_| !(completed.log_moved && completed.has_log)) else {
+            return Ok(None);
+        };
+        let store = self.0.open_store()?;
+        let jump = JumpRecord::new(revision_jump(&store)?, Term(jump.term));
+        self.0.record(&RecoveryRecord { jump: Some(jump), ..begun })?;
+        Ok(clock::warning(&store.position(), None))
     }
 
     fn completed(&self, begun: &RecoveryRecord) -> Result<CompletedSteps, RepairError> {
@@ -311,18 +332,14 @@ impl RecoveryJob<'_> {
         let names = LogIdentity { cluster: begun.old_cluster, node: begun.old_node };
         let (recovered, mut store) = self.open(names)?;
         for entry in &recovered.entries {
-            apply(&mut store, entry)?;
+            replay_entry(&mut store, entry)?;
             if let Some(job) = store.maybe_rotate() {
                 let index = job.run()?;
                 store.handle_flushed(index)?;
             }
         }
         store.flush()?;
-        let to = store.revision_jump(now_ms()).ok_or_else(|| {
-            RepairError::Rejected(
-                "its revision is too high to start a new cluster above it: restore a backup instead".into(),
-            )
-        })?;
+        let to = revision_jump(&store)?;
         let jump = JumpRecord::new(to, Term(recovered.hard_state.term.0 + 1));
         let mut record = RecoveryRecord { jump: Some(jump), ..begun.clone() };
         if let Some(origin) = record.successor.ancestry.origins.last_mut() {
@@ -371,6 +388,7 @@ impl RecoveryJob<'_> {
             outgoing: Vec::new(),
             others: Vec::new(),
             new: Some(begun.successor.names()),
+            clock_warning: None,
         }
     }
 
@@ -386,18 +404,17 @@ impl RecoveryJob<'_> {
             outgoing: Vec::new(),
             others: Vec::new(),
             new: Some(begun.successor.names()),
+            clock_warning: None,
         }
     }
 }
 
-/// Applies a log entry, unless the store has already applied it.
-fn apply(store: &mut Store, entry: &Entry) -> Result<(), RepairError> {
-    match entry.kind {
-        _ if entry.index.0 <= store.applied_index() => {}
-        EntryKind::Command => drop(store.apply(entry.index.0, &entry.data)?),
-        _ => store.apply_empty(entry.index.0),
-    }
-    Ok(())
+fn revision_jump(store: &Store) -> Result<RevisionJump, RepairError> {
+    store.revision_jump(now_ms()).ok_or_else(|| {
+        RepairError::Rejected(
+            "its revision is too high to start a new cluster above it: restore a backup instead".into(),
+        )
+    })
 }
 
 /// Returns the last membership in the log, whether or not it is committed.

@@ -1,6 +1,6 @@
 //! Restores a backup into an empty data directory as a new single-node cluster, which other nodes can then join.
 //!
-//! The new cluster's revision and log index jump far above those in the backup, so that the original cluster cannot
+//! The new cluster's revision and log index jump above those in the backup, so that no earlier cluster can
 //! have used them. The steps run in this order:
 //!
 //! ```text
@@ -19,7 +19,7 @@
 use super::etcd_file::{EtcdFile, EtcdReport};
 use super::past::{Past, RewindReport};
 use super::successor::{JumpRecord, RepairDir, Successor};
-use super::{RepairError, authentication, backup_file, now_ms};
+use super::{RepairError, authentication, backup_file, clock, now_ms};
 use crate::config::Config;
 use crate::data_dir::repair_work::{self, RESTORE, ScratchDir, unfinished_command};
 use crate::data_dir::{DataDirLock, cluster_key, identity};
@@ -30,7 +30,7 @@ use balsa_engine::status::ClusterId;
 use balsa_etcd_snapshot::{Authentication, is_snapshot};
 use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::{NodeId, Term};
-use balsa_store::{RevisionJump, SnapshotSink, StagedSnapshot, Store};
+use balsa_store::{Position, RevisionJump, SnapshotSink, StagedSnapshot, Store};
 use balsa_wire::backup::{Header, Origin};
 use balsa_wire::repair::{RestorationAnswer, RestoreReport, RestoreSource};
 use serde::{Deserialize, Serialize};
@@ -105,6 +105,8 @@ pub struct Restoration {
     pub new_revision: u64,
     /// The new cluster ID and node ID, or `None` for a dry run.
     pub new: Option<(ClusterId, NodeId)>,
+    /// A warning if this machine's clock cannot be correct.
+    pub clock_warning: Option<String>,
 }
 
 impl Restoration {
@@ -135,7 +137,7 @@ impl Restoration {
 
 impl fmt::Display for Restoration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Restoration { source, backup, bytes, token_owners, etcd, rewound, new_revision, new } = self;
+        let Restoration { source, backup, bytes, token_owners, etcd, rewound, new_revision, new, .. } = self;
         if let Some(RestoreSource { url, skipped }) = source {
             writeln!(f, "source        {url}")?;
             if *skipped > 0 {
@@ -238,6 +240,7 @@ pub(super) fn restore_file(
     };
     let rewound = past.as_ref().map(Past::report).transpose()?;
     let mut ancestry = Ancestry::default();
+    let clock_warning;
     let (backup, bytes, token_owners, etcd) = match &source {
         Source::Backup(file, _) => {
             let mut sink = SnapshotSink::checking();
@@ -246,10 +249,12 @@ pub(super) fn restore_file(
                 Tokens::Kept => truncate_names(sink.token_owners()),
                 Tokens::Dropped => Vec::new(),
             };
+            clock_warning = clock::warning(&verified.position, origin.as_ref().map(|origin| origin.time_ms));
             ancestry = verified.child(origin);
             (verified.header, verified.bytes, token_owners, None)
         }
         Source::Etcd(etcd) => {
+            clock_warning = clock::warning(&Position::default(), None);
             (etcd.header(), etcd.report.summary.checksum.bytes, Vec::new(), Some(etcd.report.clone()))
         }
     };
@@ -263,6 +268,7 @@ pub(super) fn restore_file(
         rewound,
         new_revision: to.revision,
         new: None,
+        clock_warning,
     };
     if !confirmed && !has_directory {
         return Ok(found);
@@ -310,11 +316,19 @@ pub(super) fn restore_file(
                 "a restore into this data directory has not finished: add --yes to finish it".into(),
             ));
         }
+        // Another cluster may have been restored since the interruption, so the starting point is computed again.
+        Some(begun) if !work.dir.has_log()? && to.applied_index > begun.jump.applied_index => {
+            work.dir.record(&RestoreRecord { jump: JumpRecord::new(to, FIRST_TERM), ..begun })?;
+        }
         Some(_) => {}
     }
     while let Some(begun) = work.dir.begun::<RestoreRecord>()? {
         if work.take_step(&begun)? == RestoreStep::End {
-            return Ok(Restoration { new: Some(begun.successor.names()), ..found });
+            return Ok(Restoration {
+                new_revision: begun.jump.revision,
+                new: Some(begun.successor.names()),
+                ..found
+            });
         }
     }
     Err(RepairError::Rejected(format!("{RESTORE} disappeared during the restore")))
@@ -469,7 +483,7 @@ impl RestoreJob<'_> {
         let (dir, successor) = (&self.dir, &begun.successor);
         let jumped = successor.has_jumped(dir, begun.jump)?;
         Ok(CompletedSteps {
-            installed: jumped || dir.open_store()?.applied_index() == begun.backup.index,
+            installed: dir.open_store()?.applied_index() >= begun.backup.index,
             jumped,
             has_log: dir.has_log()?,
             named: successor.is_named(dir)?,

@@ -1,6 +1,6 @@
 //! The steps that `recover` and `restore` share to turn a store into a new single-node cluster.
 //!
-//! The store's revision and applied index jump far above any that the old cluster can have used
+//! The store's revision and applied index jump above any that an earlier cluster can have used
 //! ([`balsa_store::RevisionJump`]). A new log starts at that index with a single-node membership, and the data directory
 //! gets a new identity. Each step has a check for its result on disk, so that an interrupted run can be resumed.
 
@@ -36,7 +36,7 @@ pub(super) struct Successor {
     pub(super) ancestry: Ancestry,
 }
 
-/// The log index, revision and term that the new cluster starts at. The index and revision are far above the old
+/// The log index, revision and term that the new cluster starts at. The index and revision are above the old
 /// cluster's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct JumpRecord {

@@ -1,8 +1,9 @@
 //! Tests of the revision jump: a state that continues as a new cluster loses nothing, and all its new revisions and indexes
 //! are higher.
 
+use balsa_random::Random;
 use balsa_store::command::{CommandResult, OpenSession, Operation, encode, stamp};
-use balsa_store::{MemoryRows, REVISION_JUMP_MIN, RevisionJump, Store};
+use balsa_store::{MemoryRows, Position, REVISION_JUMP_MIN, RevisionJump, Store};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -28,8 +29,8 @@ fn a_revision_jump_keeps_keys_replies_and_sessions_and_advances_all_numbers() {
         store.apply(at as u64 + 1, &entry(command, 10)).unwrap();
     }
     let before = store.position();
-    let to = store.revision_jump(0).unwrap();
-    assert_eq!(to.revision, before.revision + REVISION_JUMP_MIN);
+    let to = store.revision_jump(IN_2026_MS).unwrap();
+    assert!(to.revision >= before.revision + REVISION_JUMP_MIN);
     store.jump_to(to).unwrap();
     drop(store);
     row_store.crash();
@@ -59,19 +60,44 @@ fn a_revision_jump_keeps_keys_replies_and_sessions_and_advances_all_numbers() {
     assert_eq!(store.stats().live_keys, 4);
 }
 
-/// A backup may be restored more than once, and the revisions of the resulting clusters must not overlap.
+const IN_2026_MS: u64 = 1_780_000_000_000;
+
+/// Restores random backups of random earlier clusters, each of which writes up to 100,000 times a second.
 #[test]
-fn a_later_revision_jump_starts_above_all_numbers_of_an_earlier_one() {
-    const IN_2026_MS: u64 = 1_780_000_000_000;
-    let earlier = RevisionJump::of(7, 6, IN_2026_MS).unwrap();
-    let later = RevisionJump::of(7, 6, IN_2026_MS + 60_000).unwrap();
-    let used = 60 * 100_000; // The revisions that a cluster uses in a minute at 100,000 writes a second.
-    assert!(later.revision > earlier.revision + used && later.applied_index > earlier.applied_index + used);
-    // The new cluster's revision is higher even with a clock that stands still, or is completely wrong.
-    for now_ms in [0, IN_2026_MS, u64::MAX] {
-        let next = RevisionJump::of(later.applied_index, later.revision, now_ms).unwrap();
-        assert_eq!(next.revision, later.revision + REVISION_JUMP_MIN, "{now_ms}");
+fn every_cluster_starts_above_all_numbers_of_all_earlier_ones() {
+    for seed in 0..200 {
+        let mut random = Random::new(seed);
+        // An ordinary backup, and one of a cluster that version 0.3 has restored five times in a row.
+        let mut backups = vec![7, (IN_2026_MS - 1_735_689_600_000) * 1_000 + 4 * REVISION_JUMP_MIN];
+        let (mut now_ms, mut highest) = (IN_2026_MS, backups[1]);
+        for _ in 0..50 {
+            let number = *random.pick(&backups);
+            let start = RevisionJump::of(number, number, now_ms).unwrap();
+            assert!(start.revision > highest && start.applied_index > highest, "seed {seed}");
+            assert!(
+                RevisionJump::generation(start.applied_index) > RevisionJump::generation(highest),
+                "seed {seed}"
+            );
+            let lifetime_ms = *random.pick(&[1, 2_000, 3_600_000, 2_000_000_000]);
+            highest = start.revision + random.below(100 * lifetime_ms);
+            backups.push(random.between(start.revision, highest));
+            now_ms += lifetime_ms;
+        }
     }
+}
+
+#[test]
+fn a_state_that_is_ahead_of_the_clock_still_jumps_and_gets_a_warning() {
+    let ahead = RevisionJump::of(7, 6, IN_2026_MS + 86_400_000).unwrap();
+    let state =
+        Position { applied_index: ahead.applied_index, revision: ahead.revision, ..Position::default() };
+    let after = |now_ms| RevisionJump::of(state.applied_index, state.revision, now_ms).unwrap().revision;
+    for now_ms in [0, IN_2026_MS, u64::MAX] {
+        assert!(after(now_ms) >= state.revision + REVISION_JUMP_MIN, "{now_ms}");
+        assert!(RevisionJump::is_clock_suspect(&state, now_ms), "{now_ms}");
+    }
+    assert!(after(IN_2026_MS + 60_000) > after(IN_2026_MS) + 60 * 100_000);
+    assert!(!RevisionJump::is_clock_suspect(&state, IN_2026_MS + 86_400_001));
 }
 
 #[test]
@@ -84,5 +110,5 @@ fn numbers_stay_exact_in_json() {
         jumps += 1;
         assert!(to.revision < 1 << 53 && to.applied_index < 1 << 53);
     }
-    assert_eq!(jumps, 9_007);
+    assert_eq!(jumps, 8_908);
 }
