@@ -256,7 +256,7 @@ settings! {
         /// Maximum age of the history, in milliseconds of cluster time. Older revisions are compacted automatically. 0
         /// means no age limit [default: 0]
         history_age_ms: u64 = 0, "BALSA_HISTORY_AGE_MS", "MS";
-        /// Time within which the background scrub verifies all files of the store, in milliseconds. 0 turns the scrub off
+        /// Time within which the background scrub verifies the store, the log and the identity, in milliseconds. 0 turns the scrub off
         /// [default: 86400000]
         scrub_interval_ms: u64 = 86_400_000, "BALSA_SCRUB_INTERVAL_MS", "MS";
         /// Size at which the store's overlay (its memtable) is flushed to disk, in bytes [default: 16777216]

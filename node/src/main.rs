@@ -157,6 +157,10 @@ fn print_message(what: impl Display) {
     logging::write_line(format!("balsa-node: {}\n", masked(&what.to_string())));
 }
 
+fn print_warning(warning: impl Display) {
+    print_message(format_args!("warning: {warning}"));
+}
+
 fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let unknown = environment::warning(std::env::vars_os());
     // A misspelled environment variable may be the reason why the settings are invalid.
@@ -217,6 +221,7 @@ fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>, allow_damage:
         ..Settings::default()
     });
     let recovery = repair::recover(&config, args.yes, new_cluster);
+    recovery.iter().filter_map(|recovery| recovery.clock_warning.as_ref()).for_each(print_warning);
     let report = match recovery {
         recovery if !json => recovery.map(|recovery| recovery.to_string()).map_err(Into::into),
         Ok(recovery) if args.yes => to_json(&recovery.to_response()),
@@ -339,6 +344,7 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         config.validate_size_limits()?;
         let restored =
             repair::restore_from(&config, &args.file, args.at, args.cluster, options, args.repair.yes)?;
+        restored.clock_warning.iter().for_each(print_warning);
         if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
             // The JSON report has no fields for what the import leaves out.
             etcd.to_string().lines().for_each(print_message);

@@ -22,12 +22,13 @@ mod engine_health;
 mod inbox;
 mod listeners;
 mod removal;
+mod scrub;
 mod systemd;
 #[cfg(test)]
 mod tests;
 
 use crate::config::Config;
-use crate::data_dir::{DataDirLock, LockError, incarnation, last_flush};
+use crate::data_dir::{DataDirLock, LockError, identity, incarnation, last_flush};
 use crate::kubernetes;
 use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReason};
 use crate::recent;
@@ -37,12 +38,13 @@ use crate::shell::{self, Arrival, Wiring};
 use balsa_engine::Event;
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::request::Unavailable;
-use balsa_log::{DiskDir, RealDisk};
+use balsa_log::{DiskDir, LogIdentity, RealDisk};
 use balsa_peer::{LocalIdentity, PeerHub};
 use balsa_raft::{Index, Term};
 use balsa_store::{StoreError, open_or_rebuild};
 use cluster_key::{ClusterKey, close_when_all_have_it};
 use listeners::{Listeners, Queues};
+use scrub::Scrub;
 use std::fmt::Display;
 use std::path::Path;
 use std::pin::{Pin, pin};
@@ -309,6 +311,15 @@ async fn start(
     background.spawn(background::count(peers.clone(), listeners.inbound.clone(), metrics.clone()));
     background.spawn(disk_probe::run(folder.path.clone(), listeners.inputs.clone(), metrics.clone()));
     background.spawn(background::measure_space(folder.clone(), row_store, listeners.inputs.clone(), metrics));
+    if let Some(interval) = config.row_store().scrub_interval {
+        let scrub = Scrub {
+            folder: folder.clone(),
+            log_identity: LogIdentity { cluster: member.cluster.0, node: member.node.0 },
+            identity: identity::load(folder).ok().flatten(),
+            incarnation,
+        };
+        background.spawn(scrub.run(interval, listeners.inputs.clone()));
+    }
     let addresses = (settings.peer_address.clone(), settings.client_address.clone());
     background.spawn(background::announce(handle.clone(), addresses));
     if let (Some(roles), Some(tls)) = (config.roles.clone(), listeners.tls()) {

@@ -295,6 +295,11 @@ impl<T: Tickets> Engine<T> {
     /// As leader, returns whether a member could take part in a quorum now: it responds, has caught up, and has no
     /// disabling fault such as a full disk.
     pub(super) fn is_fit(&self, id: NodeId) -> bool {
+        self.acknowledges(id) && self.impairment(id) != Some(Impairment::StoreDamaged)
+    }
+
+    /// As leader, returns whether a member is [fit](Engine::is_fit), apart from any damage to its store.
+    fn acknowledges(&self, id: NodeId) -> bool {
         let target = self.catch_up_target.index().unwrap_or(self.raft.last_index());
         // The target may be older than a learner, which must also have everything that was written before it was added.
         let is_learner = self.raft.membership().learners.contains(&id);
@@ -302,7 +307,8 @@ impl<T: Tickets> Engine<T> {
         let keeps_up = |peer: balsa_raft::PeerStatus| {
             peer.matched >= target && peer.matched.next() >= self.raft.first_index()
         };
-        if self.impairment(id).is_some_and(Impairment::is_disabling) {
+        if self.impairment(id).is_some_and(|fault| fault.is_disabling() && fault != Impairment::StoreDamaged)
+        {
             return false;
         }
         id == self.config.id
@@ -330,7 +336,9 @@ impl<T: Tickets> Engine<T> {
             return Decision::Rejected(AdminResult::NoSuchMember(id));
         }
         let old = self.directory.replaced_by(id).map(|m| NodeId(m.id));
-        let checked = may_promote(&membership.voters, id, old, |id| self.is_fit(id), |id| self.is_silent(id));
+        // Damaged voters count towards the quorum, because the learner may have the only copy that can repair them.
+        let counts = |member| if member == id { self.is_fit(id) } else { self.acknowledges(member) };
+        let checked = may_promote(&membership.voters, id, old, counts, |id| self.is_silent(id));
         if let Err(reason) = checked {
             return self.reject_unsafe_change(&reason);
         }

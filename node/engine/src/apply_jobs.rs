@@ -5,11 +5,11 @@
 //! and the simulator tests it.
 
 use super::apply_stage::{Applied, ApplyStage, InstallError};
-use super::event::{Committed, Event, Tickets};
+use super::event::{Committed, Event, Replay, Tickets};
 use super::message::PeerMessage;
 use super::request::WriteError;
 use super::snapshot_frame::{Offer, Response};
-use super::snapshot_receive::{ChunkOutcome, IncomingSnapshot};
+use super::snapshot_receive::{ChunkOutcome, IncomingSnapshot, SpaceBackoff};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId};
 use balsa_store::command::Reply;
@@ -36,6 +36,8 @@ pub enum ApplyJob<T: Tickets> {
     RenewView,
     /// Flush all applied state for a backup or a repair, unless a flush is already running.
     FlushAll,
+    /// Try to repair a damaged store from this node's own files, unless a snapshot is arriving.
+    Recheck(Replay),
     /// Open a snapshot for a peer, unless one is already being sent to it.
     BeginSnapshot {
         /// The peer that needs the snapshot.
@@ -141,6 +143,8 @@ pub enum Published {
     Entries(Vec<u64>),
     /// A snapshot replaced the store's whole state.
     Snapshot,
+    /// The damaged store was loaded again or rebuilt.
+    Resumed,
 }
 
 impl<T: Tickets> Default for Outcome<T> {
@@ -180,6 +184,7 @@ pub enum JobError {
 pub struct StoreWriter {
     stage: ApplyStage,
     incoming: IncomingSnapshot,
+    space_backoff: SpaceBackoff,
     /// Whether the engine has been told that the store is damaged.
     is_damage_reported: bool,
 }
@@ -187,7 +192,12 @@ pub struct StoreWriter {
 impl StoreWriter {
     /// Creates the store's writer, which takes ownership of the apply stage.
     pub fn new(stage: ApplyStage) -> StoreWriter {
-        StoreWriter { stage, incoming: IncomingSnapshot::default(), is_damage_reported: false }
+        StoreWriter {
+            stage,
+            incoming: IncomingSnapshot::default(),
+            space_backoff: SpaceBackoff::default(),
+            is_damage_reported: false,
+        }
     }
 
     /// Returns the stage that applies committed entries to the store.
@@ -211,7 +221,7 @@ impl StoreWriter {
         let damage = self.stage.store().damage().filter(|_| !self.is_damage_reported)?;
         tracing::error!(
             damage,
-            "the store is damaged: this node serves no reads until it has a copy from an intact member"
+            "the store is damaged: this node serves no reads until the file can be read again or is replaced"
         );
         self.is_damage_reported = true;
         Some(Event::StoreDamaged { applied: Index(self.store().applied_index()) })
@@ -262,6 +272,7 @@ impl StoreWriter {
             ApplyJob::FlushAll => {
                 Ok(Outcome { flush: self.stage.store_mut().force_rotate(), ..Outcome::default() })
             }
+            ApplyJob::Recheck(replay) => self.recheck(&replay),
             ApplyJob::BeginSnapshot { to } => {
                 let index = begin_snapshot(self.store(), to);
                 Ok(Outcome { event: Some(Event::SnapshotBegun { to, index }), ..Outcome::default() })
@@ -270,7 +281,17 @@ impl StoreWriter {
             | ApplyJob::SnapshotChunk { from, id, .. }
                 if !self.stage.has_room() =>
             {
-                Ok(self.reject(from, id, "the disk is too full".into()))
+                let why = "the disk is too full".into();
+                Ok(if self.is_receiving() {
+                    self.reject_for_space(from, id, why)
+                } else {
+                    self.reject(from, id, why)
+                })
+            }
+            ApplyJob::ReceiveSnapshot { from, offer }
+                if !self.is_receiving() && self.space_backoff.skips_offer(self.stage.free_bytes()) =>
+            {
+                Ok(self.reject(from, offer.id, "the last snapshot did not fit on the disk".into()))
             }
             ApplyJob::ReceiveSnapshot { from, offer } => {
                 let id = offer.id;
@@ -288,7 +309,9 @@ impl StoreWriter {
                     ChunkOutcome::Rejected(response, why) => {
                         Outcome { receipt: Some((from, response)), rejected: Some(why), ..Outcome::default() }
                     }
+                    ChunkOutcome::DiskFull(why) => self.reject_for_space(from, id, why),
                     ChunkOutcome::Complete(staged, meta) => {
+                        self.space_backoff = SpaceBackoff::default();
                         let next = Some(ApplyJob::Install { from, id, staged, meta });
                         Outcome { taken_bytes, next, ..Outcome::default() }
                     }
@@ -312,6 +335,28 @@ impl StoreWriter {
         }
     }
 
+    fn recheck<T: Tickets>(&mut self, replay: &Replay) -> Result<Outcome<T>, JobError> {
+        if self.store().damage().is_none()
+            || self.incoming.keep_if_advancing()
+            || !self.stage.recheck(replay)?
+        {
+            return Ok(Outcome::default());
+        }
+        self.is_damage_reported = false;
+        let store = self.store();
+        let event = Event::StoreResumed {
+            applied: Index(store.applied_index()),
+            durable: Index(store.durable_index()),
+            time_ms: store.time_ms(),
+        };
+        Ok(Outcome {
+            published: Some(Published::Resumed),
+            event: Some(event),
+            next: Some(ApplyJob::Apply(self.stage.take_deferred())),
+            ..Outcome::default()
+        })
+    }
+
     fn applied<T: Tickets>(&mut self, applied: Applied<T>) -> Outcome<T> {
         let Applied { responses, messages, index, moved_places } = applied;
         let Some(index) = index else {
@@ -330,6 +375,13 @@ impl StoreWriter {
     fn reject<T: Tickets>(&mut self, from: NodeId, id: u64, why: String) -> Outcome<T> {
         let receipt = Some((from, self.incoming.reject(id)));
         Outcome { receipt, rejected: Some(why), ..Outcome::default() }
+    }
+
+    /// Rejects a snapshot that has filled the disk, and delays the next attempt.
+    fn reject_for_space<T: Tickets>(&mut self, from: NodeId, id: u64, why: String) -> Outcome<T> {
+        let outcome = self.reject(from, id, why);
+        self.space_backoff.begin(self.stage.free_bytes());
+        outcome
     }
 
     /// Starts a flush of the store's memtable to disk, if one is due.

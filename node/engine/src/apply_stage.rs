@@ -4,7 +4,7 @@
 //! This stage is the store's only writer, and knows nothing about terms or votes. It also installs snapshots, so that
 //! an installation can never race with applying entries.
 
-use super::event::{Committed, Origin, Tickets};
+use super::event::{Committed, Origin, Replay, Tickets};
 use super::message::{ForwardResult, PeerMessage};
 use super::request::WriteError;
 use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
@@ -105,7 +105,12 @@ impl ApplyStage {
 
     /// Returns whether the disk has enough free space to receive more snapshot data.
     pub fn has_room(&self) -> bool {
-        self.folder.disk.free_bytes(&self.folder.path).is_ok_and(|free| free > self.headroom_bytes)
+        self.free_bytes() > self.headroom_bytes
+    }
+
+    /// Returns the free space on the disk in bytes, or 0 if it is unknown.
+    pub fn free_bytes(&self) -> u64 {
+        self.folder.disk.free_bytes(&self.folder.path).unwrap_or(0)
     }
 
     /// Returns the newest state digest for each of the [`DIGEST_INTERVALS`], or `None` for an interval that has not
@@ -152,8 +157,8 @@ impl ApplyStage {
             && let Some(Committed { entry, origin }) = committed.pop_front()
         {
             if entry.index.0 <= self.store.applied_index() {
-                // A snapshot that was installed while this log entry was queued already includes the entry, so this
-                // node does not know the result of the entry's write.
+                // A snapshot or a repair has included this log entry while it was queued, so this node does not know
+                // the result of the entry's write.
                 applied.fail(origin, "a snapshot was installed in place of the write's entry");
                 continue;
             }
@@ -200,6 +205,62 @@ impl ApplyStage {
         Ok(applied)
     }
 
+    /// Repairs the damaged store by reloading it, or else by rebuilding it if `replay` allows that. Returns whether the store
+    /// has resumed. After an error the node must stop.
+    pub fn recheck(&mut self, replay: &Replay) -> Result<bool, ApplyError> {
+        let applied = Index(self.store.applied_index());
+        if self.store.damage().is_none() || self.store.has_pending_flush() || applied > replay.last() {
+            return Ok(false);
+        }
+        let repaired = match self.reload(replay) {
+            Err(ApplyError::Store { .. }) if replay.may_rebuild => self.rebuild(replay),
+            reloaded => reloaded,
+        };
+        match repaired {
+            Ok(store) => Ok(store.map(|store| self.store.resume_from(store)).is_some()),
+            Err(ApplyError::Store { source, .. }) => {
+                tracing::debug!(error = %source, "the store is still damaged");
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Loads the durable state again, and replays the entries that the damaged store had applied.
+    fn reload(&self, replay: &Replay) -> Result<Option<Store>, ApplyError> {
+        let index = self.store.applied_index();
+        let mut store = self.store.reload().map_err(|source| ApplyError::Store { index, source })?;
+        // The index of a store that could not be loaded at startup is new to the engine. It may not be committed yet as far as
+        // this node knows, or come from a snapshot whose log reset a crash has prevented.
+        if !(replay.after..=replay.last()).contains(&Index(store.applied_index())) {
+            return Ok(None);
+        }
+        for entry in replay.entries.iter().take_while(|entry| entry.index.0 <= index) {
+            replay_entry(&mut store, entry)?;
+        }
+        Ok(Some(store))
+    }
+
+    /// Replays the complete log into a copy in memory, and replaces the damaged rows with that copy.
+    fn rebuild(&self, replay: &Replay) -> Result<Option<Store>, ApplyError> {
+        let failed = |source| ApplyError::Store { index: replay.last().0, source };
+        // Small values are stored twice: with their keys and in history.
+        let needed_bytes = 2 * replay.entries.iter().map(Entry::size_bytes).sum::<usize>() as u64;
+        if replay.entries.is_empty() || self.free_bytes() <= self.headroom_bytes + needed_bytes {
+            return Ok(None);
+        }
+        let mut copy = self.store.empty_copy().map_err(failed)?;
+        for entry in &replay.entries {
+            replay_entry(&mut copy, entry)?;
+            if let Some(job) = copy.maybe_rotate() {
+                job.run().and_then(|index| copy.handle_flushed(index)).map_err(failed)?;
+            }
+        }
+        let rebuilt = self.store.rebuild_from(copy).map_err(failed)?;
+        tracing::info!(index = rebuilt.applied_index(), "the store was rebuilt from the log");
+        Ok(Some(rebuilt))
+    }
+
     /// Returns the entries that could not be applied while the store was damaged.
     pub fn take_deferred<T: Tickets>(&mut self) -> VecDeque<Committed<T>> {
         std::mem::take(&mut self.deferred)
@@ -242,6 +303,16 @@ impl ApplyStage {
     }
 }
 
+/// Applies an entry whose reply nobody waits for, unless the store has already applied it.
+pub fn replay_entry(store: &mut Store, entry: &Entry) -> Result<(), ApplyError> {
+    match entry.kind {
+        _ if entry.index.0 <= store.applied_index() => {}
+        EntryKind::Command => drop(store.apply(entry.index.0, &entry.data)?),
+        _ => store.apply_empty(entry.index.0),
+    }
+    Ok(())
+}
+
 /// Returns the metadata of the newest recorded snapshot that was really installed, given the store's `applied` index.
 pub(super) fn newest_installed(
     folder: &DiskDir,
@@ -257,6 +328,19 @@ pub(super) fn newest_installed(
         }
     }
     Ok(newest)
+}
+
+/// Deletes the records of snapshot installations that cannot be decoded, and returns their names. A record is needed only
+/// until the log has been reset, but a damaged one would stop every start.
+pub fn remove_damaged_records(folder: &DiskDir) -> io::Result<Vec<&'static str>> {
+    let mut removed = Vec::new();
+    for name in INSTALLATION_RECORDS {
+        if durable_file::read(folder, name)?.is_some_and(|bytes| decode_meta(&bytes.into()).is_err()) {
+            folder.disk.remove(&folder.path.join(name))?;
+            removed.push(name);
+        }
+    }
+    Ok(removed)
 }
 
 /// An error from reading the record of a snapshot installation.

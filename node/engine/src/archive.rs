@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 
 /// How long the archive waits for a member that has gone silent.
 const SILENCE_MAX_MS: u64 = 10_000;
-/// The maximum size of an archive file, which bounds the delay of log writes. By default, a flush releases fewer bytes.
+/// The maximum size of an archive file, which bounds the delay of log writes. A flush that releases more fills
+/// further files after the next log writes.
 const FILE_BYTES_MAX: usize = 48 << 20;
 
 /// The engine's record of the archive's files.
@@ -22,6 +23,8 @@ pub(super) struct Archived {
     released: VecDeque<ArchiveFile>,
     /// The last time at which a live member needed the archive.
     needed_at_ms: u64,
+    /// The index up to which the last flush allows entries to be archived, if they did not fit into one file.
+    backlog: Option<Index>,
 }
 
 impl Archived {
@@ -38,14 +41,15 @@ struct ArchiveFile {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Archives entries up to `last` that peers still need. Returns the last archived index, or `None` if they have to stay
+    /// Archives entries up to `up_to` that peers still need. Returns the last archived index, or `None` if they have to stay
     /// in memory.
-    pub(super) fn try_archive(&mut self, last: Index) -> Option<Index> {
+    pub(super) fn try_archive(&mut self, up_to: Index) -> Option<Index> {
+        self.archived.backlog = None;
         let held = self.held_by_live_peers().filter(|_| self.has_snapshot_receiver())?;
         self.release_archive(held);
         let first = held.next().max(self.raft.first_index());
         let mut entries = self.raft.entries_from(first, FILE_BYTES_MAX);
-        entries.retain(|entry| entry.index <= last);
+        entries.retain(|entry| entry.index <= up_to);
         let (prev_term, last) = (self.raft.term_at(first.prev())?, entries.last()?.index);
         let bytes = entries.iter().map(Entry::size_bytes).sum::<usize>() as u64;
         let total = self.archived.bytes() + bytes;
@@ -65,7 +69,15 @@ impl<T: Tickets> Engine<T> {
         self.archived.files.push_back(ArchiveFile { first, last, bytes });
         self.effects.push(Effect::Log(LogJob::Archive(ArchiveJob::Add { prev_term, entries })));
         self.raft.set_archived(self.archived.files[0].first..last.next());
+        self.archived.backlog = (last < up_to).then_some(up_to);
         Some(last)
+    }
+
+    /// Archives the next file of the entries that the last flush has left in memory. Call this after every log write.
+    pub(super) fn archive_backlog(&mut self) {
+        if let Some(last) = self.archived.backlog.and_then(|up_to| self.try_archive(up_to)) {
+            self.release_log(last);
+        }
     }
 
     /// Deletes the files that no member needs. Call this on every tick.

@@ -124,11 +124,22 @@ pub enum Event<T: Tickets> {
         /// The store's hints about maintenance that a leader should propose, computed from the installed snapshot.
         hints: LeaderHints,
     },
-    /// The store has a damaged file, and applies no more entries until it has installed a snapshot.
+    /// The store has a damaged file, and applies no more entries until it is repaired.
     StoreDamaged {
         /// The index of the last applied entry, or 0 if the store could not be loaded.
         applied: Index,
     },
+    /// The damaged store has been repaired by an [`Effect::Recheck`], and applies entries again.
+    StoreResumed {
+        /// The index of the last applied entry.
+        applied: Index,
+        /// The index up to which the store is durable.
+        durable: Index,
+        /// The cluster time at the applied index, in ms.
+        time_ms: u64,
+    },
+    /// The scrub has found that a start could not read the log on disk.
+    LogDamaged,
     /// The driver has measured disk usage.
     Space(Space),
     /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or still be
@@ -176,6 +187,8 @@ pub enum Effect<T: Tickets> {
     },
     /// Flush all applied state, unless a flush is already running.
     Flush,
+    /// Try to repair the damaged store from this node's own files, and report a success with [`Event::StoreResumed`].
+    Recheck(Replay),
     /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.
     BeginSnapshot {
         /// The peer that needs the snapshot.
@@ -210,6 +223,24 @@ pub enum Effect<T: Tickets> {
     HandedOver,
 }
 
+/// The part of the log that a damaged store may need to get its state back.
+#[derive(Debug)]
+pub struct Replay {
+    /// The index before the first entry.
+    pub after: Index,
+    /// All later entries that are committed, and durable on this node.
+    pub entries: Vec<Entry>,
+    /// Whether the entries start with the cluster's first one, and may replace the store if its files are still damaged.
+    pub may_rebuild: bool,
+}
+
+impl Replay {
+    /// Returns the index of the last entry.
+    pub fn last(&self) -> Index {
+        self.entries.last().map_or(self.after, |entry| entry.index)
+    }
+}
+
 /// The engine's decision on a snapshot offer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OfferDecision {
@@ -237,6 +268,8 @@ pub enum LogJob {
     },
     /// Drop the log's entries up to this position, because they are no longer needed.
     Release(LogStart),
+    /// Continue in a new segment file, so that a release can delete all existing ones.
+    Abandon,
     /// Work on the archive of released entries.
     Archive(ArchiveJob),
 }
@@ -273,7 +306,7 @@ impl LogJob {
     pub fn entries(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.len(),
-            LogJob::Release(_) | LogJob::Archive(_) => 0,
+            LogJob::Release(_) | LogJob::Abandon | LogJob::Archive(_) => 0,
         }
     }
 
@@ -281,7 +314,7 @@ impl LogJob {
     pub fn bytes(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.iter().map(Entry::size_bytes).sum(),
-            LogJob::Release(_) | LogJob::Archive(_) => 0,
+            LogJob::Release(_) | LogJob::Abandon | LogJob::Archive(_) => 0,
         }
     }
 }

@@ -151,7 +151,7 @@ pub struct Engine<T: Tickets> {
     ticks: u64,
     applied: Index,
     /// The catch-up target: a leader's term, and its commit index when this node first heard from that leader. The node
-    /// has caught up once it has applied that index, and the target never changes afterwards.
+    /// has caught up once it has applied that index, and the target then changes only with a repair of the store.
     catch_up_to: Option<(Term, Index)>,
     /// The highest commit index that any leader has announced. It is ahead of the Raft core's commit index while this
     /// node lags, but can be lower on a leader, which receives no announcements.
@@ -301,6 +301,10 @@ impl<T: Tickets> Engine<T> {
                 self.handle_snapshot_installed(meta, time_ms, hints);
             }
             Event::StoreDamaged { applied } => self.handle_store_damaged(applied),
+            Event::StoreResumed { applied, durable, time_ms } => {
+                self.handle_store_resumed(applied, durable, time_ms);
+            }
+            Event::LogDamaged => self.handle_log_damaged(),
             Event::Space(space) => self.handle_space(space),
             Event::DiskProbed { took_ms } => self.health.disk_probed(self.now_ms, took_ms),
             Event::Stop => self.handle_stop(),
@@ -341,6 +345,8 @@ impl<T: Tickets> Engine<T> {
             self.note_committed();
             self.forget_snapshots_done();
             self.advance_repairs();
+            self.maybe_recheck_store();
+            self.advance_log_repair();
             self.maybe_promote();
             self.maybe_raise_level();
             self.maybe_transfer_for_disk_space();
@@ -442,6 +448,7 @@ impl<T: Tickets> Engine<T> {
         }
         self.raft.handle_persisted(token);
         self.health.persist_ended(self.now_ms, !self.awaiting_persist.is_empty());
+        self.archive_backlog();
     }
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
@@ -481,18 +488,21 @@ impl<T: Tickets> Engine<T> {
             let to = flushed.min(self.raft.applied_index());
             let archived = self.try_archive(to);
             let to = archived.or(self.log_release_limit()).map_or(to, |needed| to.min(needed));
-            if let Some(meta) =
-                self.raft.snapshot_meta_at(to).filter(|meta| meta.index >= self.raft.first_index())
-            {
-                if archived.is_none() {
-                    self.drop_archive();
-                }
-                self.raft.compact(to);
-                self.effects.push(Effect::Log(LogJob::Release(log_start(&meta))));
+            if self.release_log(to) && archived.is_none() {
+                self.drop_archive();
             }
         }
         self.flushed_before = index;
         self.durable = self.durable.max(index);
+    }
+
+    /// Drops the log's entries up to `to` from memory and from the disk. Returns whether there were any.
+    fn release_log(&mut self, to: Index) -> bool {
+        let meta = self.raft.snapshot_meta_at(to).filter(|meta| meta.index >= self.raft.first_index());
+        let Some(meta) = meta else { return false };
+        self.raft.compact(to);
+        self.effects.push(Effect::Log(LogJob::Release(log_start(&meta))));
+        true
     }
 
     fn handle_stop(&mut self) {

@@ -111,6 +111,11 @@ impl LogStage {
                 self.log.release(start)?;
                 Ok(None)
             }
+            LogJob::Abandon => match self.log.abandon_segments() {
+                // The scrub reports the damage again, so later writes need not wait for free space.
+                Ok(()) | Err(LogError::Full { .. }) => Ok(None),
+                Err(error) => Err(error),
+            },
             LogJob::Archive(job) => {
                 self.run_archive_job(job);
                 Ok(None)

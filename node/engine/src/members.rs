@@ -491,7 +491,8 @@ impl<T: Tickets> Engine<T> {
             etcd_address: etcd_address.cloned().unwrap_or_default(),
             voter: self.raft.membership().voters.contains(&id),
             promote: member.promote,
-            match_index: standing.map(|it| it.matched),
+            // A leader starts its term with a match index of 0 for every member, whatever the member has.
+            match_index: standing.map(|it| it.matched).filter(|matched| *matched > Index::ZERO),
             active: if is_disabled { Some(false) } else { standing.map(|it| it.alive) },
             impairment,
             is_damaged: impairment == Some(Impairment::StoreDamaged) || self.repair_index(id).is_some(),

@@ -1,21 +1,37 @@
-//! Repair of a damaged store from the leader's copy.
+//! Repair of a damaged store or log.
 //!
-//! The member's log, vote and identity are intact, so it keeps voting, acknowledging entries and forwarding writes. It applies
-//! nothing and serves no reads. Its health report names the lowest index of a snapshot that it can install, which is above its
-//! applied index so that its state never moves backwards. The leader flushes up to that index, and sends an ordinary snapshot.
-//! Installing it replaces the damaged files atomically, and the member resumes from its log.
+//! A member with a damaged store has an intact log, vote and identity, so it keeps voting, acknowledging entries and
+//! forwarding writes. It applies nothing and serves no reads until one of three repairs succeeds:
+//! - **Reload.** The member reads the file again, with exponential backoff. If the fault has passed, it loads its durable state
+//!   and replays its log.
+//! - **Snapshot.** Its health report names the lowest index of a snapshot that it can install, which is above its applied
+//!   index so that its state never moves backwards. The leader flushes up to that index, and sends an ordinary snapshot.
+//! - **Rebuild.** If the fault lasts, no snapshot arrives and the log still has its first entry, the member replays the whole
+//!   log into a new store.
 //!
 //! A damaged leader proposes no commands, sends no snapshots, and transfers leadership to an intact voter. A damaged follower
 //! campaigns only as a last resort, in order to pass on entries that no other reachable voter has.
+//!
+//! The log on disk is read only at startup, so its damage does not affect service. The member continues in a new file, flushes
+//! its store, and releases the old files.
 
 use super::Engine;
-use super::event::{Effect, Tickets};
+use super::event::{Effect, LogJob, Replay, Tickets};
 use super::health::Impairment;
+use super::log_start;
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Index, NodeId};
 
 /// The interval at which a leader takes the next step of each repair, in ms.
 const STEP_INTERVAL_MS: u64 = 250;
+/// The delay before a damaged file is read again for the first time, in ms. It doubles with each recheck.
+const RECHECK_DELAY_MS: u64 = 500;
+const RECHECK_DELAY_MAX_MS: u64 = 8_000;
+/// The number of rechecks before a fault counts as lasting, so that the store may be rebuilt.
+const RECHECKS_BEFORE_REBUILD: u32 = 3;
+/// Damage within this time of a repair continues the backoff, in ms. A file that only some reads fail on then leaves the
+/// leader time to send a snapshot.
+const RELAPSE_MS: u64 = 60_000;
 
 /// This node's part in repairs, as a damaged member or as the leader.
 #[derive(Debug, Default)]
@@ -23,12 +39,29 @@ pub(super) struct Repair {
     /// Set while this node's store is damaged: the lowest index of a snapshot that repairs it.
     needed: Option<Index>,
     next_step_ms: u64,
+    /// The number of rechecks since the store was last intact for [`RELAPSE_MS`].
+    rechecks: u32,
+    next_recheck_ms: u64,
+    repaired_ms: u64,
+    /// Set while the log on disk is damaged: the last index that its abandoned files may contain.
+    abandoned_up_to: Option<Index>,
+}
+
+impl Repair {
+    fn schedule_recheck(&mut self, now_ms: u64) {
+        let delay_ms = RECHECK_DELAY_MS.saturating_mul(2u64.saturating_pow(self.rechecks));
+        self.next_recheck_ms = now_ms + delay_ms.min(RECHECK_DELAY_MAX_MS);
+    }
 }
 
 impl<T: Tickets> Engine<T> {
     /// Stops serving from the store, which has applied entries up to `applied`, and requests a snapshot.
     pub(super) fn handle_store_damaged(&mut self, applied: Index) {
         self.repair.needed = Some(applied.max(self.applied).next());
+        if self.now_ms >= self.repair.repaired_ms + RELAPSE_MS {
+            self.repair.rechecks = 0;
+        }
+        self.repair.schedule_recheck(self.now_ms);
         self.raft.set_last_resort(true);
         self.status_changed = true;
         self.reject_reads_as_damaged();
@@ -36,20 +69,66 @@ impl<T: Tickets> Engine<T> {
         self.advance_repairs();
     }
 
-    /// Resumes service if the store was damaged, now that it has installed a snapshot at `index` with cluster time `time_ms`.
+    /// Has a damaged store read its file again, if that is due.
+    pub(super) fn maybe_recheck_store(&mut self) {
+        if !self.is_damaged() || self.now_ms < self.repair.next_recheck_ms {
+            return;
+        }
+        let log = self.raft.status();
+        let may_rebuild = self.repair.rechecks >= RECHECKS_BEFORE_REBUILD && log.first == Index(1);
+        let after = if may_rebuild { Index::ZERO } else { self.durable };
+        let mut entries = self.raft.entries_from(after.next(), usize::MAX);
+        entries.retain(|entry| entry.index <= log.commit.min(log.stable));
+        self.effects.push(Effect::Recheck(Replay { after, entries, may_rebuild }));
+        self.repair.rechecks = self.repair.rechecks.saturating_add(1);
+        self.repair.schedule_recheck(self.now_ms);
+    }
+
+    /// Resumes service after a reload or a rebuild of the store.
+    pub(super) fn handle_store_resumed(&mut self, applied: Index, durable: Index, time_ms: u64) {
+        self.durable = durable;
+        self.finish_repair(applied, time_ms);
+        // A backup may be waiting for a flush that the damage has ended.
+        self.effects.push(Effect::Flush);
+    }
+
+    /// Resumes service if the store was damaged, now that it has the state at `index` with cluster time `time_ms`.
     pub(super) fn finish_repair(&mut self, index: Index, time_ms: u64) {
         if self.repair.needed.take().is_none() {
             return;
         }
         tracing::info!(node = %self.config.id, %index, "the store is repaired");
+        self.repair.repaired_ms = self.now_ms;
         self.raft.set_last_resort(false);
         self.clock.advance_to(index, time_ms);
+        self.catch_up_to = None;
         if self.raft.is_leader() {
             self.clock.start_leading(self.now_ms);
+            self.catch_up_with(self.raft.last_index());
         }
-        self.catch_up_to = Some((self.raft.term(), self.leader_commit.max(self.raft.commit_index())));
         self.status_changed = true;
         self.review_health();
+    }
+
+    /// Moves the log on to a new file, because one of its files is damaged.
+    pub(super) fn handle_log_damaged(&mut self) {
+        if self.repair.abandoned_up_to.is_none() {
+            self.repair.abandoned_up_to = Some(self.raft.last_index());
+            self.effects.push(Effect::Log(LogJob::Abandon));
+        }
+    }
+
+    /// Flushes the entries of the log's abandoned files, and then releases those files. The entries stay in memory.
+    pub(super) fn advance_log_repair(&mut self) {
+        let Some(last) = self.repair.abandoned_up_to.filter(|_| !self.is_damaged()) else { return };
+        let last = last.min(self.raft.last_index());
+        if self.durable >= last {
+            self.repair.abandoned_up_to = None;
+            let start = self.raft.snapshot_meta_at(last).map(|meta| log_start(&meta));
+            self.effects.extend(start.map(|start| Effect::Log(LogJob::Release(start))));
+        } else if self.applied >= last {
+            self.effects.push(Effect::Flush);
+        }
     }
 
     /// Returns the lowest index of a snapshot that repairs a member's store, or `None` if it is not known to be damaged.

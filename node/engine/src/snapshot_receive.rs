@@ -13,6 +13,38 @@ use balsa_raft::{Index, NodeId};
 use balsa_store::{SnapshotSink, StagedSnapshot, Store, StoreError};
 use bytes::Bytes;
 
+/// The number of checks without a new chunk after which a transfer counts as stalled.
+const IDLE_CHECKS_MAX: u32 = 4;
+/// The bounds on the number of offers that are rejected after a snapshot did not fit. A leader makes about one per second.
+const SKIPPED_OFFERS_MIN: u32 = 8;
+const SKIPPED_OFFERS_MAX: u32 = 128;
+
+/// The pause after a snapshot did not fit on the disk. Each attempt fills the disk for a while, so the next one waits until
+/// there is more free space. It is also repeated with exponential backoff, because the snapshot may have become smaller.
+#[derive(Default)]
+pub struct SpaceBackoff {
+    /// The free space that was not enough, in bytes.
+    free_bytes: u64,
+    offers_to_skip: u32,
+    offers_skipped: u32,
+}
+
+impl SpaceBackoff {
+    /// Records that a snapshot did not fit into `free_bytes`.
+    pub fn begin(&mut self, free_bytes: u64) {
+        let offers_to_skip = (2 * self.offers_to_skip).clamp(SKIPPED_OFFERS_MIN, SKIPPED_OFFERS_MAX);
+        *self = SpaceBackoff { free_bytes, offers_to_skip, offers_skipped: 0 };
+    }
+
+    /// Returns whether to reject an offer that arrives while the disk has `free_bytes`.
+    pub fn skips_offer(&mut self, free_bytes: u64) -> bool {
+        let has_more_space = free_bytes > self.free_bytes.saturating_add(self.free_bytes / 16);
+        let skips = !has_more_space && self.offers_skipped < self.offers_to_skip;
+        self.offers_skipped += u32::from(skips);
+        skips
+    }
+}
+
 /// The snapshot that is being received, if any.
 #[derive(Default)]
 pub struct IncomingSnapshot {
@@ -27,6 +59,8 @@ struct Transfer {
     sink: SnapshotSink,
     /// Whether the sender has been told which snapshot chunk is needed, and that chunk has not arrived yet.
     told: bool,
+    /// The number of calls of [`IncomingSnapshot::keep_if_advancing`] since the last chunk.
+    idle_checks: u32,
 }
 
 /// The result of receiving a snapshot chunk.
@@ -38,6 +72,8 @@ pub enum ChunkOutcome {
     Ignored,
     /// The snapshot chunk was rejected. Holds the response for the sender, and the reason.
     Rejected(Response, String),
+    /// The snapshot does not fit on the disk, for the given reason. The caller must reject it.
+    DiskFull(String),
     /// The chunk completed the snapshot. The caller must install it and respond with [`Response::Installed`].
     Complete(StagedSnapshot, SnapshotMeta),
 }
@@ -57,7 +93,7 @@ impl IncomingSnapshot {
                 // Drop the old snapshot transfer first, because dropping it deletes its staged data.
                 self.transfer = None;
                 let sink = store.begin_install()?;
-                let transfer = Transfer { from, id, ask, meta, sink, told: true };
+                let transfer = Transfer { from, id, ask, meta, sink, told: true, idle_checks: 0 };
                 let wanted = transfer.wanted();
                 self.transfer = Some(transfer);
                 Ok(wanted)
@@ -68,6 +104,16 @@ impl IncomingSnapshot {
     /// Returns whether a snapshot is being received.
     pub fn is_under_way(&self) -> bool {
         self.transfer.is_some()
+    }
+
+    /// Returns whether a snapshot is being received. Abandons a transfer that has had no chunk for several calls, because its
+    /// sender may never come back.
+    pub fn keep_if_advancing(&mut self) -> bool {
+        self.transfer.take_if(|transfer| {
+            transfer.idle_checks += 1;
+            transfer.idle_checks > IDLE_CHECKS_MAX
+        });
+        self.is_under_way()
     }
 
     /// Abandons the snapshot transfer, and deletes its staged data, if the store has already applied the snapshot's
@@ -103,7 +149,11 @@ impl IncomingSnapshot {
             );
         }
         match transfer.sink.add_chunk(data) {
-            Ok(()) => transfer.told = false,
+            Ok(()) => {
+                transfer.told = false;
+                transfer.idle_checks = 0;
+            }
+            Err(error) if error.is_disk_full() => return ChunkOutcome::DiskFull(error.to_string()),
             Err(error @ StoreError::BadChunk { .. }) => {
                 transfer.told = true;
                 return ChunkOutcome::Rejected(transfer.wanted(), error.to_string());
@@ -115,12 +165,13 @@ impl IncomingSnapshot {
         }
         match self.transfer.take().map(|transfer| (transfer.sink.stage(), transfer.meta)) {
             Some((Ok(staged), meta)) => ChunkOutcome::Complete(staged, meta),
+            Some((Err(error), _)) if error.is_disk_full() => ChunkOutcome::DiskFull(error.to_string()),
             Some((Err(error), _)) => self.give_up(id, &error),
             None => ChunkOutcome::Ignored,
         }
     }
 
-    /// Abandons the snapshot transfer after a store error such as a full disk. The node keeps running without the
+    /// Abandons the snapshot transfer after a store error. The node keeps running without the
     /// snapshot.
     fn give_up(&mut self, id: u64, error: &StoreError) -> ChunkOutcome {
         ChunkOutcome::Rejected(self.reject(id), error.to_string())
@@ -136,8 +187,12 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::apply_jobs::{ApplyJob, StoreWriter};
+    use crate::apply_stage::ApplyStage;
     use crate::snapshot_frame::SnapshotFrame;
     use crate::snapshot_send::{OutgoingSnapshot, SendOutcome};
+    use crate::tests::Numbers;
+    use balsa_log::{DiskDir, SimDisk};
     use balsa_raft::Term;
     use balsa_raft::membership::Membership;
     use balsa_store::command::{self, Command, Operation, Put};
@@ -209,12 +264,47 @@ mod tests {
                     assert_eq!(outgoing.handle(Response::Installed { id }).unwrap(), SendOutcome::Installed);
                 }
                 ChunkOutcome::Ignored => panic!("chunk {sequence} is ignored"),
+                ChunkOutcome::DiskFull(why) => panic!("chunk {sequence} does not fit: {why}"),
                 ChunkOutcome::Rejected(response, why) => {
                     panic!("chunk {sequence} is not taken: {why}, {response:?}")
                 }
             }
         }
         taken
+    }
+
+    #[test]
+    fn a_snapshot_that_filled_the_disk_waits_for_more_space_or_a_backoff() {
+        let (sender, disk) = (store(KEYS), Arc::new(SimDisk::default()));
+        let folder = DiskDir { disk: disk.clone(), path: "data".into() };
+        let mut writer = StoreWriter::new(ApplyStage::new(store(0), folder, 1_000));
+        let mut run =
+            |job| writer.carry_out::<Numbers>(job, |_, _| unreachable!()).unwrap().rejected.is_none();
+        let offer = || {
+            let Some(SnapshotFrame::Ask { offer, .. }) = outgoing(1, &sender, 1).ask() else {
+                panic!("no offer")
+            };
+            ApplyJob::ReceiveSnapshot { from: SENDER, offer }
+        };
+        for (capacity, rejected_offers) in [(5_000, 0), (1_010, 8), (1_010, 16), (5_000, 0)] {
+            disk.set_capacity(Some(capacity));
+            assert_eq!((0..100).take_while(|_| !run(offer())).count(), rejected_offers);
+            disk.set_capacity(Some(1_000));
+            assert!(!run(ApplyJob::SnapshotChunk { from: SENDER, id: 1, sequence: 0, data: Bytes::new() }));
+        }
+    }
+
+    #[test]
+    fn only_a_stalled_transfer_is_abandoned() {
+        let (sender, receiver) = (store(KEYS), store(0));
+        let (mut outgoing, mut incoming) = (outgoing(1, &sender, 1), IncomingSnapshot::default());
+        ask(&mut outgoing, &mut incoming, &receiver);
+        for _ in 0..3 {
+            let (id, sequence, data) = chunk(&mut outgoing).unwrap();
+            assert!(matches!(incoming.take(SENDER, id, sequence, &data), ChunkOutcome::Added));
+            assert!((0..IDLE_CHECKS_MAX).all(|_| incoming.keep_if_advancing()));
+        }
+        assert!(!incoming.keep_if_advancing());
     }
 
     #[test]

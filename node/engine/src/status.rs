@@ -81,7 +81,7 @@ pub struct MemberStatus {
     /// Whether the leader will promote this learner once it has caught up.
     pub promote: bool,
     /// The highest log index that the member has stored durably, according to the leader. `None` without a recent
-    /// report from a leader.
+    /// report from a leader, and until the member has acknowledged an entry to that leader.
     pub match_index: Option<Index>,
     /// Whether the member responds to the leader and has no fault that excludes it from a quorum, or `None` if unknown.
     pub active: Option<bool>,

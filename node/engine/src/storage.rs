@@ -176,7 +176,7 @@ impl<T: Tickets> Engine<T> {
         let (quota, store) = (self.config.quota_bytes, self.storage.store_bytes);
         let full = if self.meets_quota() {
             Some(format!(
-                "the store uses {store} bytes, the quota is {quota}: delete keys and compact the history"
+                "the store uses {store} bytes, the quota is {quota}: raise quota_bytes, or delete keys and compact the history"
             ))
         } else if joint_vote(membership, has_room) == VoteResult::Lost {
             let low: Vec<String> = membership
@@ -185,7 +185,7 @@ impl<T: Tickets> Engine<T> {
                 .map(|id| id.to_string())
                 .collect();
             Some(format!(
-                "the disks of {} are nearly full: delete keys, or free space on them",
+                "the disks of {} are nearly full: free space on them, or delete keys",
                 low.join(", ")
             ))
         } else {

@@ -6,6 +6,7 @@ mod levels;
 mod membership;
 mod own;
 mod promises;
+mod readiness;
 mod reads;
 mod repair;
 mod storage;
@@ -29,7 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug)]
-struct Numbers;
+pub(crate) struct Numbers;
 
 impl Tickets for Numbers {
     type Write = u64;

@@ -63,8 +63,8 @@ pub trait DiskFile: Send + Sync {
     /// Truncates or extends the file. Added bytes read as zero.
     fn set_len(&self, len_bytes: u64) -> io::Result<()>;
     /// Hints that future writes will be small and each followed by a sync. If the file system supports direct I/O,
-    /// writes of whole blocks then bypass the page cache, which makes the sync cheaper. The hint affects only
-    /// performance.
+    /// reads and writes of whole blocks then bypass the page cache, which makes the sync cheaper and lets a read see the
+    /// disk.
     fn prefer_direct(&mut self) {}
     /// Allocates the first `len_bytes` of the file and fills them with zeros, so that later writes need no metadata
     /// update.

@@ -3,7 +3,7 @@
 //!
 //! [`Log::append`] buffers a write, which is durable once [`Log::sync`] returns `Ok`. Entry payloads and memberships
 //! are opaque bytes. The log has no threads, clock or randomness of its own, and reads entries back only when it is
-//! opened. `docs/internals/log.md` is a guided tour.
+//! opened or [verified](Log::verify). `docs/internals/log.md` is a guided tour.
 //!
 //! The log is a directory of fixed-length segment files:
 //! ```text

@@ -118,6 +118,22 @@ impl Log {
         Ok((log, recovered))
     }
 
+    /// Checks that [`Log::open`] would accept the log in `dir`, without changing it.
+    ///
+    /// The log may be open. A concurrent write can then cause an error, but not the same error twice in a row.
+    pub fn verify(dir: &DiskDir, identity: LogIdentity) -> Result<(), OpenError> {
+        recovery::verify(dir, identity)
+    }
+
+    /// Continues in a new segment, because an existing one is damaged. The existing segments are deleted instead of recycled
+    /// once their entries are released. [`LogError::Full`] leaves the log unchanged.
+    pub fn abandon_segments(&mut self) -> Result<(), LogError> {
+        self.sync()?;
+        self.writer.abandon_segments()?;
+        self.retire_wanted = true;
+        self.sync()
+    }
+
     /// Buffers a write. It becomes durable at the next [`Log::sync`], which covers all earlier appends with one fsync
     /// (group commit).
     ///

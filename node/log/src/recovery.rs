@@ -14,9 +14,9 @@
 use crate::batch::{self, Position};
 use crate::config::LogConfig;
 use crate::error::{IoContext, LogError, OpenError};
-use crate::files::{BLOCK_BYTES, DiskDir};
+use crate::files::{BLOCK_BYTES, DiskDir, DiskFile};
 use crate::record::{Record, Records};
-use crate::replay::Replay;
+use crate::replay::{Payloads, Replay};
 use crate::segment::{self, LogIdentity, SegmentHeader};
 use crate::segments::{self, Listing, Segment, Segments};
 use crate::state::{LogStart, State};
@@ -54,19 +54,10 @@ pub(crate) struct Opened {
 pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Result<Opened, OpenError> {
     config.validate()?;
     let listing = Listing::read(&dir)?;
-    if listing.live.is_empty() {
-        return Err(OpenError::Missing(dir.path));
-    }
+    let mut live = open_live(&dir, identity, &listing, |_| {})?;
+    let mut scan = Scan::new(Payloads::Kept);
+    let Tail { active, end, torn } = scan.check(&live)?;
     let mut segments = Segments { dir, config, identity, prepared: VecDeque::new(), spares: Vec::new() };
-    let mut live = open_live(&segments, &listing)?;
-    let synced = Position { segment: 0, offset: 0 };
-    let mut scan = Scan { replay: None, next_batch: 0, marked: false, synced, image: Vec::new() };
-    let (active, end) = scan.read_all(&live)?;
-    let Some(replay) = &scan.replay else {
-        return Err(damaged(&live[0], segment::HEADER_BYTES, "the oldest segment has no valid first batch"));
-    };
-    replay.finish().map_err(|why| damaged(&live[0], segment::HEADER_BYTES, why))?;
-    let torn = scan.find_torn_tail(&live, active, end)?;
     // The log has passed all corruption checks, so recovery can now safely modify its files.
     let torn_tail_bytes = torn.iter().map(|torn| torn.end - torn.begin).sum();
     for torn in torn {
@@ -100,22 +91,37 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     })
 }
 
+/// Checks that [`open`] would accept the log, without changing it. The reads bypass the page cache if possible.
+pub(crate) fn verify(dir: &DiskDir, identity: LogIdentity) -> Result<(), OpenError> {
+    let live = open_live(dir, identity, &Listing::read(dir)?, |file| file.prefer_direct())?;
+    Scan::new(Payloads::Dropped).check(&live).map(drop)
+}
+
 fn damaged(segment: &Segment, offset: u64, why: impl Into<String>) -> OpenError {
     OpenError::Damaged { file: segment.path.clone(), offset, why: why.into() }
 }
 
 /// Opens every `.log` segment and validates its header.
-fn open_live(segments: &Segments, listing: &Listing) -> Result<Vec<Segment>, OpenError> {
+fn open_live(
+    dir: &DiskDir,
+    identity: LogIdentity,
+    listing: &Listing,
+    configure: impl Fn(&mut dyn DiskFile),
+) -> Result<Vec<Segment>, OpenError> {
+    if listing.live.is_empty() {
+        return Err(OpenError::Missing(dir.path.clone()));
+    }
     let mut live: Vec<Segment> = Vec::with_capacity(listing.live.len());
     for &sequence in &listing.live {
-        let path = segments.path(&segment::live_name(sequence));
+        let path = dir.path.join(segment::live_name(sequence));
         if let Some(last) = live.last()
             && last.header.sequence + 1 != sequence
         {
             let why = format!("it follows segment {:x}: segments are missing", last.header.sequence);
             return Err(OpenError::Damaged { file: path, offset: 0, why });
         }
-        let file = segments.dir.disk.open(&path).context("open", &path)?;
+        let mut file = dir.disk.open(&path).context("open", &path)?;
+        configure(&mut *file);
         let len_bytes = file.len_bytes().context("measure", &path)?;
         let mut bytes = vec![0; len_bytes.min(segment::HEADER_BYTES) as usize];
         file.read_exact_at(&mut bytes, 0).context("read", &path)?;
@@ -127,8 +133,8 @@ fn open_live(segments: &Segments, listing: &Listing) -> Result<Vec<Segment>, Ope
             let (found, supported) = (header.version, segment::VERSION);
             return Err(OpenError::Version { file: path, found, supported });
         }
-        let LogIdentity { cluster, node } = segments.identity;
-        if header.identity != segments.identity {
+        let LogIdentity { cluster, node } = identity;
+        if header.identity != identity {
             let LogIdentity { cluster: found_cluster, node: found_node } = header.identity;
             return Err(OpenError::Identity { file: path, found_cluster, found_node, cluster, node });
         }
@@ -175,9 +181,38 @@ struct Scan {
     synced: Position,
     /// The contents of the segment being read.
     image: Vec<u8>,
+    payloads: Payloads,
+}
+
+/// The end of a log that has passed all corruption checks.
+struct Tail {
+    /// The position of the active segment in the list of the log's segments.
+    active: usize,
+    /// The byte offset in the active segment at which the valid batches end.
+    end: u64,
+    torn: Vec<Torn>,
 }
 
 impl Scan {
+    fn new(payloads: Payloads) -> Scan {
+        let synced = Position { segment: 0, offset: 0 };
+        Scan { replay: None, next_batch: 0, marked: false, synced, image: Vec::new(), payloads }
+    }
+
+    /// Replays the log, and fails if durable data is corrupt or missing.
+    fn check(&mut self, live: &[Segment]) -> Result<Tail, OpenError> {
+        let (active, end) = self.read_all(live)?;
+        let Some(replay) = &self.replay else {
+            return Err(damaged(
+                &live[0],
+                segment::HEADER_BYTES,
+                "the oldest segment has no valid first batch",
+            ));
+        };
+        replay.finish().map_err(|why| damaged(&live[0], segment::HEADER_BYTES, why))?;
+        Ok(Tail { active, end, torn: self.find_torn_tail(live, active, end)? })
+    }
+
     fn load(&mut self, segment: &Segment) -> Result<(), LogError> {
         self.image.resize(segment.header.len_bytes as usize, 0);
         segment.file.read_exact_at(&mut self.image, 0).context("read", &segment.path)
@@ -239,7 +274,7 @@ impl Scan {
             }
             match &mut self.replay {
                 Some(replay) => replay.apply(&record)?,
-                None => self.replay = Some(Replay::begin(&record)?),
+                None => self.replay = Some(Replay::begin(&record, self.payloads)?),
             }
             if is_base && let Some(replay) = &mut self.replay {
                 replay.state.enter(segment.header.sequence, segment.header.len_bytes);

@@ -18,12 +18,20 @@ pub(crate) struct Replay {
     pub(crate) entries: VecDeque<Entry>,
     /// The last index of the entries that were in deleted segments and could not be read, or 0 if there are none.
     missing: Index,
+    payloads: Payloads,
+}
+
+/// Whether replay keeps the payloads of entries. A verification does not need them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Payloads {
+    Kept,
+    Dropped,
 }
 
 impl Replay {
     /// Starts replay from the first record of the oldest segment, which must be a base record (a summary of all earlier
     /// records).
-    pub(crate) fn begin(first: &Record<'_>) -> Result<Replay, String> {
+    pub(crate) fn begin(first: &Record<'_>, payloads: Payloads) -> Result<Replay, String> {
         let Record::Base(hard_state, start, last) = *first else {
             return Err(format!("the log begins with {first:?} instead of a base record"));
         };
@@ -32,7 +40,7 @@ impl Replay {
         }
         let mut state = State::new(hard_state, start.to_owned());
         state.last = last;
-        Ok(Replay { state, entries: VecDeque::new(), missing: last })
+        Ok(Replay { state, entries: VecDeque::new(), missing: last, payloads })
     }
 
     pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
@@ -40,7 +48,11 @@ impl Replay {
         match *record {
             // Copy the payload, because a shared slice would keep the whole segment buffer alive.
             Record::Entry(EntryRef { index, term, kind, data }) => {
-                self.entries.push_back(Entry { index, term, kind, data: Bytes::copy_from_slice(data) });
+                let data = match self.payloads {
+                    Payloads::Kept => Bytes::copy_from_slice(data),
+                    Payloads::Dropped => Bytes::new(),
+                };
+                self.entries.push_back(Entry { index, term, kind, data });
             }
             Record::Truncate(last) => {
                 while self.entries.back().is_some_and(|entry| entry.index > last) {

@@ -121,17 +121,25 @@ impl Segments {
     /// Removes the oldest segment from the log, and keeps its file for reuse if a spare is needed. A failure is fatal
     /// to the log.
     pub(crate) fn retire(&mut self, sequence: u64, len_bytes: u64) -> Result<(), LogError> {
-        let live = self.path(&segment::live_name(sequence));
-        if len_bytes == self.config.segment_bytes && self.spares.len() < self.spares_max() {
-            let spare = self.path(&segment::spare_name(sequence));
-            self.dir.disk.rename(&live, &spare).context("rename", &live)?;
-            sync_dir(&self.dir)?;
-            self.spares.push(sequence);
-        } else {
-            self.dir.disk.remove(&live).context("remove", &live)?;
-            sync_dir(&self.dir)?;
+        if len_bytes != self.config.segment_bytes || self.spares.len() >= self.spares_max() {
+            return self.delete(sequence);
         }
+        let (live, spare) =
+            (self.path(&segment::live_name(sequence)), self.path(&segment::spare_name(sequence)));
+        self.dir.disk.rename(&live, &spare).context("rename", &live)?;
+        sync_dir(&self.dir)?;
+        self.spares.push(sequence);
         Ok(())
+    }
+
+    /// Removes the oldest segment from the log, and deletes its file unless that is missing. A failure is fatal to the log.
+    pub(crate) fn delete(&mut self, sequence: u64) -> Result<(), LogError> {
+        let live = self.path(&segment::live_name(sequence));
+        match self.dir.disk.remove(&live) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed.context("remove", &live)?,
+        }
+        sync_dir(&self.dir)
     }
 
     /// Returns the maximum number of spare segments to keep, including the one reserved for a full disk.

@@ -37,6 +37,8 @@ pub(crate) struct Writer {
     next_batch: u64,
     /// The handle for the next segment after those already prepared, which another thread may be creating.
     next: Option<NextSegment>,
+    /// The sequence number below which segments may be damaged, and so must not be recycled.
+    recyclable_from: u64,
     /// The error that made the log unusable. Once it is set, all writes are rejected.
     failure: Option<String>,
 }
@@ -54,8 +56,19 @@ impl Writer {
         active.file.prefer_direct();
         let synced = Position { segment: active.header.sequence, offset: end };
         let end = if end.is_multiple_of(BLOCK_BYTES as u64) { end } else { active.header.len_bytes };
-        let (dirty, buffer, next, failure) = (false, Vec::new(), None, None);
-        Writer { segments, state, active, end, synced, dirty, buffer, next_batch, next, failure }
+        Writer {
+            segments,
+            state,
+            active,
+            end,
+            synced,
+            dirty: false,
+            buffer: Vec::new(),
+            next_batch,
+            next: None,
+            recyclable_from: 0,
+            failure: None,
+        }
     }
 
     pub(crate) fn failure(&self) -> Option<&str> {
@@ -200,6 +213,23 @@ impl Writer {
         Ok(())
     }
 
+    /// Moves on to a segment that did not exist before. All records added so far must be durable.
+    pub(crate) fn abandon_segments(&mut self) -> Result<(), LogError> {
+        if self.next.is_some() {
+            // The segment that is being created in the background may already be among the damaged files.
+            self.prepare(Purpose::Entries)?;
+        }
+        self.prepare(Purpose::Entries)?;
+        while !self.segments.prepared.is_empty() {
+            self.roll()?;
+            // Recovery stops at a segment without batches.
+            self.push(&Record::Marker)?;
+            self.sync()?;
+        }
+        self.recyclable_from = self.active.header.sequence;
+        Ok(())
+    }
+
     /// Prepares enough segments for records of the given sizes before any of them is pushed, so that a full disk
     /// rejects either the whole write or none of it.
     ///
@@ -280,7 +310,11 @@ impl Writer {
     pub(crate) fn retire(&mut self) -> Result<(), LogError> {
         assert!(self.buffer.is_empty() && !self.dirty, "segments retire before a sync");
         while let Some(extent) = self.state.removable() {
-            let retired = self.segments.retire(extent.sequence, extent.len_bytes);
+            let retired = if extent.sequence < self.recyclable_from {
+                self.segments.delete(extent.sequence)
+            } else {
+                self.segments.retire(extent.sequence, extent.len_bytes)
+            };
             self.poison_on_error(retired)?;
             self.state.extents.pop_front();
         }

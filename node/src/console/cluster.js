@@ -24,7 +24,8 @@ function Raft({ seen, isOld }) {
     const heard = standing?.heard_ms_ago ?? null;
     const fault = seen.diagnostics?.faults.find(one => one.id === member.id)?.fault;
     const isSilent = (member.health === 'unreachable' && !fault) || (!seen.leader && (heard ?? 0) > 3_000);
-    return { ...member, isSilent, fault, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
+    const isLagKnown = typeof standing?.behind_ms === 'number';
+    return { ...member, isSilent, isLagKnown, fault, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
   });
   const reached = nodes.map(node => node.behind / 1000).sort((a, b) => a - b)[Math.floor(nodes.length / 2)];
   const rope = along(reached);
@@ -33,7 +34,7 @@ function Raft({ seen, isOld }) {
     <tbody>${nodes.map((node, index) => html`<tr class=${[index === 0 && 'first', index === nodes.length - 1 && 'last', node.behind / 1000 > reached && 'off'].filter(Boolean).join(' ')}>
       <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leader</span>` : node.isSilent ? html`<span class="tag bad">unreachable</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${node.client_address}</div></th>
       <td><div class="lane" aria-hidden="true"><div class=${'log' + (node.isSilent ? ' silent' : '')} style=${{ width: Math.max(along(node.behind / 1000), 6) + '%' }}></div><div class="rope" style=${{ left: `calc(${rope}% - 30px)` }}></div></div></td>
-      <td class="num">${node.behind < 1_500 ? 'no lag' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
+      <td class="num">${!node.isLagKnown ? 'unknown' : node.behind < 1_500 ? 'no lag' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
       <td class="num wide">${node.free === null ? 'unknown' : node.disk_low ? html`<span class="tag warn">${size(node.free)}</span>` : size(node.free)}${node.isSilent && node.free !== null ? ' (last seen)' : ''}</td></tr>`)}
       <tr><td></td><td><div class="scale" aria-hidden="true">${[[600, '10 min'], [60, '1 min'], [10, '10 s'], [1, '1 s']].map(([seconds, text]) => html`<span style=${{ left: along(Number(seconds)) + '%' }}>${text}</span>`)}<span style=${{ left: '100%' }}>now</span></div></td></tr>
     </tbody></table>`;

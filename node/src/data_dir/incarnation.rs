@@ -8,7 +8,8 @@ use balsa_log::DiskDir;
 use balsa_log::durable_file;
 use std::io;
 
-const FILE: &str = "incarnation";
+/// Name of the file with the last incarnation number.
+pub const FILE: &str = "incarnation";
 /// Largest incarnation number (the number that identifies one start of a node). A request ID is the incarnation shifted
 /// left by 12 bits, and must fit into 64 bits.
 const MAX: u64 = (1 << 52) - 1;
@@ -40,6 +41,15 @@ pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
         written => written?,
     }
     Ok(next)
+}
+
+/// Stores the running process's number `current` again if the file does not contain it. Returns whether that was necessary.
+pub fn repair(folder: &DiskDir, current: u64) -> io::Result<bool> {
+    let stored = durable_file::read(folder, FILE).ok().flatten().and_then(|bytes| parse(&bytes));
+    if stored == Some(current) {
+        return Ok(false);
+    }
+    durable_file::write(folder, FILE, format!("{current}\n").as_bytes()).map(|()| true)
 }
 
 fn parse(bytes: &[u8]) -> Option<u64> {

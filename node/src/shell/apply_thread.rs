@@ -195,6 +195,7 @@ impl Writer {
                 self.metrics.snapshot(SnapshotEvent::Received);
                 tracing::info!(index = self.store.store().applied_index(), "a snapshot was installed");
             }
+            Some(Published::Resumed) => self.published.replaced(),
             None => {}
         }
         if let Some(Event::StoreDamaged { .. }) = outcome.event {

@@ -351,6 +351,7 @@ impl Driver {
                 let _ = self.wiring.removed.send(returned); // reporting this node's removal fails only during shutdown
             }
             Effect::Flush => self.apply_lane.send(ApplyJob::FlushAll),
+            Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),
             Effect::DropSnapshot { to } => self.streams.drop_one(to),

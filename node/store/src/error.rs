@@ -21,7 +21,7 @@ pub struct RowStoreError {
 pub enum FailureKind {
     /// The disk is full. Nothing has changed.
     NoSpace,
-    /// A stored file is corrupt, missing or unreadable. Installing a snapshot repairs the store.
+    /// A stored file is corrupt or unreadable. The store can be reloaded if the fault passes, and replaced otherwise.
     Damage,
     /// Any other cause.
     Other,
@@ -85,7 +85,7 @@ impl StoreError {
     }
 
     /// Returns whether a stored file is damaged. This is not fatal: [`Store::damage`](crate::Store::damage) reports the
-    /// file until a snapshot is installed.
+    /// file until the store is repaired.
     pub fn is_damage(&self) -> bool {
         matches!(self, StoreError::Engine(RowStoreError { kind: FailureKind::Damage, .. }))
     }
@@ -96,8 +96,8 @@ impl StoreError {
     }
 }
 
-/// An error from applying an entry. A node cannot skip an entry that other nodes apply, so the error is fatal unless a
-/// snapshot can repair its cause ([`StoreError::is_damage`]).
+/// An error from applying an entry. A node cannot skip an entry that other nodes apply, so the error is fatal unless its
+/// cause can be repaired ([`StoreError::is_damage`]).
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The entry is not a command that this build can decode.

@@ -38,7 +38,12 @@ pub fn disable_huge_pages() {
 /// Opens a second handle to `file` whose writes bypass the page cache. Returns `None` if that is not supported.
 pub fn reopen_direct(file: &File) -> Option<File> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path).ok()
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags(OFlags::DIRECT.bits().cast_signed())
+        .open(path)
+        .ok()
 }
 
 /// Sets whether writes to `file` bypass the page cache.

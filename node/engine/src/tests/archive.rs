@@ -93,3 +93,21 @@ fn a_follower_takes_committed_entries_no_faster_than_it_applies_them() {
         assert!(accepted.contains(&engine.raft().last_index().0), "{}", engine.raft().last_index());
     }
 }
+
+#[test]
+fn a_flush_of_more_than_one_file_is_archived_between_the_next_writes() {
+    let mut leading = Leading::new();
+    leading.engine.config.log_archive_bytes = u64::MAX;
+    let at = leading.write(5);
+    leading.flush();
+    leading.needs_snapshot(OTHER);
+    leading.give(Event::SnapshotBegun { to: OTHER, index: at });
+    for _ in 0..110 {
+        let command = Bytes::from(vec![0; 1 << 20]);
+        leading.give(Event::Write { ticket: 1, command, repeatable: false, deadline_ms: u64::MAX });
+    }
+    let flushed = leading.engine.raft().last_index();
+    assert!(leading.flush() < flushed, "one file must not delay log writes for longer");
+    leading.write(2);
+    assert_eq!(leading.engine.raft().first_index(), flushed.next());
+}

@@ -78,6 +78,12 @@ fn pending_reads_are_limited_and_capacity_is_always_returned() {
 #[test]
 fn lost_or_rejected_read_index_request_is_retried() {
     let mut engine = connected();
+    // An append tells the follower how far to catch up, so that it sends no ReadIndex request of its own.
+    says(
+        &mut engine,
+        0,
+        Body::Append { prev_index: Index(1), prev_term: TERM, entries: vec![], commit: Index(0) },
+    );
     read(&mut engine, 1, 10_000);
     let lost = finish(&mut engine).0.expect("a question");
     engine.handle(config().read_retry_ms - 1, Event::Tick);

@@ -1,4 +1,4 @@
-//! Direct I/O: writes that bypass the page cache (`O_DIRECT` in open(2)).
+//! Direct I/O: reads and writes that bypass the page cache (`O_DIRECT` in open(2)).
 //!
 //! A buffered write dirties a cache page, which the following sync must flush through the kernel's write-back path. On
 //! an NVMe or virtio disk, that accounts for about a third of the latency of a small synced write.
@@ -16,7 +16,7 @@ const MEMORY_ALIGN_BYTES: usize = 4096;
 /// The maximum size of one direct write, in bytes. Larger writes are split.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A second handle to an open file, whose writes bypass the page cache.
+/// A second handle to an open file, whose reads and writes bypass the page cache.
 pub(super) struct Direct {
     file: File,
     /// A bounce buffer for direct I/O, with enough extra space to align one write within it.
@@ -30,6 +30,22 @@ impl Direct {
     pub(super) fn reopen(file: &File) -> Option<Direct> {
         let file = balsa_background::reopen_direct(file)?;
         Some(Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) })
+    }
+
+    /// Fills `bytes` from `offset` with direct I/O. Returns `false` if that is not possible, in which case the caller must
+    /// repeat the whole read through the page cache.
+    pub(super) fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
+        let mut memory = vec![0; PIECE_BYTES + MEMORY_ALIGN_BYTES];
+        let start = memory.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
+        for (piece, at) in bytes.chunks_mut(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
+            let aligned = &mut memory[start..start + piece.len()];
+            match self.file.read_exact_at(aligned, at) {
+                Ok(()) => piece.copy_from_slice(aligned),
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
     }
 
     /// Writes all of `bytes` at `offset` with direct I/O. Returns `false` if that is not possible, in which case the

@@ -95,7 +95,10 @@ fn create_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result
 
 impl DiskFile for RealFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset)
+        match &self.direct {
+            Some(direct) if direct.read_exact_at(buf, offset)? => Ok(()),
+            _ => self.file.read_exact_at(buf, offset),
+        }
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {

@@ -66,3 +66,39 @@ fn files_behave_as_the_trait_says() {
     #[cfg(target_os = "linux")]
     assert!(disk.sync_dir(Path::new("/proc")).is_err());
 }
+
+#[test]
+fn damage_in_any_segment_of_an_open_log_is_found_and_left_behind() {
+    type Damage = fn(&Path);
+    let damages: [Damage; 3] = [
+        |path| RealDisk.open(path).unwrap().write_all_at(b"?", 20).unwrap(),
+        |path| RealDisk.open(path).unwrap().set_len(8192).unwrap(),
+        |path| RealDisk.open(path).unwrap().write_all_at(&[1; 4096], 0).unwrap(),
+    ];
+    for (segment, damage) in (0..3).flat_map(|segment| damages.map(|damage| (segment, damage))) {
+        let temp = tempfile::tempdir().unwrap();
+        let folder = DiskDir { disk: Arc::new(RealDisk), path: temp.path().to_owned() };
+        let config = LogConfig { segment_bytes: 16384, max_record_bytes: 2048, recycle_segments: 4, salt: 3 };
+        let mut model = Model::new();
+        let View { hard_state, start, entries } = model.now().clone();
+        let mut log =
+            Log::create(folder.clone(), config.clone(), IDENTITY, start, hard_state, &entries).unwrap();
+        for step in [Step::Append(30, 700), Step::Sync, Step::Prepare, Step::Mark] {
+            model.step(&mut log, step).unwrap();
+        }
+        Log::verify(&folder, IDENTITY).unwrap();
+        let mut names = RealDisk.list(temp.path()).unwrap();
+        names.retain(|name| name.ends_with(".log"));
+        let damaged = temp.path().join(&names[names.len() - 1 - segment]);
+        damage(&damaged);
+        Log::verify(&folder, IDENTITY).unwrap_err();
+
+        log.abandon_segments().unwrap();
+        let last = model.now().entries.last().unwrap().clone();
+        log.release(&LogStart { index: last.index, term: last.term, ..log.start().clone() }).unwrap();
+        assert!(!damaged.exists() && !damaged.with_extension("spare").exists());
+        drop(log);
+        let (log, recovered) = Log::open(folder, config, IDENTITY).unwrap();
+        assert_eq!((log.last_index(), recovered.hard_state), (last.index, model.now().hard_state));
+    }
+}

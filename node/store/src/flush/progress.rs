@@ -55,6 +55,11 @@ impl Progress {
         }
     }
 
+    /// Returns whether the flush has ended without writing its rows.
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(*self.lock(), Stage::Ended(None))
+    }
+
     /// Cancels the flush, or waits for it if it is running. Afterwards, the job no longer accesses the row store.
     pub(crate) fn abandon(&self) {
         let mut stage = self.lock();

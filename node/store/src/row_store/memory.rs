@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
@@ -119,20 +120,39 @@ struct Images {
     rot: Arc<Rot>,
 }
 
-/// Injected damage, which lasts until the rows are replaced.
+/// Injected damage, and whether the readers of one generation of snapshots have found it.
 #[derive(Default)]
 struct Rot {
-    /// The first byte of the keys that cannot be read.
+    /// The first byte of the keys that cannot be read until the rows are replaced.
     table: OnceLock<u8>,
+    /// Whether all reads fail for now. The generations of a row store share this flag.
+    is_unreadable: Arc<AtomicBool>,
     /// Set once a read has failed.
     found: OnceLock<String>,
 }
 
 impl Rot {
     fn check(&self, key: &[u8]) -> Result<(), RowStoreError> {
-        let Some(table) = self.table.get().filter(|table| key.first() == Some(table)) else { return Ok(()) };
-        let message = self.found.get_or_init(|| format!("table {} is damaged", table.escape_ascii())).clone();
+        let message = match self.table.get().filter(|table| key.first() == Some(table)) {
+            Some(table) => format!("table {} is damaged", table.escape_ascii()),
+            None if self.is_unreadable.load(Ordering::Relaxed) => "the rows are unreadable".to_owned(),
+            None => return Ok(()),
+        };
+        let message = self.found.get_or_init(|| message).clone();
         Err(RowStoreError { call: "read", message, kind: FailureKind::Damage })
+    }
+
+    fn check_all(&self) -> Result<(), RowStoreError> {
+        self.check(self.table.get().map_or(&[], std::slice::from_ref))
+    }
+
+    /// Returns the same damage for a generation that has not found it yet.
+    fn unnoticed(&self) -> Rot {
+        Rot {
+            table: self.table.clone(),
+            is_unreadable: Arc::clone(&self.is_unreadable),
+            found: OnceLock::new(),
+        }
     }
 }
 
@@ -147,7 +167,7 @@ impl MemoryRows {
         let mut images = self.lock();
         images.visible = images.durable.clone();
         images.calls_before_failure = None;
-        images.rot = Arc::new(Rot { table: images.rot.table.clone(), found: OnceLock::new() });
+        images.rot = Arc::new(images.rot.unnoticed());
     }
 
     /// Lets this many writing calls succeed, and all later ones fail until [`MemoryRows::crash`].
@@ -167,8 +187,18 @@ impl MemoryRows {
 
     /// Looks for damage, as the background scrub does on a real disk.
     pub fn scrub(&self) -> Result<(), RowStoreError> {
+        self.lock().rot.check_all()
+    }
+
+    /// Makes all reads fail, as on a volume that is unavailable for a while, or lets them succeed again.
+    pub fn set_unreadable(&self, is_unreadable: bool) {
+        self.lock().rot.is_unreadable.store(is_unreadable, Ordering::Relaxed);
+    }
+
+    /// Returns whether reads may fail, or have failed without a repair since.
+    pub fn is_faulty(&self) -> bool {
         let rot = &self.lock().rot;
-        rot.table.get().map_or(Ok(()), |table| rot.check(&[*table]))
+        rot.table.get().is_some() || rot.is_unreadable.load(Ordering::Relaxed) || rot.found.get().is_some()
     }
 
     /// Makes the simulated disk full, or frees it again.
@@ -260,6 +290,13 @@ impl RowStore for MemoryRows {
         {
             image.put(key, None);
         }
+    }
+
+    fn recheck(&self) -> Result<(), RowStoreError> {
+        let mut images = self.lock();
+        images.rot.check_all()?;
+        images.rot = Arc::new(images.rot.unnoticed());
+        Ok(())
     }
 
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {
@@ -378,6 +415,11 @@ struct MemoryReplacement {
 
 impl Replacement for MemoryReplacement {
     fn add(&mut self, rows: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), RowStoreError> {
+        // A real disk reads every new table back.
+        if self.row_store.lock().rot.is_unreadable.load(Ordering::Relaxed) {
+            let message = "the staged rows are unreadable".to_owned();
+            return Err(RowStoreError { call: "ingest", message, kind: FailureKind::Damage });
+        }
         self.staged.extend(rows);
         Ok(())
     }
@@ -389,7 +431,7 @@ impl Replacement for MemoryReplacement {
         for (key, value) in self.staged {
             image.put(key, Some(value));
         }
-        images.rot = Arc::default();
+        images.rot = Arc::new(Rot { table: OnceLock::new(), ..images.rot.unnoticed() });
         images.visible = Arc::new(image);
         images.durable = images.visible.clone();
         Ok(())

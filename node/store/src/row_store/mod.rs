@@ -44,6 +44,10 @@ pub trait RowStore: Send + Sync + 'static {
     /// before they free any, so on a full disk the row store may drop these rows directly. Does not block.
     fn abandon(&self, rows: Range<Bytes>);
 
+    /// Reads the file that was found [damaged](RowSnapshot::damage) again. If this succeeds, later snapshots report no
+    /// damage. No ingestion or replacement may be in progress.
+    fn recheck(&self) -> Result<(), RowStoreError>;
+
     /// Starts to stage a new set of rows that will replace all current rows. The caller must not finish an earlier
     /// replacement afterwards.
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError>;
@@ -73,7 +77,7 @@ pub trait RowSnapshot: Send + Sync {
     }
 
     /// Returns a description of the first damaged file that any reader of these rows has found. It stays set in all later
-    /// snapshots until the rows are replaced. Does not block.
+    /// snapshots until the rows are replaced or [rechecked](RowStore::recheck). Does not block.
     fn damage(&self) -> Option<&str> {
         None
     }

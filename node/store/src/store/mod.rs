@@ -22,6 +22,7 @@ pub(crate) mod txn;
 mod ages;
 mod digest;
 pub(crate) mod leader_hints;
+mod repair;
 pub(crate) mod revision_jump;
 mod stamps;
 
@@ -212,7 +213,8 @@ impl Store {
     }
 
     /// Returns a description of the damaged file, if one has been found. A damaged store may hold a half-applied entry, so it
-    /// starts no flush, and the caller must neither apply nor publish until it has installed a snapshot.
+    /// starts no flush, and the caller must neither apply nor publish until it has installed a snapshot or
+    /// [resumed](Store::resume_from).
     pub fn damage(&self) -> Option<&str> {
         self.layers.row_store.damage()
     }
@@ -441,7 +443,8 @@ impl Store {
 
     /// Takes a new snapshot of the row store if the current one pins obsolete files.
     pub fn renew_view(&mut self) {
-        if !self.layers.row_store.is_outdated() {
+        // A damaged store keeps its snapshot, because a newer one may no longer report the damage.
+        if !self.layers.row_store.is_outdated() || self.damage().is_some() {
             return;
         }
         let renew = || self.layers.row_store.renewed(self.row_store.snapshot());
@@ -558,10 +561,21 @@ impl Store {
         let installed = Store::open(Arc::clone(&self.row_store), self.config.clone())?;
         let at = installed.applied_index();
         assert!(at == snapshot, "a snapshot at {snapshot} was installed, the row store is at {at}");
-        let (published, flushes) = (Arc::clone(&self.published), self.flushes);
-        *self = Store { published, flushes, ..installed };
-        self.publish();
+        self.resume_from(installed);
         Ok(())
+    }
+
+    /// Replaces this store's state with that of `other`, which uses the same row store, and publishes it to this store's
+    /// readers.
+    ///
+    /// # Panics
+    /// If `other` is behind this store.
+    pub fn resume_from(&mut self, other: Store) {
+        let (from, to) = (self.applied_index(), other.applied_index());
+        assert!(from <= to, "the store would go back from index {from} to {to}");
+        let (published, flushes) = (Arc::clone(&self.published), self.flushes);
+        *self = Store { published, flushes, ..other };
+        self.publish();
     }
 }
 

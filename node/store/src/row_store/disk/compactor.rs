@@ -2,7 +2,7 @@
 //!
 //! The thread works in rounds. A round gives each section (the keys with the same first byte) a turn for each reason to
 //! compact, so that no kind of work starves another. A compaction step that runs out of disk space changes nothing and
-//! is retried with backoff. Damage pauses compaction until the rows are replaced. Any other failure ends the thread,
+//! is retried with backoff. Damage pauses compaction until it is repaired. Any other failure ends the thread,
 //! and the next flush reports the failure.
 
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Damage: files that are corrupt, missing or unreadable, as opposed to failures of the environment such as a lack of
-//! permissions or file descriptors.
+//! Damage: files that are corrupt or unreadable, as opposed to failures of the environment such as a lack of permissions or
+//! file descriptors.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -14,17 +14,31 @@ const READ_BYTES: usize = 256 << 10;
 const ALIGNMENT: usize = 4 << 10;
 
 /// A damaged file. It travels through `lsm-tree`'s iterators inside an [`io::Error`].
-#[derive(Debug, thiserror::Error)]
-#[error("{} is damaged: {problem}", path.display())]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{} {problem}", path.display())]
 pub(super) struct Damage {
     pub(super) path: PathBuf,
-    pub(super) problem: String,
+    problem: Problem,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+enum Problem {
+    /// The file has the wrong content.
+    #[error("is damaged: {0}")]
+    Corrupt(String),
+    /// The file is missing, or the device reports an error. Its content may be intact.
+    #[error("is unreadable: {0}")]
+    Unreadable(String),
 }
 
 impl Damage {
     /// Returns the error for a file with wrong content.
     pub(super) fn error(path: &Path, problem: impl ToString) -> io::Error {
-        io::Error::other(Damage { path: path.to_owned(), problem: problem.to_string() })
+        io::Error::other(Damage { path: path.to_owned(), problem: Problem::Corrupt(problem.to_string()) })
+    }
+
+    fn unreadable(path: &Path, error: &io::Error) -> io::Error {
+        io::Error::other(Damage { path: path.to_owned(), problem: Problem::Unreadable(error.to_string()) })
     }
 
     /// Returns the damage that `error` reports, if any.
@@ -37,19 +51,26 @@ impl Damage {
 pub(super) fn blame<E: Into<lsm_tree::Error>>(path: &Path) -> impl Fn(E) -> lsm_tree::Error {
     move |error| match error.into() {
         lsm_tree::Error::Io(error) if Damage::of(&error).is_some() => error.into(),
-        lsm_tree::Error::Io(error) if is_environmental(&error) => {
+        lsm_tree::Error::Io(error) if is_unreadable(&error) => Damage::unreadable(path, &error).into(),
+        lsm_tree::Error::Io(error) if is_malformed(&error) => Damage::error(path, error).into(),
+        lsm_tree::Error::Io(error) => {
             io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
         }
-        lsm_tree::Error::Io(error) => Damage::error(path, error).into(),
         lsm_tree::Error::ChecksumMismatch { .. } => Damage::error(path, "a checksum does not match").into(),
         error => Damage::error(path, format!("{error:?}")).into(),
     }
 }
 
-fn is_environmental(error: &io::Error) -> bool {
-    use ErrorKind::{InvalidData, InvalidInput, NotFound, Other, UnexpectedEof};
-    let is_bad_sector = matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG));
-    !is_bad_sector && !matches!(error.kind(), InvalidData | InvalidInput | NotFound | Other | UnexpectedEof)
+fn is_unreadable(error: &io::Error) -> bool {
+    const DEVICE_ERRORS: [Errno; 6] =
+        [Errno::IO, Errno::BADMSG, Errno::STALE, Errno::NXIO, Errno::NODEV, Errno::TIMEDOUT];
+    error.kind() == ErrorKind::NotFound
+        || Errno::from_io_error(error).is_some_and(|errno| DEVICE_ERRORS.contains(&errno))
+}
+
+fn is_malformed(error: &io::Error) -> bool {
+    use ErrorKind::{InvalidData, InvalidInput, Other, UnexpectedEof};
+    matches!(error.kind(), InvalidData | InvalidInput | Other | UnexpectedEof)
 }
 
 /// Compares a table file with the checksum from the manifest, which covers every byte. `after_read` gets the size of each
@@ -78,7 +99,8 @@ fn open_uncached(path: &Path) -> io::Result<File> {
     options.read(true).open(path)
 }
 
-fn hash(mut file: File, after_read: &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<u128> {
+/// Returns the checksum of a whole file, as the manifest records it.
+pub(super) fn hash(mut file: File, after_read: &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<u128> {
     let mut buffer = vec![0; READ_BYTES + ALIGNMENT];
     let start = buffer.as_ptr().align_offset(ALIGNMENT);
     let buffer = &mut buffer[start..start + READ_BYTES];

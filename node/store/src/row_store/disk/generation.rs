@@ -1,5 +1,5 @@
-//! Generations. All versions of the tree between two snapshot installations form a generation. Facts about their rows are kept
-//! here, so that they never apply to the rows of a later snapshot.
+//! Generations. All versions of the tree between two repairs or snapshot installations form a generation. Facts about their
+//! rows are kept here, so that they never apply to later rows.
 
 use std::fs;
 use std::ops::Range;
@@ -18,7 +18,8 @@ const SUSPECT_FILE: &str = "suspect";
 /// The state that the versions of one generation share.
 pub(super) struct Generation {
     suspect_file: PathBuf,
-    damage: OnceLock<String>,
+    /// The first damaged file that was found, and the description of its damage.
+    damage: OnceLock<(PathBuf, String)>,
     abandoned: Mutex<Option<Range<Bytes>>>,
 }
 
@@ -33,7 +34,12 @@ impl Generation {
 
     /// Returns a description of the first damaged file that was found.
     pub(super) fn damage(&self) -> Option<&str> {
-        self.damage.get().map(String::as_str)
+        self.damage.get().map(|(_, description)| description.as_str())
+    }
+
+    /// Returns the first damaged file that was found.
+    pub(super) fn damaged_file(&self) -> Option<&Path> {
+        self.damage.get().map(|(path, _)| path.as_path())
     }
 
     /// Returns a function that converts an error of the operation `call`, and records the damage that it reports.
@@ -41,7 +47,7 @@ impl Generation {
         move |error| {
             if let lsm_tree::Error::Io(error) = &error
                 && let Some(damage) = Damage::of(error)
-                && self.damage.set(damage.to_string()).is_ok()
+                && self.damage.set((damage.path.clone(), damage.to_string())).is_ok()
             {
                 // Without this file, the scrub finds the damage again.
                 let _ = fs::write(

@@ -25,6 +25,7 @@ mod catalog;
 mod directory;
 
 mod damage;
+mod fixed_files;
 mod rebuild;
 mod scrub;
 
@@ -44,6 +45,7 @@ use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
 use crate::error::{FailureKind, RowStoreError};
 use compactor::{Compactor, FreeBytes};
 use damage::Damage;
+use fixed_files::FixedFiles;
 use manifest::PendingManifest;
 pub use rebuild::open_or_rebuild;
 use scrub::Scrub;
@@ -103,7 +105,9 @@ impl DiskRows {
         rows.set_quota(options.quota_bytes.unwrap_or(u64::MAX));
         if let Some(interval) = options.scrub_interval {
             rows.tree.verify_suspect();
-            rows.scrub = Some(Scrub::start(Arc::clone(&rows.tree), interval).map_err(failed("open"))?);
+            let fixed = FixedFiles::read(directory, rows.tree.current().files().keyspace())
+                .map_err(failed("open"))?;
+            rows.scrub = Some(Scrub::start(Arc::clone(&rows.tree), fixed, interval).map_err(failed("open"))?);
         }
         Ok(rows)
     }
@@ -163,7 +167,8 @@ impl RowStore for DiskRows {
             }
             std::thread::sleep(COMPACTION_POLL);
         }
-        self.tree.ingest(rows).map_err(failed("ingest"))?;
+        let generation = Arc::clone(self.tree.current().generation());
+        self.tree.ingest(rows).map_err(generation.failed("ingest"))?;
         self.compactor.notify_flush();
         let deadline = Instant::now() + self.slowdown_max;
         while self.level_0_runs() >= LEVEL_0_RUNS_SLOW && Instant::now() < deadline {
@@ -180,6 +185,10 @@ impl RowStore for DiskRows {
     fn abandon(&self, rows: Range<Bytes>) {
         self.tree.current().generation().swap_abandoned(Some(rows));
         self.compactor.wake();
+    }
+
+    fn recheck(&self) -> Result<(), RowStoreError> {
+        self.tree.recheck().map_err(failed("verify"))
     }
 
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {

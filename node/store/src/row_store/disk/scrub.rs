@@ -1,4 +1,4 @@
-//! The scrub: a thread that verifies the manifest and every table, so that damage in rarely read data is found while other
+//! The scrub: a thread that verifies every file of the row store, so that damage in rarely read data is found while other
 //! members still have a good copy.
 //!
 //! A pass starts when the store opens, and then twice per interval. It is paced to take a quarter of the interval, so damage
@@ -14,20 +14,21 @@ use std::time::{Duration, Instant};
 use lsm_tree::Table;
 
 use super::damage::verify_table;
+use super::fixed_files::FixedFiles;
 use super::tree::Tree;
 
 /// The lowest read rate. It lets a node that restarts often still complete its passes.
 const BYTES_PER_SECOND_MIN: f64 = (4 << 20) as f64;
-/// The longest delay before a pass is repeated that failed for another reason than damage.
+/// The longest delay before a pass is repeated that failed, or was skipped because of known damage.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A handle to the scrub's thread. Dropping it stops and joins the thread.
 pub(super) struct Scrub(Option<(Sender<Infallible>, JoinHandle<()>)>);
 
 impl Scrub {
-    pub(super) fn start(tree: Arc<Tree>, interval: Duration) -> io::Result<Scrub> {
+    pub(super) fn start(tree: Arc<Tree>, fixed_files: FixedFiles, interval: Duration) -> io::Result<Scrub> {
         let (running, stop) = mpsc::channel();
-        let worker = Worker { tree, interval, stop };
+        let worker = Worker { tree, fixed_files, interval, stop };
         let thread = std::thread::Builder::new().name("balsa-scrub".into()).spawn(move || worker.run())?;
         Ok(Scrub(Some((running, thread))))
     }
@@ -44,6 +45,7 @@ impl Drop for Scrub {
 
 struct Worker {
     tree: Arc<Tree>,
+    fixed_files: FixedFiles,
     interval: Duration,
     /// A channel that disconnects when the store closes.
     stop: Receiver<Infallible>,
@@ -56,7 +58,7 @@ impl Worker {
             let started = Instant::now();
             let generation = Arc::clone(self.tree.current().generation());
             let mut pause = self.interval / 2;
-            if generation.damage().is_none() && self.pass().map_err(generation.failed("scrub")).is_err() {
+            if generation.damage().is_some() || self.pass().map_err(generation.failed("scrub")).is_err() {
                 pause = pause.min(RETRY_DELAY);
             }
             if self.sleep(pause.saturating_sub(started.elapsed())).is_err() {
@@ -66,7 +68,14 @@ impl Worker {
     }
 
     fn pass(&self) -> lsm_tree::Result<()> {
-        self.tree.scrub_manifest()?;
+        // The tables are verified even if another file cannot be written, as on a full disk.
+        let manifest = self.tree.scrub_manifest();
+        let fixed_files = self.fixed_files.scrub();
+        self.verify_tables()?;
+        manifest.and(fixed_files.map_err(Into::into))
+    }
+
+    fn verify_tables(&self) -> lsm_tree::Result<()> {
         let version = self.tree.current();
         let rate =
             (version.size_bytes() as f64 / (self.interval / 4).as_secs_f64()).max(BYTES_PER_SECOND_MIN);

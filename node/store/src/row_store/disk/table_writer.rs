@@ -8,8 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use lsm_tree::config::BloomConstructionPolicy;
-use lsm_tree::{AbstractTree, AnyTree, Cache, DescriptorTable, InternalValue, Slice, Table, TreeId};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Checksum, DescriptorTable, InternalValue, Slice, Table, TreeId,
+};
 
+use super::damage::{blame, hash};
 use super::directory::LockedKeyspace;
 use super::skipped::SkippedTombstones;
 
@@ -56,8 +59,36 @@ impl TableFiles {
         &self.keyspace.path
     }
 
+    pub(super) fn tables_directory(&self) -> PathBuf {
+        self.keyspace().join(lsm_tree::file::TABLES_FOLDER)
+    }
+
+    /// Closes a table's cached file descriptor, so that the next read opens the file again.
+    pub(super) fn close(&self, table: &Table) {
+        if let Some(descriptors) = &self.descriptors {
+            descriptors.remove_for_table(&(self.tree_id, table.id()).into());
+        }
+    }
+
     pub(super) fn next_manifest_id(&self) -> u64 {
         self.next_manifest_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Opens a table that has just been written, and for which `lsm-tree` has computed the checksum `written`.
+    ///
+    /// After a short write, `lsm-tree` hashes the rest of the buffer twice. The checksum therefore comes from the file itself,
+    /// which is still in the page cache.
+    fn open_written(&self, path: &Path, written: Checksum) -> lsm_tree::Result<Table> {
+        let checksum = Checksum::from_raw(hash(File::open(path)?, &mut |_| Ok(()))?);
+        let (cache, descriptors) = (Arc::clone(&self.cache), self.descriptors.clone());
+        // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the data.
+        let table =
+            Table::recover(path.to_owned(), checksum, 0, self.tree_id, cache, descriptors, false, false)?;
+        if checksum != written {
+            // The checksums of the blocks tell a short write from corruption.
+            table.scan()?.try_for_each(|row| row.map(drop))?;
+        }
+        Ok(table)
     }
 }
 
@@ -124,19 +155,8 @@ impl<'a> TableWriter<'a> {
     /// Ends the current table, so that the next row starts a new one.
     pub(super) fn cut(&mut self) -> lsm_tree::Result<()> {
         let Some(OpenTable { writer, mut path, .. }) = self.open.take() else { return Ok(()) };
-        let (_, checksum) = writer.finish()?.expect("a table is created for its first row");
-        let TableFiles { tree_id, cache, descriptors, .. } = self.files;
-        // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the data.
-        let table = Table::recover(
-            path.path.clone(),
-            checksum,
-            0,
-            *tree_id,
-            Arc::clone(cache),
-            descriptors.clone(),
-            false,
-            false,
-        )?;
+        let (_, written) = writer.finish()?.expect("a table is created for its first row");
+        let table = self.files.open_written(&path.path, written).map_err(blame(&path.path))?;
         table.is_deleted.store(true, Ordering::Release);
         path.is_kept = true;
         self.space_bytes = self.space_bytes.saturating_sub(table.metadata.file_size);
@@ -153,14 +173,15 @@ impl<'a> TableWriter<'a> {
 impl OpenTable {
     fn create(files: &TableFiles) -> lsm_tree::Result<Self> {
         let id = files.next_table_id.fetch_add(1, Ordering::Relaxed);
-        let path = files.keyspace().join(lsm_tree::file::TABLES_FOLDER).join(id.to_string());
+        let path = files.tables_directory().join(id.to_string());
         let path = RemoveOnDrop { path, is_kept: false };
-        let writer = lsm_tree::table::Writer::new(path.path.clone(), id, 0)?
+        let writer = lsm_tree::table::Writer::new(path.path.clone(), id, 0)
+            .map_err(blame(&path.path))?
             .use_data_block_size(BLOCK_BYTES)
             .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(BLOOM_BITS_PER_KEY))
             .use_partitioned_index()
             .use_partitioned_filter();
-        let file = File::open(&path.path)?;
+        let file = File::open(&path.path).map_err(blame(&path.path))?;
         Ok(Self { writer, file, path, row_bytes: 0, unsynced_bytes: 0, next_sync: Instant::now() })
     }
 

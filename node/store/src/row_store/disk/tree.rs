@@ -122,6 +122,26 @@ impl Tree {
         }
     }
 
+    /// Reads the damaged file again. If it is intact, starts a generation without damage.
+    pub(super) fn recheck(&self) -> lsm_tree::Result<()> {
+        let version = self.current();
+        let Some(path) = version.generation().damaged_file() else { return Ok(()) };
+        match version.tables().find(|table| *table.path == path) {
+            Some(table) => verify_table(path, table.checksum().into_u128(), &mut |_| Ok(()))?,
+            // The table was being written, or has been replaced.
+            None => {
+                let tables = version.files().tables_directory();
+                std::fs::read_dir(&tables).map_err(blame(&tables))?;
+            }
+        }
+        // A descriptor that was opened before a volume was mounted again would keep failing.
+        version.tables().for_each(|table| version.files().close(table));
+        let _committed = self.lock();
+        self.current.store(Arc::new(self.current().without_damage()));
+        version.generation().clear_suspect();
+        Ok(())
+    }
+
     /// Returns a sequence number above those of all stored rows. Compaction uses sequence numbers to find the newest
     /// row of a key.
     pub(super) fn next_seqno(&self) -> SeqNo {

@@ -70,6 +70,13 @@ impl Version {
         Self::new(Arc::clone(&self.files), Arc::new(Generation::new(self.files.keyspace())), [], deeper)
     }
 
+    /// Returns the first version of a new generation, which has the same tables and no known damage.
+    pub(super) fn without_damage(&self) -> Self {
+        let generation = Generation::new(self.files.keyspace());
+        generation.swap_abandoned(self.generation.swap_abandoned(None));
+        Self { generation: Arc::new(generation), ..self.clone() }
+    }
+
     /// Returns a version of the tree in which `replace` has turned each table into any number of tables within the same
     /// key range.
     pub(super) fn with_replaced(&self, replace: impl Fn(&Arc<Table>) -> Run) -> Self {

@@ -72,6 +72,10 @@ impl RowStore for Probe {
         self.row_store.abandon(rows);
     }
 
+    fn recheck(&self) -> Result<(), RowStoreError> {
+        self.row_store.recheck()
+    }
+
     fn begin_replace(&self) -> Result<Box<dyn Replacement>, RowStoreError> {
         let replacement = self.row_store.begin_replace()?;
         Ok(Box::new(ProbeReplacement { replacement, staged: Arc::clone(&self.staged) }))

@@ -106,3 +106,37 @@ fn an_abandoned_range_does_not_apply_to_the_rows_of_a_later_snapshot() {
     wait_until("the compactor has run", || *calls.lock().unwrap() > 10);
     assert_eq!(value(&rows), 1);
 }
+
+#[test]
+fn a_recheck_clears_the_damage_only_once_the_file_is_intact() {
+    let directory = tempfile::tempdir().unwrap();
+    let (table, away) = (create(directory.path(), 1), directory.path().join("away"));
+    let rows = open_or_rebuild(directory.path(), SCRUBBED).unwrap();
+    fs::rename(&table, &away).unwrap();
+    wait_until("the scrub finds the damage", || rows.snapshot().damage().is_some());
+    let damaged = rows.snapshot();
+    assert!(rows.recheck().unwrap_err().message.contains("is unreadable"));
+    flip(&away, 50);
+    fs::rename(&away, &table).unwrap();
+    assert!(rows.recheck().unwrap_err().message.contains("is damaged"));
+    flip(&table, 50);
+    rows.recheck().unwrap();
+    assert_eq!((rows.snapshot().damage(), value(&*rows)), (None, 1));
+    assert!(damaged.damage().is_some(), "the holder of an old snapshot may have half of an entry");
+}
+
+#[test]
+fn the_scrub_restores_every_file_that_a_start_needs() {
+    let directory = tempfile::tempdir().unwrap();
+    create(directory.path(), 1);
+    let rows = open_or_rebuild(directory.path(), SCRUBBED).unwrap();
+    for name in ["0.jnl", "version", "lock", "keyspaces/0/current", "keyspaces/0/tables/0", "keyspaces/1/v0"]
+    {
+        let path = directory.path().join(name);
+        let content = fs::read(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        wait_until(name, || fs::read(&path).is_ok_and(|found| found == content));
+    }
+    drop(rows);
+    assert_eq!(value(&DiskRows::open(directory.path()).unwrap()), 1);
+}

@@ -1,0 +1,109 @@
+//! The scrub of the files that only a start reads: the log, the identity and the other small files of the data directory. The
+//! store has [its own scrub](balsa_store::DiskOptions).
+//!
+//! The running node has their content in memory, so damage that is found in time costs nothing.
+
+use crate::data_dir::identity::{self, Identity};
+use crate::data_dir::incarnation;
+use crate::shell::Arrival;
+use balsa_engine::{Event, apply_stage, boot};
+use balsa_log::{DiskDir, Log, LogIdentity, OpenError};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The longest delay before a pass is repeated that found a problem.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The number of times that a pass reads the log in order to get the same result twice.
+const LOG_READS_MAX: usize = 4;
+
+/// The files of a running member.
+pub(super) struct Scrub {
+    pub(super) folder: DiskDir,
+    pub(super) log_identity: LogIdentity,
+    /// The identity as it was last read.
+    pub(super) identity: Option<Identity>,
+    pub(super) incarnation: u64,
+}
+
+#[derive(PartialEq, Eq)]
+enum Found {
+    Nothing,
+    DamagedLog,
+    /// The pass could not verify or repair every file.
+    Unknown,
+}
+
+impl Scrub {
+    /// Verifies the files twice per `interval`, until dropped.
+    pub(super) async fn run(mut self, interval: Duration, inputs: mpsc::Sender<Arrival>) {
+        let mut pause = interval / 2;
+        loop {
+            tokio::time::sleep(pause).await;
+            let pass = tokio::task::spawn_blocking(move || (self.pass(), self));
+            let Ok((found, scrub)) = pass.await else { return };
+            self = scrub;
+            if found == Found::DamagedLog {
+                // Sending to the engine fails only during shutdown.
+                let _ = inputs.send(Arrival::Event(Event::LogDamaged)).await;
+            }
+            pause = if found == Found::Nothing { interval / 2 } else { RETRY_DELAY.min(interval / 2) };
+        }
+    }
+
+    fn pass(&mut self) -> Found {
+        let log = boot::log_folder(&self.folder);
+        // Without any log, the whole volume is probably unavailable, and its mount point must stay empty.
+        if !Log::exists(&log).unwrap_or(false) {
+            tracing::error!(directory = %log.path.display(), "the log is unreadable, so this node could not start again");
+            return Found::Unknown;
+        }
+        let small_files = self.repair_small_files();
+        if let Err(error) = &small_files {
+            tracing::error!(
+                error = format!("{error:#}"),
+                "a damaged file in the data directory cannot be repaired"
+            );
+        }
+        match self.verify_log(&log) {
+            Found::Nothing if small_files.is_err() => Found::Unknown,
+            found => found,
+        }
+    }
+
+    fn verify_log(&self, log: &DiskDir) -> Found {
+        let mut previous = None;
+        for _ in 0..LOG_READS_MAX {
+            let damage = match Log::verify(log, self.log_identity) {
+                Ok(()) => return Found::Nothing,
+                Err(OpenError::Damaged { file, offset, why }) => {
+                    format!("{} is damaged at byte {offset}: {why}", file.display())
+                }
+                Err(error) => error.to_string(),
+            };
+            if previous.as_ref() == Some(&damage) {
+                tracing::error!(damage, "the log on disk is damaged, and its files are being replaced");
+                return Found::DamagedLog;
+            }
+            previous = Some(damage);
+        }
+        Found::Unknown
+    }
+
+    fn repair_small_files(&mut self) -> anyhow::Result<()> {
+        let report =
+            |file: &str| tracing::error!(file, "a file in the data directory was damaged, and is repaired");
+        match (identity::load(&self.folder), &self.identity) {
+            (Ok(Some(identity)), _) => self.identity = Some(identity),
+            (_, Some(identity)) => {
+                identity::save(&self.folder, identity)?;
+                report(identity::FILE);
+            }
+            (loaded, None) => drop(loaded?),
+        }
+        if incarnation::repair(&self.folder, self.incarnation)? {
+            report(incarnation::FILE);
+        }
+        apply_stage::remove_damaged_records(&self.folder)?.into_iter().for_each(report);
+        Ok(())
+    }
+}
