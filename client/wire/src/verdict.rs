@@ -6,12 +6,12 @@
 //! alert.
 
 mod damage;
+mod steps;
 
-use crate::address::host_and_port;
 use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase};
 use crate::duration::spoken;
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use steps::{step_for_recovery, steps_for_unreachable, steps_to_enlarge, steps_to_free_space};
 
 /// The number of log entries by which a responsive member must trail to count as lagging. The alert `BalsaMemberLags`
 /// uses the same threshold.
@@ -20,8 +20,6 @@ pub const LAG_MAX: u64 = 10_000;
 pub const AT_RISK: &str = "BalsaQuorumAtRisk";
 /// A member counts as reachable if this node heard from it within this many milliseconds.
 const REACHED_MS: u64 = 3_000;
-/// The store size, in bytes, below which deleting keys cannot relieve a full disk.
-const SMALL_STORE_BYTES: u64 = 32 << 20;
 
 /// The health assessment and statistics that `GET /v1/cluster` returns next to the fields of [`ClusterAnswer`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -558,133 +556,6 @@ fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: 
             Verdict::new(finding.tone, format!("{title} Writes continue."), text)
         }
     }
-}
-
-/// Returns the steps to diagnose and restore the first of the unreachable members in `silent`.
-///
-/// `responding` is a healthy voter through which a replacement node can join. It is `None` without a healthy majority,
-/// because replacing a disk could then lose data.
-fn steps_for_unreachable(silent: &[&Member], place: &Place, responding: Option<&Member>) -> Vec<Step> {
-    let Some(first) = silent.first() else { return Vec::new() };
-    let slot = first.slot;
-    let step = |text: &str, run: String| Step { text: text.to_owned(), run };
-    let look = "If it is running, it cannot reach the other nodes. If not, the end of its log says why:";
-    let mut steps = match place {
-        Place::Kubernetes { namespace, stateful_set } => {
-            let pod = format!("{stateful_set}-{slot}");
-            vec![
-                step(
-                    "Check whether the Pod is running:",
-                    format!("kubectl -n {namespace} get pod {pod} -o wide"),
-                ),
-                step(look, format!("kubectl -n {namespace} logs {pod} --previous --tail=20")),
-            ]
-        }
-        Place::Machines => match first.client_address.rsplit_once(':') {
-            Some(("127.0.0.1" | "localhost" | "[::1]", _)) => vec![step(
-                "Check whether the node is running on this machine:",
-                format!("pgrep -fa 'balsa-node serve .*--slot {slot}'"),
-            )],
-            machine => {
-                let machine = machine.map_or("", |(machine, _)| machine);
-                vec![
-                    step(
-                        &format!("Check whether the node is running on {machine}:"),
-                        "systemctl status balsa".to_owned(),
-                    ),
-                    step(look, "journalctl -u balsa -n 20".to_owned()),
-                ]
-            }
-        },
-    };
-    let Some(responding) = responding else {
-        let text = "Stale reads still work:";
-        steps.push(step(text, "curl 'localhost:3000/v1/kv/KEY?consistency=stale'".to_owned()));
-        return steps;
-    };
-    steps.push(match place {
-        Place::Kubernetes { namespace, stateful_set } => {
-            let text = "If its disk is lost, replace it with an empty one. This is safe, because a majority is healthy:";
-            let pod = format!("{stateful_set}-{slot}");
-            let claim = format!("kubectl -n {namespace} delete pvc data-{pod} --wait=false");
-            step(text, format!("{claim} && kubectl -n {namespace} delete pod {pod}"))
-        }
-        Place::Machines => {
-            let text = "If its disk is lost, start the node on its machine with an empty data directory and its other settings, such \
-                        as the cluster key. This is safe, because a majority is healthy:";
-            let run = format!(
-                "balsa-node serve --slot {slot} --data EMPTY-DIR {} {} --join http://{}",
-                address_flags("--", &first.client_address),
-                address_flags("--peer-", &first.peer_address),
-                responding.client_address
-            );
-            step(text, run)
-        }
-    });
-    steps
-}
-
-/// Returns the command-line flags that make a node reachable at `address`. `prefix` selects the client port or the peer
-/// port.
-fn address_flags(prefix: &str, address: &str) -> String {
-    match host_and_port(address) {
-        Some((host, port)) if address.parse::<SocketAddr>().is_err() => {
-            let interface = if host == "localhost" { "127.0.0.1" } else { "0.0.0.0" };
-            format!("{prefix}listen {interface}:{port} {prefix}advertise {address}")
-        }
-        _ if address.starts_with('[') => format!("{prefix}listen '{address}'"),
-        _ => format!("{prefix}listen {address}"),
-    }
-}
-
-fn step_for_recovery(place: &Place) -> Step {
-    let lost = "Only if a majority of the disks is permanently lost";
-    match place {
-        Place::Kubernetes { namespace, stateful_set } => Step {
-            text: format!("{lost}, see what can be recovered. This changes nothing yet:"),
-            run: format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover"),
-        },
-        Place::Machines => Step {
-            text: format!(
-                "{lost}, stop the remaining nodes and see what can be recovered. This changes nothing yet:"
-            ),
-            run: "balsa-node recover --data DIR".to_owned(),
-        },
-    }
-}
-
-/// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly full, and is
-/// empty if only the storage quota is reached.
-fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
-    let step = |text: &str, run: &str| Step { text: text.to_owned(), run: run.to_owned() };
-    let mut steps = steps_to_enlarge(low, place);
-    if low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES) {
-        steps.extend([
-            step("Delete keys that you no longer need:", "balsa delete-prefix OLD-PREFIX/"),
-            step(
-                "Then compact the history, which still holds the deleted values, up to the revision that the delete printed:",
-                "balsa compact REVISION",
-            ),
-        ]);
-    }
-    steps
-}
-
-fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
-    let step = |member: &&Member| match place {
-        Place::Kubernetes { namespace, stateful_set } => Step {
-            text: "Enlarge the volume. No restart is needed:".to_owned(),
-            run: format!("kubectl -n {namespace} edit pvc data-{stateful_set}-{}", member.slot),
-        },
-        Place::Machines => Step {
-            text: format!(
-                "On the machine of slot {}, remove other files or enlarge the volume. No restart is needed:",
-                member.slot
-            ),
-            run: "df -h".to_owned(),
-        },
-    };
-    low.iter().map(step).collect()
 }
 
 /// Formats the members' slot numbers as `Slot 2` or `Slots 1 and 2`.

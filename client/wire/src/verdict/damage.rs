@@ -1,7 +1,8 @@
 //! The assessment of a cluster with damaged stores.
 
-use super::{Diagnostics, Fault, Finding, Place, Standing, Step, Tone, Verdict, is_reached, slots, voters};
-use crate::cluster::{ClusterAnswer, Member};
+use super::steps::{step_for_damaged_file, steps_to_restore};
+use super::{Diagnostics, Fault, Finding, Place, Standing, Tone, Verdict, is_reached, slots, voters};
+use crate::cluster::{ClusterAnswer, Health, Member};
 
 /// The name of the alert for a damaged store.
 pub(super) const CODE: &str = "BalsaStoreDamaged";
@@ -11,9 +12,10 @@ pub(super) fn advice(seen: &ClusterAnswer) -> &'static str {
     let version =
         seen.members.iter().find(|member| member.leader).and_then(|leader| leader.version.as_deref());
     if version.is_some_and(|version| version.starts_with("0.1.") || version.starts_with("0.2.")) {
-        "Its log names the file. It gets a good copy once the leader runs version 0.3 or later."
+        "Its log names the file. Unless the file becomes readable again, it needs a leader of version 0.3 or later."
     } else {
-        "Its log names the file. It gets a good copy from the leader automatically, which needs free space for a second copy."
+        "Its log names the file. It resumes if the file becomes readable again, and otherwise gets a good copy from the \
+         leader, which needs free space for a second copy."
     }
 }
 
@@ -33,31 +35,34 @@ pub(super) fn without_intact_copy(
     if damaged.is_empty() || others.iter().any(may_repair) {
         return None;
     }
-    let intact = seen.members.iter().find(|member| !is_damaged(member));
-    let (sentence, condition) = if let Some(learner) = intact.filter(|_| others.is_empty()) {
-        (
-            format!(
-                "No voter has an intact store. If the learner in slot {} has the data, promote it.",
-                learner.slot
-            ),
-            "Otherwise, keep",
+    let own = damaged.iter().find(|member| Some(&member.id) == seen.node.as_ref());
+    let first = own.unwrap_or(&damaged[0]);
+    let learners: Vec<&Member> =
+        seen.members.iter().filter(|member| !is_damaged(member) && !others.contains(member)).collect();
+    let has_all = |learner: &&&Member| learner.health == Health::Healthy && learner.lag == Some(0);
+    let absent: Vec<&Member> = others.iter().chain(&learners).copied().collect();
+    let mut steps = vec![step_for_damaged_file(first, place)];
+    let sentence = if let Some(learner) = learners.iter().find(has_all) {
+        format!(
+            "The learner in slot {} has the data. It becomes a voter, takes over and repairs the others automatically.",
+            learner.slot
         )
-    } else if others.is_empty() {
-        ("No voter has an intact store, so restore a backup.".to_owned(), "Keep")
+    } else if own.is_some() && seen.first_index <= 1 {
+        format!(
+            "The log of slot {} is complete, so the node rebuilds its store automatically. That needs free space for a \
+             second copy. Do not restore a backup.",
+            first.slot
+        )
     } else {
-        let others = slots(&others).to_lowercase();
-        (
+        steps.extend(steps_to_restore(first, place));
+        if absent.is_empty() {
+            "No member has an intact store. Each reads its file again every few seconds.".to_owned()
+        } else {
+            let absent = slots(&absent).to_lowercase();
             format!(
-                "Check that {others} can be reached and has caught up. The repair then starts automatically."
-            ),
-            "Only if no intact member can take over, keep",
-        )
-    };
-    let run = match place {
-        Place::Kubernetes { namespace, stateful_set } => {
-            format!("kubectl balsa --namespace {namespace} --name {stateful_set} restore FILE")
+                "Check that {absent} can be reached and has caught up. The repair then starts automatically."
+            )
         }
-        Place::Machines => "balsa-node restore FILE --data EMPTY-DIR".to_owned(),
     };
     let finding = Finding {
         code: CODE.to_owned(),
@@ -65,13 +70,10 @@ pub(super) fn without_intact_copy(
         slots: damaged.iter().map(|member| member.slot).collect(),
         for_ms: None,
         sentence,
-        steps: vec![Step {
-            text: format!("{condition} a copy of the data directories, and restore the newest backup:"),
-            run,
-        }],
+        steps,
     };
     let text = format!(
-        "{}: the store is damaged, and the node's log names the file. Nothing has been deleted.",
+        "{}: the store is damaged or unreadable, and the node's log names the file. Nothing has been deleted.",
         slots(&damaged)
     );
     Some((

@@ -217,22 +217,46 @@ fn findings_are_named_after_alerts_and_suggest_commands_for_the_platform() {
     assert_eq!((verdict.tone, findings.len(), &findings[0].slots[..]), (Tone::Bad, 1, &[1, 2][..]));
 }
 
+/// Returns the finding for a cluster whose first `count` members are damaged.
+fn with_damage(cluster: &ClusterAnswer, count: usize) -> Finding {
+    let faults =
+        (0..count).map(|slot| MemberFault { id: slot.to_string(), fault: Fault::StoreDamaged }).collect();
+    let (verdict, findings) =
+        assess(cluster, &standing("++?"), &Diagnostics { faults, store_bytes: None }, &Place::Machines);
+    assert_eq!(verdict.tone, Tone::Bad);
+    findings.into_iter().next().unwrap()
+}
+
+fn restore_step(finding: &Finding) -> Option<usize> {
+    finding.steps.iter().position(|step| step.run.contains("restore"))
+}
+
 #[test]
-fn a_restore_is_advised_only_if_no_intact_member_can_lead() {
+fn a_restore_is_advised_last_and_only_if_no_intact_member_can_lead() {
     let (verdict, findings) = with_fault("+?+", Fault::StoreDamaged);
     assert_eq!(
         (verdict.tone, findings[0].code.as_str(), findings[0].steps.len()),
         (Tone::Warning, "BalsaStoreDamaged", 0)
     );
-    for (count, advice) in [(2, "slot 2 can be reached"), (3, "restore a backup")] {
-        let faults =
-            (0..count).map(|slot| MemberFault { id: slot.to_string(), fault: Fault::StoreDamaged }).collect();
-        let (verdict, findings) = assess(
-            &seen("???", true),
-            &standing("++?"),
-            &Diagnostics { faults, store_bytes: None },
-            &Place::Machines,
-        );
-        assert!(verdict.tone == Tone::Bad && findings[0].sentence.contains(advice), "{findings:?}");
+    let cluster = ClusterAnswer { first_index: 9, ..seen("???", true) };
+    for (count, advice) in [(2, "slot 2 can be reached"), (3, "No member has an intact store")] {
+        let finding = with_damage(&cluster, count);
+        assert!(finding.sentence.contains(advice) && restore_step(&finding) == Some(1), "{finding:?}");
     }
+}
+
+#[test]
+fn no_restore_is_advised_while_a_log_or_a_learner_has_all_data() {
+    let finding = with_damage(&seen("???", true), 3);
+    assert!(finding.sentence.contains("is complete") && restore_step(&finding).is_none(), "{finding:?}");
+
+    let mut cluster = ClusterAnswer { first_index: 9, ..seen("??+", true) };
+    cluster.members[2].membership = MembershipKind::Learner;
+    let finding = with_damage(&cluster, 2);
+    assert!(
+        finding.sentence.contains("learner in slot 2") && restore_step(&finding).is_none(),
+        "{finding:?}"
+    );
+    cluster.members[2].lag = None;
+    assert!(with_damage(&cluster, 2).sentence.contains("slot 2 can be reached"));
 }

@@ -1,0 +1,202 @@
+//! The commands that findings suggest, ordered from the least to the most destructive.
+
+use super::{Diagnostics, Place, Step};
+use crate::address::host_and_port;
+use crate::cluster::Member;
+use std::net::SocketAddr;
+
+/// The store size, in bytes, below which deleting keys cannot relieve a full disk.
+const SMALL_STORE_BYTES: u64 = 32 << 20;
+
+/// Returns the steps to diagnose and restore the first of the unreachable members in `silent`.
+///
+/// `responding` is a healthy voter through which a replacement node can join. It is `None` without a healthy majority,
+/// because replacing a disk could then lose data.
+pub(super) fn steps_for_unreachable(
+    silent: &[&Member],
+    place: &Place,
+    responding: Option<&Member>,
+) -> Vec<Step> {
+    let Some(first) = silent.first() else { return Vec::new() };
+    let slot = first.slot;
+    let step = |text: &str, run: String| Step { text: text.to_owned(), run };
+    let look = "If it is running, it cannot reach the other nodes. If not, the end of its log says why:";
+    let mut steps = match place {
+        Place::Kubernetes { namespace, stateful_set } => {
+            let pod = format!("{stateful_set}-{slot}");
+            vec![
+                step(
+                    "Check whether the Pod is running:",
+                    format!("kubectl -n {namespace} get pod {pod} -o wide"),
+                ),
+                step(look, format!("kubectl -n {namespace} logs {pod} --previous --tail=20")),
+            ]
+        }
+        Place::Machines => match first.client_address.rsplit_once(':') {
+            Some(("127.0.0.1" | "localhost" | "[::1]", _)) => vec![step(
+                "Check whether the node is running on this machine:",
+                format!("pgrep -fa 'balsa-node serve .*--slot {slot}'"),
+            )],
+            machine => {
+                let machine = machine.map_or("", |(machine, _)| machine);
+                vec![
+                    step(
+                        &format!("Check whether the node is running on {machine}:"),
+                        "systemctl status balsa".to_owned(),
+                    ),
+                    step(look, "journalctl -u balsa -n 20".to_owned()),
+                ]
+            }
+        },
+    };
+    let Some(responding) = responding else {
+        let text = "Stale reads still work:";
+        steps.push(step(text, "balsa get KEY --stale".to_owned()));
+        return steps;
+    };
+    steps.push(match place {
+        Place::Kubernetes { namespace, stateful_set } => {
+            let text = "If its disk is lost, replace it with an empty one. This is safe, because a majority is healthy:";
+            let pod = format!("{stateful_set}-{slot}");
+            let claim = format!("kubectl -n {namespace} delete pvc data-{pod} --wait=false");
+            step(text, format!("{claim} && kubectl -n {namespace} delete pod {pod}"))
+        }
+        Place::Machines => {
+            let text = "If its disk is lost, start the node on its machine with an empty data directory and its other settings, such \
+                        as the cluster key. This is safe, because a majority is healthy:";
+            let run = format!("{} --join http://{}", serve_command(first), responding.client_address);
+            step(text, run)
+        }
+    });
+    steps
+}
+
+/// Returns the command that starts a node with a member's slot and addresses in a new data directory.
+fn serve_command(member: &Member) -> String {
+    format!(
+        "balsa-node serve --slot {} --data EMPTY-DIR {} {}",
+        member.slot,
+        address_flags("--", &member.client_address),
+        address_flags("--peer-", &member.peer_address),
+    )
+}
+
+/// Returns the command-line flags that make a node reachable at `address`. `prefix` selects the client port or the peer
+/// port.
+fn address_flags(prefix: &str, address: &str) -> String {
+    match host_and_port(address) {
+        Some((host, port)) if address.parse::<SocketAddr>().is_err() => {
+            let interface = if host == "localhost" { "127.0.0.1" } else { "0.0.0.0" };
+            format!("{prefix}listen {interface}:{port} {prefix}advertise {address}")
+        }
+        _ if address.starts_with('[') => format!("{prefix}listen '{address}'"),
+        _ => format!("{prefix}listen {address}"),
+    }
+}
+
+pub(super) fn step_for_recovery(place: &Place) -> Step {
+    let lost = "Only if a majority of the disks is permanently lost";
+    match place {
+        Place::Kubernetes { namespace, stateful_set } => Step {
+            text: format!("{lost}, see what can be recovered. This changes nothing yet:"),
+            run: format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover"),
+        },
+        Place::Machines => Step {
+            text: format!(
+                "{lost}, stop the remaining nodes and see what can be recovered. This changes nothing yet:"
+            ),
+            run: "balsa-node recover --data DIR".to_owned(),
+        },
+    }
+}
+
+/// Returns the step that shows which file of a member is damaged.
+pub(super) fn step_for_damaged_file(member: &Member, place: &Place) -> Step {
+    let text = "If a file is unreadable, bring its volume back, and the node resumes by itself. The log names the file";
+    match place {
+        Place::Kubernetes { namespace, stateful_set } => Step {
+            text: format!("{text}:"),
+            run: format!(
+                "kubectl -n {namespace} logs {stateful_set}-{} | grep 'store is damaged'",
+                member.slot
+            ),
+        },
+        Place::Machines => Step {
+            text: format!("{text}. With systemd, run this on the machine of slot {}:", member.slot),
+            run: "journalctl -u balsa | grep 'store is damaged'".to_owned(),
+        },
+    }
+}
+
+/// Returns the steps that restore a backup without deleting any existing data. On machines, the new cluster takes over the
+/// addresses of `member`.
+pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
+    let condition = "Only if no member recovers, restore the newest backup, which loses all later writes.";
+    match place {
+        Place::Kubernetes { namespace, stateful_set } => vec![
+            Step {
+                text: format!("{condition} Keep the volumes, and create an empty installation with your values:"),
+                run: format!(
+                    "helm install {stateful_set} CHART --namespace NEW-NAMESPACE --create-namespace --values VALUES \
+                     --set replicaCount=0 --set initialSize=3"
+                ),
+            },
+            Step {
+                text: format!("Restore into it, and then move the clients away from the namespace {namespace}:"),
+                run: "kubectl balsa --namespace NEW-NAMESPACE restore FILE --yes".to_owned(),
+            },
+        ],
+        Place::Machines => vec![
+            Step {
+                text: format!(
+                    "{condition} Stop all nodes, keep their data directories, and run this on the machine of slot {}:",
+                    member.slot
+                ),
+                run: format!(
+                    "balsa-node restore FILE --slot {} --data EMPTY-DIR --advertise '{}' --peer-advertise '{}' --yes",
+                    member.slot, member.client_address, member.peer_address
+                ),
+            },
+            Step {
+                text: "Start the restored node with its other settings. The others then join it with empty directories:"
+                    .to_owned(),
+                run: serve_command(member),
+            },
+        ],
+    }
+}
+
+/// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly full, and is
+/// empty if only the storage quota is reached.
+pub(super) fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
+    let step = |text: &str, run: &str| Step { text: text.to_owned(), run: run.to_owned() };
+    let mut steps = steps_to_enlarge(low, place);
+    if low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES) {
+        steps.extend([
+            step("See which keys take the space:", "balsa du"),
+            step("Delete keys that you no longer need:", "balsa delete-prefix OLD-PREFIX/"),
+            step(
+                "Then compact the history, which still holds the deleted values, up to the revision that the delete printed:",
+                "balsa compact REVISION",
+            ),
+        ]);
+    }
+    steps
+}
+
+pub(super) fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
+    let step = |member: &&Member| match place {
+        Place::Kubernetes { namespace, stateful_set } => Step {
+            text: "Enlarge the volume. No restart is needed:".to_owned(),
+            run: format!("kubectl -n {namespace} edit pvc data-{stateful_set}-{}", member.slot),
+        },
+        Place::Machines => Step {
+            text: format!(
+                "On the machine of slot {}, remove other files or enlarge the volume. No restart is needed:",
+                member.slot
+            ),
+            run: "df -h".to_owned(),
+        },
+    };
+    low.iter().map(step).collect()
+}
