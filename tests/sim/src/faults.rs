@@ -57,10 +57,14 @@ pub enum Fault {
     Wipe(Slot),
     /// A table of a node's store becomes unreadable. The scrub finds that after the given time, unless something else does first.
     DamageStore(Slot, Micros),
+    /// All reads of the stores of some nodes (bit mask) fail for a while. These may be a majority, or all nodes.
+    UnreadableStores(u64, Micros),
+    /// The scrub reports that a node's log is damaged, so that the node replaces the log's files.
+    DamageLog(Slot),
 }
 
 /// The names of the kinds of faults in the coverage table, in the order of [`Fault`].
-pub const KINDS: [&str; 25] = [
+pub const KINDS: [&str; 27] = [
     "kill",
     "power_loss",
     "power_loss_of_all",
@@ -86,6 +90,8 @@ pub const KINDS: [&str; 25] = [
     "remove_leader",
     "wipe",
     "damage_store",
+    "unreadable_stores",
+    "damage_log",
 ];
 
 impl Fault {
@@ -117,6 +123,8 @@ impl Fault {
             Fault::RemoveLeader => 22,
             Fault::Wipe(_) => 23,
             Fault::DamageStore(..) => 24,
+            Fault::UnreadableStores(..) => 25,
+            Fault::DamageLog(_) => 26,
         }
     }
 }
@@ -188,7 +196,9 @@ impl FaultGenerator {
             21 => Fault::ScaleIn(slot),
             22 => Fault::RemoveLeader,
             23 => Fault::Wipe(slot),
-            _ => Fault::DamageStore(slot, time),
+            24 => Fault::DamageStore(slot, time),
+            25 => Fault::UnreadableStores(self.random.draw() | self.random.draw(), time.min(20 * SECOND)),
+            _ => Fault::DamageLog(slot),
         }
     }
 

@@ -321,6 +321,12 @@ impl SimNode {
         TICK_MS * SECOND / 1000 * 1000 / self.clock.rate
     }
 
+    /// Returns whether reads of the store may fail, or have failed without a repair since.
+    pub fn is_faulty(&self) -> bool {
+        self.state.is_faulty()
+            || self.process.as_ref().is_some_and(|process| process.reader.view().damage().is_some())
+    }
+
     /// Returns the Raft core, if the process is running.
     pub fn raft(&self) -> Option<&Raft> {
         self.process.as_ref().map(|process| process.engine.raft())

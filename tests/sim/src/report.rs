@@ -6,7 +6,7 @@ use std::fmt;
 
 /// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is counted where
 /// it occurs.
-pub const SITUATIONS: [&str; 69] = [
+pub const SITUATIONS: [&str; 71] = [
     "election won",
     "election won while joint",
     "joint phase",
@@ -54,6 +54,8 @@ pub const SITUATIONS: [&str; 69] = [
     "flush met damage",
     "started with a damaged store",
     "store repaired",
+    "store resumed without a snapshot",
+    "last faults without clients",
     "snapshot begun",
     "snapshot cut off",
     "snapshot resumed",

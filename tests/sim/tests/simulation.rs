@@ -50,6 +50,7 @@ fn nothing_is_violated_under_faults() {
         "retry met its first effect",
         "snapshot installed",
         "snapshot cut off",
+        "store resumed without a snapshot",
         "joint phase",
         "node joined and votes",
         "member removed",

@@ -75,11 +75,33 @@ impl World {
         Ok(true)
     }
 
+    /// Makes all reads of the stores in `mask` fail for a while. The scrub often notices that before any other read.
+    pub(super) fn make_unreadable(&mut self, mask: u64, time: Micros) -> Result<bool, Violation> {
+        let is_hit = |slot: &Slot| mask >> slot & 1 == 1 && self.nodes[*slot].lifecycle == Lifecycle::Running;
+        let slots: Vec<Slot> = (0..self.nodes.len()).filter(is_hit).collect();
+        for &slot in &slots {
+            let state = self.nodes[slot].state.clone();
+            state.set_unreadable(true);
+            if self.random.chance(500) {
+                let _ = state.scrub(); // the store records the failure
+            }
+            self.ends_after(time, move |_| {
+                state.set_unreadable(false);
+                Ok(())
+            })?;
+        }
+        Ok(!slots.is_empty())
+    }
+
     /// Scrubs a node's store until it is repaired, because a restart forgets the damage.
     fn scrub_after(&mut self, slot: Slot, time: Micros) -> Result<(), Violation> {
-        self.ends_after(time, move |world| match world.nodes[slot].state.scrub() {
-            Ok(()) => Ok(()),
-            Err(_) => world.scrub_after(slot, 5 * SECOND),
+        self.ends_after(time, move |world| {
+            let state = &world.nodes[slot].state;
+            if state.is_corrupt() && state.scrub().is_err() {
+                world.scrub_after(slot, 5 * SECOND)
+            } else {
+                Ok(())
+            }
         })
     }
 

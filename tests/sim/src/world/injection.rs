@@ -81,7 +81,7 @@ impl World {
     }
 
     /// Injects a fault. Returns whether anything was affected.
-    fn inject_fault(&mut self, fault: Fault) -> Result<bool, Violation> {
+    pub(super) fn inject_fault(&mut self, fault: Fault) -> Result<bool, Violation> {
         let all = 0..self.nodes.len();
         match fault {
             Fault::ScaleOut => return Ok(self.scale_out()),
@@ -98,6 +98,7 @@ impl World {
             },
             Fault::Wipe(slot) => return self.wipe(slot),
             Fault::DamageStore(slot, time) => return self.damage_store(slot, time),
+            Fault::UnreadableStores(mask, time) => return self.make_unreadable(mask, time),
             Fault::Rot(slot, time) => return self.rot(slot, time),
             Fault::Kill(slot, _)
             | Fault::PowerLoss(slot, _)
@@ -230,6 +231,12 @@ impl World {
                     Ok(())
                 })
             }
+            Fault::DamageLog(slot) => {
+                if self.nodes[slot].process.is_none() || self.nodes[slot].paused_until > self.now {
+                    return Ok(false);
+                }
+                self.give(slot, Event::LogDamaged)
+            }
             Fault::ClockRate(slot, rate) => {
                 let now = self.now;
                 self.nodes[slot].clock.change(now, rate, 0);
@@ -240,6 +247,7 @@ impl World {
             | Fault::RemoveLeader
             | Fault::Wipe(_)
             | Fault::Rot(..)
+            | Fault::UnreadableStores(..)
             | Fault::DamageStore(..) => Ok(()), // membership changes and disk loss or corruption were injected above
         }?;
         Ok(true)

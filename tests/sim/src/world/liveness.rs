@@ -1,8 +1,14 @@
 //! The liveness checks at the end of a run. The faults stop, and a random quorum is healed and must make progress. Then the
-//! other nodes are healed, and all nodes must converge.
+//! other nodes are healed, and all nodes must converge. Finally, the idle cluster gets a few more faults, after each
+//! of which every member must become ready without a write.
 
 use super::*;
 use balsa_store::command::{Operation, Put};
+
+/// The number of faults that the idle cluster gets at the end of a run.
+const IDLE_FAULTS: usize = 8;
+/// Once a fault of an idle cluster has passed, every member must be ready within this time.
+const READY_WITHIN: Micros = 30 * SECOND;
 
 /// Tracks which clients have completed a write and a read since the faults ended.
 #[derive(Debug, Default)]
@@ -69,6 +75,7 @@ impl World {
             self.nodes[slot].pending_crash = None;
             self.nodes[slot].disk.clear_faults();
             self.nodes[slot].state.heal();
+            self.nodes[slot].state.set_unreadable(false);
             if self.random.chance(500) && self.may_be_absent(slot) {
                 self.trace.line(self.now, format_args!("node {slot} stays down"));
                 let power = self.random.chance(500);
@@ -132,6 +139,59 @@ impl World {
         Ok(())
     }
 
+    /// Injects passing faults while no client runs. After each, every member must become ready without a write.
+    pub(super) fn must_recover_while_idle(&mut self) -> Result<(), Violation> {
+        self.report.saw("last faults without clients");
+        self.must_become_ready()?;
+        for _ in 0..IDLE_FAULTS {
+            let members: Vec<Slot> =
+                (0..self.nodes.len()).filter(|slot| self.is_running_member(*slot)).collect();
+            let slot = *self.random.pick(&members);
+            let time = self.random.between(10 * MILLI, 3 * SECOND);
+            let faults = match self.random.below(4) {
+                0 => vec![Fault::UnreadableStores(u64::MAX, time)],
+                1 => vec![Fault::UnreadableStores(u64::MAX, 2 * time), Fault::Kill(slot, time)],
+                // The messages around the restart are lost, duplicated or late.
+                _ => vec![Fault::Storm(2 * time + SECOND), Fault::Kill(slot, time)],
+            };
+            for fault in faults {
+                self.trace.line(self.now, format_args!("fault without clients {fault:?}"));
+                self.inject_fault(fault)?;
+            }
+            self.run_until(self.now + 2 * time + SECOND)?;
+            self.must_become_ready()?;
+        }
+        Ok(())
+    }
+
+    fn is_running_member(&self, slot: Slot) -> bool {
+        self.nodes[slot].lifecycle == Lifecycle::Running
+            && self.oracle.membership.1.is_member(self.nodes[slot].id)
+    }
+
+    /// Requires that every member passes the checks of `/readyz` that concern the engine and the store.
+    fn must_become_ready(&mut self) -> Result<(), Violation> {
+        let deadline = self.now + READY_WITHIN;
+        let is_ready = |node: &SimNode| {
+            node.process.as_ref().is_some_and(|process| {
+                let status = process.engine.status();
+                status.caught_up && status.leader.is_some() && !node.is_faulty()
+            })
+        };
+        while let Some(slot) =
+            (0..self.nodes.len()).find(|slot| self.is_running_member(*slot) && !is_ready(&self.nodes[*slot]))
+        {
+            if self.now > deadline {
+                let status = self.nodes[slot].process.as_ref().map(|process| process.engine.status());
+                return Err(Violation(format!(
+                    "node {slot} of an idle cluster does not become ready: {status:?}"
+                )));
+            }
+            self.run_until(self.now + 100 * MILLI)?;
+        }
+        Ok(())
+    }
+
     /// Requires that all nodes of the idle cluster reach the state of the reference model.
     pub(super) fn must_agree(&mut self) -> Result<(), Violation> {
         let deadline = self.now + AGREED_WITHIN;
@@ -141,9 +201,7 @@ impl World {
             let committed = self.oracle.committed_index();
             let membership = &self.oracle.membership.1;
             let applied = |node: &SimNode| match &node.process {
-                Some(process) => {
-                    process.writer.store().applied_index() == committed && !node.state.is_corrupt()
-                }
+                Some(process) => process.writer.store().applied_index() == committed && !node.is_faulty(),
                 None => !membership.is_member(node.id),
             };
             let idle = self.clients.iter().all(|client| client.in_flight.is_none());

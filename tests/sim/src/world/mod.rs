@@ -238,6 +238,8 @@ impl World {
         self.heal()?;
         self.must_progress()?;
         self.heal_rest()?;
+        self.must_agree()?;
+        self.must_recover_while_idle()?;
         self.must_agree()
     }
 

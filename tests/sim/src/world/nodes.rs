@@ -218,6 +218,10 @@ impl World {
                 self.process(slot).apply_queue.push(ApplyJob::FlushAll);
                 Ok(())
             }
+            Effect::Recheck(replay) => {
+                self.process(slot).apply_queue.push(ApplyJob::Recheck(replay));
+                Ok(())
+            }
             Effect::BeginSnapshot { to } => {
                 self.process(slot).apply_queue.push(ApplyJob::BeginSnapshot { to });
                 Ok(())

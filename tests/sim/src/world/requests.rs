@@ -156,7 +156,7 @@ impl World {
             }
             Delivered::Read => self.give(slot, Event::Read { ticket, deadline_ms }),
             // The client times out. Reads do not reveal damage here, so that applying, flushing and snapshots get to meet it.
-            Delivered::StaleRead(_) if self.nodes[slot].state.is_corrupt() => Ok(()),
+            Delivered::StaleRead(_) if self.nodes[slot].is_faulty() => Ok(()),
             Delivered::StaleRead(key) => {
                 let view = self.process(slot).reader.view();
                 self.oracle.check_value(&key, &view)?;
@@ -284,7 +284,7 @@ impl World {
         let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
         let operation = in_flight.operation;
         let damaged =
-            self.nodes[slot].state.is_corrupt().then_some(balsa_engine::request::Unavailable::Damaged.into());
+            self.nodes[slot].is_faulty().then_some(balsa_engine::request::Unavailable::Damaged.into());
         if let Some(error) = confirmed.err().or(damaged) {
             self.report.saw("read not confirmed");
             return self.attempt_ended(client, AttemptError::Failed(read_code(&error), Outcome::NotApplied));

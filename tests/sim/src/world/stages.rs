@@ -226,6 +226,10 @@ impl World {
                 }
                 self.trace.line(self.now, format_args!("node {slot} finds its store damaged at {applied}"));
             }
+            Some(Event::StoreResumed { applied, .. }) => {
+                self.report.saw("store resumed without a snapshot");
+                self.trace.line(self.now, format_args!("node {slot} resumes its store at {applied}"));
+            }
             Some(Event::SnapshotBegun { to, index }) => {
                 self.report.saw("snapshot begun");
                 self.trace.line(self.now, format_args!("node {slot} begins a snapshot of {index} for {to}"));

@@ -38,7 +38,7 @@ impl World {
             self.watchers[watcher].end(None);
             return Ok(());
         }
-        if self.nodes[slot].paused_until > self.now || self.nodes[slot].state.is_corrupt() {
+        if self.nodes[slot].paused_until > self.now || self.nodes[slot].is_faulty() {
             return Ok(());
         }
         self.with_stream(watcher, slot, WatchStream::turn)?;
@@ -113,7 +113,7 @@ impl World {
                 stands.is_some_and(|at| (at.slot, at.incarnation) == (slot, incarnation))
             }
         };
-        if !is_for_it || self.nodes[slot].state.is_corrupt() {
+        if !is_for_it || self.nodes[slot].is_faulty() {
             return Ok(true);
         }
         if confirmed.is_err() {
