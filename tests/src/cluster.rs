@@ -14,6 +14,7 @@ use crate::nemesis::small_disk::SmallDisk;
 use crate::ports;
 use crate::process::{Process, ProcessSpec, log_beside};
 use crate::proxy::Proxy;
+use crate::threading;
 use balsa_tls::{ClusterKeys, jwt};
 use balsa_wire::cluster::{ClusterAnswer, Role};
 use rustix::process::Signal;
@@ -198,6 +199,9 @@ impl Cluster {
         };
         // Skip the bootstrap delay, because no earlier cluster can exist at these addresses.
         environment.push(("BALSA_FOUNDING_WAIT_MS".into(), "0".into()));
+        environment.extend(
+            threading::of_current_test().map(|threads| ("BALSA_CLIENT_THREADS".into(), threads.into())),
+        );
         let small_disk = match self.disks {
             Disks::Small => Some(SmallDisk::mount(&data)?),
             Disks::Normal | Disks::Faulty => None,

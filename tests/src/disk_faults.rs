@@ -1,10 +1,11 @@
 //! Disk fault injection: makes a running node's disk stall or fail.
 //!
-//! The node is the same binary that ships. A preloaded library (`tests/disk-faults`) intercepts its writes and syncs. If
+//! The node is the same binary that ships. A preloaded library (`tests/disk-faults`) intercepts its reads, writes and syncs. If
 //! that library cannot be built or loaded, the test fails, because it would prove nothing.
 
 use crate::binary;
 use crate::failure::{Context, Outcome};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -48,6 +49,25 @@ impl FaultyDisk {
     /// From now on, every write fails with an I/O error.
     pub fn fail_writes(&self) -> Outcome<()> {
         self.tell(&format!("write_fails {EIO}\n"))
+    }
+
+    /// From now on, every large write is cut short, as when a disk is full for a moment.
+    pub fn shorten_writes(&self) -> Outcome<()> {
+        self.tell("short_writes 1\n")
+    }
+
+    /// From now on, every read of the store's files fails with an I/O error.
+    pub fn fail_reads(&self) -> Outcome<()> {
+        self.tell(&format!("read_fails {EIO}\n"))
+    }
+
+    /// From now on, every read of one file of the store fails with an I/O error, as on a bad sector. The file gets a second
+    /// name, so that no new file can reuse its inode.
+    pub fn fail_reads_of(&self, file: &Path) -> Outcome<()> {
+        let inode = std::fs::metadata(file).context(format!("find {}", file.display()))?.ino();
+        std::fs::hard_link(file, self.file.with_extension(format!("inode-{inode}")))
+            .context("link a file")?;
+        self.tell(&format!("read_fails {EIO}\nread_fails_inode {inode}\n"))
     }
 
     /// From now on, the old content of files is recorded before each write until it is synced, so that a power loss can be

@@ -27,6 +27,7 @@ pub mod nemesis;
 pub mod k8s;
 pub mod keys;
 
+pub mod threading;
 pub mod transcript;
 
 pub mod acceptance;

@@ -1,7 +1,7 @@
 //! Disk fault injection for an unmodified process.
 //!
-//! This library is loaded with `LD_PRELOAD`, and intercepts `fsync`, `fdatasync`, `write`, `pwrite64` and `ftruncate64`. It
-//! can also shift the wall clock (`clock_gettime`), which must not affect a node.
+//! This library is loaded with `LD_PRELOAD`, and intercepts `fsync`, `fdatasync`, `write`, `pwrite64`, `ftruncate64`, `read`
+//! and `pread64`. It can also shift the wall clock (`clock_gettime`), which must not affect a node.
 //!
 //! The environment variable `BALSA_TEST_DISK_FAULTS` names a control file (see `control`). The file is read at every call, so
 //! the disk can fail and recover while the process runs. Without the variable or the file, the disk works normally. Sockets,
@@ -14,6 +14,7 @@
 
 mod control;
 mod dir_entries;
+mod reads;
 mod undo_log;
 
 use control::Faults;
@@ -158,7 +159,7 @@ fn sync(fd: c_int, real: impl FnOnce() -> c_int) -> c_int {
     result
 }
 
-/// Runs a write with the current faults. `real` calls the C library, and `offset` is as in [`undo_log::Records::write`].
+/// Runs a write with the current faults. `real` calls the C library with a byte count, and `offset` is as in [`undo_log::Records::write`].
 ///
 /// # Safety
 ///
@@ -169,15 +170,16 @@ unsafe fn write_with_faults(
     bytes: *const c_void,
     count: usize,
     offset: Option<c_long>,
-    real: impl FnOnce() -> isize,
+    real: impl FnOnce(usize) -> isize,
 ) -> isize {
     if !is_file(fd) {
-        return real();
+        return real(count);
     }
     let faults = current_faults();
     if fails(count_call(&faults).or(faults.write_fails)) {
         return -1;
     }
+    let count = if faults.short_writes && count > 4096 { count / 2 } else { count };
     let mut taken = records(&faults);
     if let Some(records) = taken.as_mut().and_then(|records| records.as_mut()) {
         // SAFETY: the caller meets the requirements of the C function.
@@ -185,7 +187,7 @@ unsafe fn write_with_faults(
         records.write(fd, offset.map(c_long::cast_unsigned), new);
     }
     // The undo log stays locked until the write is done.
-    real()
+    real(count)
 }
 
 /// Intercepts `fdatasync`.
@@ -248,7 +250,7 @@ fn write_directly(fd: c_int, bytes: &[u8]) -> io::Result<()> {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) -> isize {
     // SAFETY: the caller meets the requirements of the C function.
-    unsafe { write_with_faults(fd, bytes, count, None, || real_write()(fd, bytes, count)) }
+    unsafe { write_with_faults(fd, bytes, count, None, |count| real_write()(fd, bytes, count)) }
 }
 
 /// Intercepts `pwrite64`.
@@ -263,7 +265,7 @@ pub unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, count: usize,
     // SAFETY: this is the signature of the C function.
     let real: WriteAt = unsafe { std::mem::transmute(*NEXT.get_or_init(|| next(c"pwrite64"))) };
     // SAFETY: the caller meets the requirements of the C function.
-    unsafe { write_with_faults(fd, bytes, count, Some(offset), || real(fd, bytes, count, offset)) }
+    unsafe { write_with_faults(fd, bytes, count, Some(offset), |count| real(fd, bytes, count, offset)) }
 }
 
 /// Intercepts `ftruncate64`.

@@ -16,9 +16,10 @@ use crate::nemesis::network::Network;
 use crate::nemesis::plan::{Era, Kind, Plan};
 use crate::nemesis::verify::verify;
 use crate::process::log_beside;
+use crate::threading;
 use balsa_tls::new_key;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Options of the `nemesis` test.
@@ -68,6 +69,13 @@ struct Row {
     snapshot_restarts: SnapshotRestarts,
 }
 
+/// The node settings that differ between eras.
+struct Settings {
+    /// The file for the cluster key, if authentication is enabled.
+    key: Option<PathBuf>,
+    client_threads: &'static str,
+}
+
 /// Runs the `nemesis` test, and returns its measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     disk::require_real()?;
@@ -90,13 +98,16 @@ pub async fn run(options: &Options) -> Outcome<String> {
             break;
         }
         let name = format!("seed-{}-era-{number}", options.seed);
+        // Every other era has a key, so the mode alternates in the order 0, 1, 1, 0 to get every combination.
+        let client_threads = threading::client_threads(options.seed ^ (number as u64).div_ceil(2));
         println!(
-            "era {number}: {} nodes{}",
+            "era {number}: {} nodes, {client_threads} client threads{}",
             era.size,
             if number % 2 == 1 { ", closed, with a key" } else { "" }
         );
         let key = (number % 2 == 1).then(|| folder.join("cluster.key"));
-        operations += run_era(era, options, began, &folder, &name, key.as_deref(), &mut table).await?;
+        let settings = Settings { key, client_threads };
+        operations += run_era(era, options, began, &folder, &name, &settings, &mut table).await?;
         eras += 1;
     }
     print_table(&table);
@@ -131,11 +142,13 @@ async fn run_era(
     began: Instant,
     folder: &Path,
     name: &str,
-    key: Option<&Path>,
+    settings: &Settings,
     table: &mut BTreeMap<Kind, Row>,
 ) -> Outcome<u64> {
     let network = Network::make(NETWORK_SIZE).await?;
     let mut arguments = SMALL.concat();
+    arguments.extend(["--client-threads", settings.client_threads]);
+    let key = settings.key.as_deref();
     if let Some(key) = key {
         std::fs::write(key, new_key().context("make a key")?).context("write a key")?;
         arguments.extend(["--cluster-key", binary::text(key)?, "--plain-tokens", "true"]);

@@ -1,6 +1,7 @@
 //! System tests: real node processes, used through their APIs, the client crate and the command line tool.
 
 mod access;
+mod advice;
 mod backup;
 mod bench;
 mod certificates;
@@ -18,9 +19,11 @@ mod kubernetes;
 mod membership;
 mod nemesis;
 mod power;
+mod read_faults;
 mod recipes;
 mod recover;
 mod requirements;
+mod revisions;
 mod scheduled_backups;
 mod snapshots;
 mod storage;

@@ -14,6 +14,7 @@ use crate::failure::{Context, Outcome, ensure};
 use crate::gateway::{number, range};
 use crate::nemesis::clients::{Clients, Rate};
 use crate::nemesis::verify::verify;
+use crate::threading;
 use balsa_random::Random;
 use faults::{Fault, Injected, is_healthy};
 use holders::Holders;
@@ -41,7 +42,7 @@ const RECOVERY: Duration = Duration::from_secs(120);
 /// The options of the `degraded` test.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The seed that chooses the pairs and the faulty nodes.
+    /// The seed that chooses the pairs, the faulty nodes and the threading mode.
     pub seed: u64,
     /// Whether to run only enough pairs to include every fault, instead of all pairs.
     pub quick: bool,
@@ -65,19 +66,20 @@ pub async fn run(options: &Options) -> Outcome<String> {
         (0..count).flat_map(|first| (first + 1..count).map(move |second| [first, second])).collect()
     };
     let mut passed = Vec::new();
-    for pair in &pairs {
+    for (number, pair) in (options.seed..).zip(&pairs) {
+        let client_threads = threading::client_threads(number);
         let (mut pair, started) = (pair.map(|index| faults[index]), Instant::now());
         pair.sort();
-        match run_pair(pair, random.fork()).await {
+        match run_pair(pair, client_threads, random.fork()).await {
             Ok(figures @ Figures { operations, events, peak_bytes }) => {
                 println!(
-                    "  {pair:?}: {operations} operations, {events} watch events, {}, {:.0?}",
+                    "  {pair:?}, {client_threads} client threads: {operations} operations, {events} watch events, {}, {:.0?}",
                     mib(peak_bytes),
                     started.elapsed()
                 );
                 passed.push(figures);
             }
-            Err(failure) => println!("  {pair:?} failed: {failure}"),
+            Err(failure) => println!("  {pair:?}, {client_threads} client threads, failed: {failure}"),
         }
     }
     let (seed, pairs) = (options.seed, pairs.len());
@@ -93,8 +95,9 @@ pub async fn run(options: &Options) -> Outcome<String> {
     ))
 }
 
-async fn run_pair(pair: [Fault; 2], random: Random) -> Outcome<Figures> {
+async fn run_pair(pair: [Fault; 2], client_threads: &str, random: Random) -> Outcome<Figures> {
     let mut arguments = LIMITS.concat();
+    arguments.extend(["--client-threads", client_threads]);
     if pair.contains(&Fault::SlowSnapshot) {
         arguments.extend(["--snapshot-bytes-per-second", "1536KiB"]);
     }
