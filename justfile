@@ -53,7 +53,7 @@ chart:
 # Run an acceptance test; most take --quick
 [group('verify')]
 acceptance name *args:
-    shift && "tests/acceptance/{{ name }}" "$@"
+    shift && "tests/acceptance/scripts/{{ name }}" "$@"
 
 # Simulate clusters under faults, for example with --hours 20
 [group('verify')]
@@ -63,7 +63,7 @@ simulate *args:
 # Run the property tests with fresh seeds
 [group('verify')]
 properties minutes="30":
-    tests/properties "$1"
+    tests/acceptance/scripts/properties "$1"
 
 # Check that balsa-client and balsa-wire are compatible with the releases
 [group('verify')]

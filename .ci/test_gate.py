@@ -113,7 +113,7 @@ class GateTest(unittest.TestCase):
 
     def test_an_acceptance_test_must_be_in_the_table(self):
         self.define(a="true")
-        self.shell("install /dev/null tests/acceptance/forgotten")
+        self.shell("install /dev/null tests/acceptance/scripts/forgotten")
         self.assertEqual(self.gate(), (2, ""))
         self.assertIn("forgotten", self.output)
 

@@ -59,7 +59,7 @@ mod tests {
 
     /// Returns the nodes' Pod from the chart's output with all values set.
     fn rendered_pod() -> PodSpec {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/k8s/values/all.golden.yaml");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/acceptance/k8s/values/all.golden.yaml");
         let objects = std::fs::read_to_string(path).unwrap();
         let set = objects.split("\n---\n").find(|object| object.contains("\nkind: StatefulSet\n")).unwrap();
         serde_yaml::from_str::<StatefulSet>(set).unwrap().spec.unwrap().template.spec.unwrap()

@@ -7,7 +7,7 @@
 //!
 //! `README.md` is a guided tour. In comments, *thesis* refers to Diego Ongaro's dissertation, "Consensus: Bridging
 //! Theory and Practice" (2014). *Hazard N* refers to the list of known implementation mistakes in
-//! `tests/hazards.txt`.
+//! `tests/meta/hazards.txt`.
 //!
 //! # The algorithm
 //! Time is divided into terms, each with at most one leader. The leader appends proposals to its log and *replicates*

@@ -1,0 +1,92 @@
+//! The `docs` test: runs every command in the documentation on a cluster started as in the README, and checks its
+//! output.
+//!
+//! Each page gets a new cluster and one shell for all its steps ([`shell_on_cluster`]). `curl` is wrapped so that it
+//! fails on an error status and stops reading a streaming response after one second. The first failed step fails the
+//! test.
+
+use crate::support::shell_on_cluster::{self, Ran};
+use balsa_harness::failure::{Context, Failure, Outcome, ensure};
+use balsa_harness::page;
+use std::time::Duration;
+
+/// The documentation pages with commands to run.
+const PAGES: [&str; 11] = [
+    "README.md",
+    "docs/getting-started/tour.md",
+    "docs/using/http-api.md",
+    "docs/using/cli.md",
+    "docs/using/client-examples.md",
+    "docs/operating/machines.md",
+    "docs/operating/backup.md",
+    "docs/operating/scheduled-backups.md",
+    "docs/operating/security.md",
+    "docs/getting-started/migrate-from-etcd.md",
+    "docs/getting-started/migrate-from-consul.md",
+];
+/// How long the commands of one documentation page may take.
+const PAGE_TIME: Duration = Duration::from_secs(120);
+
+/// Shell code that runs before the commands of each documentation page.
+const PRELUDE: &str = r#"set -e
+trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
+curl() {
+  case "$*" in
+    *v1/watch*) command curl -sS --fail-with-body --max-time 1 "$@" || [ $? = 28 ] ;;
+    -f*) command curl -sS "$@" ;;
+    *) command curl -sS --fail-with-body --max-time 20 "$@" && echo ;;
+  esac
+}
+"#;
+
+/// Runs the commands of all documentation pages, and returns a summary of how many were run and checked.
+pub(crate) async fn run() -> Outcome<String> {
+    let (mut ran, mut compared, mut shown) = (0, 0, 0);
+    for page in PAGES {
+        let figures = run_page(page).await.map_err(|Failure(why)| Failure(format!("{page}: {why}")))?;
+        println!(
+            "{page}: {} steps run, {} outputs compared, {} blocks only shown",
+            figures.0, figures.1, figures.2
+        );
+        ran += figures.0;
+        compared += figures.1;
+        shown += figures.2;
+    }
+    Ok(format!(
+        "{ran} steps of {} pages run, {compared} outputs compared, {shown} blocks only shown",
+        PAGES.len()
+    ))
+}
+
+async fn run_page(page: &str) -> Outcome<(usize, usize, usize)> {
+    let root = balsa_harness::workspace();
+    let text = std::fs::read_to_string(root.join(page)).context("read it")?;
+    let (steps, shown) = page::steps(&text)?;
+    let scripts: Vec<String> = steps.iter().map(|step| step.script.clone()).collect();
+    // A documentation page may refer to the cluster's data directory by name.
+    let data = text.split_once("dev --data ").and_then(|(_, rest)| rest.split(['`', ' ', '\n']).next());
+    let link = data.map_or_else(String::new, |data| format!("ln -s balsa-data {data}\n"));
+    let client = root.join("client").display().to_string().replace('\'', r"'\''");
+    let ran =
+        shell_on_cluster::run(&format!("{PRELUDE}{link}ln -s '{client}' client\n"), &scripts, PAGE_TIME)
+            .await?;
+    let mut compared = 0;
+    for (step, Ran { status, out, err }) in steps.iter().zip(&ran.ran) {
+        let explain = |what: &str| {
+            format!(
+                "line {}: {what}\n--- the step:\n{}--- stdout:\n{out}--- stderr:\n{err}",
+                step.line, step.script
+            )
+        };
+        ensure(status.is_some(), || explain("the step failed or did not end"))?;
+        if let Some(shown) = &step.output {
+            ensure(page::matches(shown, out), || {
+                explain(&format!("the output differs from what the page shows:\n{shown}"))
+            })?;
+            compared += 1;
+        }
+    }
+    let status = ran.shell.ok_or_else(|| Failure("the steps did not end".into()))?;
+    ensure(status.success(), || format!("the shell ended with {status}: {}", ran.output))?;
+    Ok((steps.len(), compared, shown))
+}

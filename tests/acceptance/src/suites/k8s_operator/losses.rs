@@ -1,0 +1,53 @@
+//! A cluster from `deploy/kind-up --operator` keeps its data through the loss of its resource, its quorum and its namespace.
+
+use super::*;
+use crate::suites::k8s_backup::steps::{ensure_value, put, wait_for_backup};
+use crate::suites::k8s_install::{job, run_kind_up};
+use balsa_harness::failure::ensure;
+use balsa_harness::k8s::{Release, deploy};
+
+const VALUE: &str = "kept";
+
+pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<String> {
+    let release = Release::existing(namespace);
+    let state = tempfile::tempdir().context("create a directory for the fakes")?;
+    run_kind_up(namespace, state.path(), "--operator").await?;
+    put(namespace, VALUE).await?;
+    job(namespace).await?;
+
+    let node_state = ["secret/balsa-key", "configmap/balsa-ca", "configmap/balsa-founding"];
+    let before = get(namespace, &node_state).await?;
+    namespace.kubectl(&["delete", RESOURCE]).await?;
+    store.grant_access(namespace).await?;
+    let url = store.bucket().url("orders/");
+    let spec = json!({
+        "security": {"closed": true},
+        "backup": {"to": url, "interval": "5s", "secret": "s3", "caConfigMap": "s3"},
+        "restore": {"from": url},
+    });
+    apply(namespace, NAME, spec.clone()).await?;
+    wait_until_ready(namespace).await?;
+    ensure_value(namespace, VALUE).await?;
+    ensure(get(namespace, &node_state).await? == before, || "the nodes' own objects have changed".into())?;
+
+    deploy(namespace, &["scale", "0"]).await?;
+    namespace.kubectl(&["delete", "pvc", "data-balsa-1", "data-balsa-2"]).await?;
+    patch(namespace, json!({"replicaCount": 3})).await?;
+    wait_for(namespace, "MembersNotReady", "--name balsa recover` to see").await?;
+    namespace.kubectl(&["wait", "pvc", "--all", "--for=jsonpath={.status.phase}=Bound"]).await?;
+    deploy(namespace, &["recover", "--yes"]).await?;
+    wait_until_ready(namespace).await?;
+    wait_for_backup(&release).await?;
+    namespace.kubectl(&["wait", RESOURCE, "--for=jsonpath={.status.lastBackupTime}"]).await?;
+    println!("{}", namespace.kubectl(&["get", "balsaclusters"]).await?);
+
+    // The Secret arrives after the resource, as it may with a GitOps tool.
+    namespace.recreate().await?;
+    install_operator(namespace, namespace.lab().image(), 1).await?;
+    apply(namespace, NAME, spec).await?;
+    wait_for(namespace, "MembersNotReady", "a backup to restore").await?;
+    store.grant_access(namespace).await?;
+    wait_until_ready(namespace).await?;
+    ensure_value(namespace, VALUE).await?;
+    Ok("the data survived the loss of the resource, the quorum and the namespace".into())
+}

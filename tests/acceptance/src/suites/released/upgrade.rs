@@ -1,0 +1,206 @@
+//! Performs a rolling upgrade from a released build to this one and a rolling rollback, neither of which may fail a
+//! request.
+//!
+//! Two loads run meanwhile, one from this build's client crate and one from the released CLI. Each restarted node also
+//! flushes and compacts its store, so that each build opens tables that the other one wrote. The cluster is then
+//! upgraded and rolled back again without any load, because no write may be needed to make a node ready.
+
+use balsa_client::failover::{self, Plan};
+use balsa_harness::binary;
+use balsa_harness::cluster::{Cluster, Disks, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
+use balsa_harness::failure::{Context, Failure, Outcome, ensure};
+use balsa_harness::http::{Request, send};
+use balsa_harness::leader_stop::StopMethod;
+use balsa_harness::leader_stop::ensure_no_failures;
+use balsa_tls::{ClusterKeys, ca_certificates, new_key};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Instant;
+use tokio::process::Command;
+
+const NODES: usize = 3;
+/// The key that tells the released CLI's load generator to stop.
+const END: &str = "upgrade/end";
+/// The metric label of the state digest that nodes publish most often.
+const NEWEST: &str = "{every=\"256\"}";
+/// Node settings with a small overlay (memtable) and a short history, so that a few writes cause flushes and
+/// compactions.
+const SETTINGS: [&str; 3] = ["--overlay-bytes=131072", "--value-bytes-max=16384", "--history-revisions=200"];
+/// The number of writes of [`FILLER_BYTES`] that fill the overlay (memtable) six times.
+const FILLER_WRITES: usize = 50;
+const FILLER_BYTES: usize = 16_000;
+
+/// The security configuration of the cluster that is upgraded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Security {
+    /// A cluster without a cluster key, and without any write that needs feature level 3.
+    Disabled,
+    /// Feature level 3: TLS between the peers, roles, a token for the released CLI, and writes through etcd's API.
+    Enabled,
+}
+
+/// Upgrades and rolls back once for each method of stopping the nodes.
+pub(super) async fn there_and_back(
+    programs: &Path,
+    ways: &[StopMethod],
+    security: Security,
+) -> Outcome<String> {
+    let (old, new) = (programs.join("balsa-node"), binary::node()?);
+    let key = tempfile::NamedTempFile::new().context("create a file for the cluster key")?;
+    let mut settings = SETTINGS.to_vec();
+    if security == Security::Enabled {
+        std::fs::write(&key, new_key().context("make a cluster key")?).context("write the cluster key")?;
+        settings.extend(["--cluster-key", binary::text(key.path())?, "--etcd-listen", OWN_ADDRESS]);
+    }
+    let mut cluster = Cluster::start_build(old.clone(), Disks::Normal, NODES, &settings).await?;
+    let addresses: Vec<String> = (0..NODES).map(|node| cluster.address(node).to_owned()).collect();
+    let mut released = Command::new(programs.join("balsa"));
+    match security {
+        Security::Disabled => released.env("BALSA_ENDPOINTS", addresses.join(",")),
+        Security::Enabled => released.envs(grant_access(&cluster, key.path()).await?),
+    };
+    released.args(["load", "--until", END]);
+    released.args(["--writes-per-second", "50", "--reads-per-second", "50", "--clients", "4"]);
+    released.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let released = released.spawn().context("run the released balsa")?;
+
+    let plan = Plan { writes_per_second: 50, reads_per_second: 50, clients: 4, ..Plan::new(addresses) };
+    let report = failover::under_load(&plan, async || {
+        let went = go(&mut cluster, &[&new, &old], ways, security).await;
+        went.map_err(|Failure(why)| failover::Failure(why))
+    });
+    let report = report.await.context("run the load");
+    let report = cluster.explain(report)?;
+    println!("{report}");
+    cluster.request_ok(0, Request::put(&format!("/v1/kv/{END}"), "{\"value\":1}")).await?;
+    let released = tokio::time::timeout(WAIT_TIMEOUT, released.wait_with_output()).await;
+    let released = released.context("wait for the released balsa")?.context("wait for the released balsa")?;
+    let agreed = ensure_no_failures(&report).and(ensure(released.status.success(), || {
+        let output = [released.stdout, released.stderr].concat();
+        format!("the released balsa saw errors: {}", String::from_utf8_lossy(&output))
+    }));
+    cluster.explain(agreed)?;
+    let idle = restart_while_idle(&mut cluster, &[&new, &old]).await;
+    cluster.explain(idle)?;
+    Ok(format!(
+        "{} times to this build and back{}, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms",
+        ways.len(),
+        if security == Security::Enabled { " at feature level 3" } else { "" },
+        report.writes.ok,
+        report.gap_longest.as_millis()
+    ))
+}
+
+/// Creates roles for the load generators of both builds, and returns the environment with which the released CLI
+/// authenticates over TLS. This build's load and the writes through etcd's API are anonymous.
+async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, String); 3]> {
+    let allow = |prefixes: &[&str]| -> Value {
+        prefixes.iter().map(|prefix| json!({"prefix": prefix, "can": ["read", "write"]})).collect()
+    };
+    let anonymous = json!({"allow": allow(&["failover-test/", "etcd"])});
+    cluster.request_ok(0, Request::put("/v1/roles/anonymous", &anonymous.to_string())).await?;
+    let load = json!({"allow": allow(&["load/", END]), "members": ["released"]});
+    cluster.request_ok(0, Request::put("/v1/roles/load", &load.to_string())).await?;
+    let request = Request { method: "POST", ..Request::put("/v1/tokens", r#"{"name":"released"}"#) };
+    let created: Value = cluster.request_ok(0, request).await?.json()?;
+
+    let keys = ClusterKeys::parse(&std::fs::read(key).context("read the cluster key")?);
+    let ca = ca_certificates(&keys.context("parse the cluster key")?).context("derive the CA certificate")?;
+    let endpoints: Vec<String> =
+        (0..NODES).map(|node| format!("https://{}", cluster.address(node))).collect();
+    Ok([
+        ("BALSA_ENDPOINTS", endpoints.join(",")),
+        ("BALSA_CA", ca),
+        ("BALSA_TOKEN", created["token"].as_str().unwrap_or_default().to_owned()),
+    ])
+}
+
+/// Performs a rolling restart onto each of the given builds in turn. Returns the times at which the nodes were stopped.
+async fn go(
+    cluster: &mut Cluster,
+    builds: &[&PathBuf],
+    ways: &[StopMethod],
+    security: Security,
+) -> Outcome<Vec<Instant>> {
+    let mut stops = Vec::new();
+    for how in ways {
+        for build in builds {
+            for node in 0..NODES {
+                stops.push(Instant::now());
+                match how {
+                    StopMethod::Kill => cluster.kill(node)?,
+                    StopMethod::Terminate => {
+                        cluster.process(node).signal(Signal::TERM)?;
+                        let status = cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
+                        ensure(status.success(), || format!("node {node} ended with {status} on SIGTERM"))?;
+                    }
+                }
+                cluster.process(node).spec_mut().binary.clone_from(build);
+                cluster.restart(node)?;
+                cluster.wait_until_ready(node).await?;
+                cluster.wait_for_voters(node, NODES).await?;
+                fill_overlay(cluster, node).await?;
+                if security == Security::Enabled {
+                    write_through_etcd_api(cluster, node).await?;
+                }
+                agree(cluster).await?;
+            }
+            println!("all nodes run {}", build.display());
+        }
+    }
+    Ok(stops)
+}
+
+/// Performs a rolling restart onto each of the given builds in turn, without a write. The followers go first, so that no
+/// election adds an entry before the leader's turn.
+async fn restart_while_idle(cluster: &mut Cluster, builds: &[&PathBuf]) -> Outcome<()> {
+    for build in builds {
+        let leader = cluster.wait_for_leader(&cluster.running()).await?;
+        for node in (1..=NODES).map(|offset| (leader + offset) % NODES) {
+            cluster.kill(node)?;
+            cluster.process(node).spec_mut().binary.clone_from(build);
+            cluster.restart(node)?;
+            cluster.wait_until_ready(node).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Overwrites a few keys until every node has flushed its overlay (memtable) several times.
+async fn fill_overlay(cluster: &Cluster, node: usize) -> Outcome<()> {
+    let body = json!({"value": "x".repeat(FILLER_BYTES)}).to_string();
+    for write in 0..FILLER_WRITES {
+        cluster.request_ok(node, Request::put(&format!("/v1/kv/filler/{}", write % 10), &body)).await?;
+    }
+    Ok(())
+}
+
+/// Puts the key `etcd` in a nested transaction, a log entry that only exists from feature level 3 on.
+async fn write_through_etcd_api(cluster: &Cluster, node: usize) -> Outcome<()> {
+    let put = json!({"request_put": {"key": "ZXRjZA==", "value": "/wA="}});
+    let body = json!({"success": [{"request_txn": {"success": [put]}}]}).to_string();
+    let request = Request { method: "POST", ..Request::put("/v3/kv/txn", &body) };
+    let response = send(&cluster.argument(node, "--etcd-listen")?, request, WAIT_TIMEOUT).await;
+    response.context("write through etcd's API")?.ensure_success("a transaction of etcd's API")?;
+    Ok(())
+}
+
+/// Waits until all nodes publish the same state digest at the same index, even if they run different builds.
+async fn agree(cluster: &Cluster) -> Outcome<()> {
+    eventually("all nodes to publish the same digest", WAIT_TIMEOUT, async || {
+        let mut digests = BTreeSet::new();
+        for node in 0..NODES {
+            let metrics = cluster.request_ok(node, Request::get("/metrics")).await?.text();
+            let newest =
+                metrics.lines().filter(|line| line.starts_with("balsa_digest") && line.contains(NEWEST));
+            digests.insert(newest.map(str::to_owned).collect::<Vec<_>>());
+        }
+        let is_there =
+            |lines: &Vec<String>| lines.len() == 2 && lines.iter().all(|line| !line.ends_with(" 0"));
+        Ok((digests.len() == 1 && digests.iter().all(is_there)).then_some(()))
+    })
+    .await
+}

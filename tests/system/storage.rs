@@ -1,0 +1,116 @@
+//! Tests of full disks and quotas. Requests that need space get a 507, all other requests keep working, and puts
+//! succeed again once space is freed.
+
+use balsa_harness::binary;
+use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
+use balsa_harness::failure::{Context, Failure, Outcome, ensure};
+use balsa_harness::http::{Request, Response};
+use balsa_log::{Disk as _, RealDisk};
+use balsa_wire::problem::{Code, Outcome as Truth};
+
+const NODES: usize = 3;
+
+fn delete(path: &str) -> Request<'_> {
+    Request { method: "DELETE", path, headers: &[], body: "" }
+}
+
+/// Returns whether a write was rejected for lack of space. Fails on any other error.
+fn is_full(response: Response, what: &str) -> Outcome<bool> {
+    if response.status != 507 {
+        response.ensure_success(what)?;
+        return Ok(false);
+    }
+    let problem = response.problem()?;
+    ensure(problem.code == Code::StorageFull && problem.outcome == Some(Truth::NotApplied), || {
+        format!("{what} was refused with {problem:?}")
+    })?;
+    Ok(true)
+}
+
+/// Puts to each node in turn, until there is no space.
+async fn put_until_full(cluster: &Cluster, body: &str) -> Outcome<()> {
+    let mut number = 0;
+    eventually("a put to be refused for lack of space", WAIT_TIMEOUT, async || {
+        number += 1;
+        let path = format!("/v1/kv/{}", number % 100);
+        let response = cluster.request(number % NODES, Request::put(&path, body)).await.context("put")?;
+        Ok(is_full(response, &path)?.then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nearly_full_disks_reject_puts_but_allow_reads_and_deletes() -> Outcome<()> {
+    let free = RealDisk.free_bytes(&binary::scratch()?).context("measure the free space")?;
+    // Configure a disk headroom above the disk's free space, but below twice that space.
+    let headroom = (free / 2 * 3).to_string();
+    let mut cluster = Cluster::start(NODES, &["--disk-headroom-bytes", &headroom]).await?;
+    cluster.wait_until_all_are_ready().await?;
+    let outcome = async {
+        put_until_full(&cluster, r#"{"value":1}"#).await?;
+        for node in 0..NODES {
+            cluster.request_ok(node, Request::get("/v1/kv?count_only=true")).await?;
+            cluster.request_ok(node, delete(&format!("/v1/kv/{node}"))).await?;
+            let response =
+                cluster.request(node, Request::put("/x", r#"{"value":1}"#)).await.context("put")?;
+            ensure(is_full(response, "put of x")?, || format!("node {node} accepts puts"))?;
+            eventually("all members to report full disks", WAIT_TIMEOUT, async || {
+                let seen = cluster.cluster_view(node).await?;
+                Ok(seen.filter(|seen| {
+                    let why = seen.storage_full.as_deref().unwrap_or_default();
+                    why.contains("nearly full") && seen.members.iter().all(|member| member.disk_low)
+                }))
+            })
+            .await?;
+        }
+        cluster.request_ok(0, Request { method: "POST", path: "/clear", headers: &[], body: "" }).await?;
+        Ok(())
+    };
+    let outcome = outcome.await;
+    cluster.explain(outcome)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exceeded_quota_is_reported_and_clears_after_deletes() -> Outcome<()> {
+    let arguments = ["--quota-bytes", "8000000", "--overlay-bytes", "4194304"];
+    let mut cluster = Cluster::start(NODES, &arguments).await?;
+    cluster.wait_until_all_are_ready().await?;
+    let outcome = async {
+        let body = format!(r#"{{"value":"{}"}}"#, "v".repeat(200_000));
+        put_until_full(&cluster, &body).await?;
+        cluster.request_ok(1, Request { method: "POST", path: "/clear", headers: &[], body: "" }).await?;
+        let now = cluster.request_ok(1, Request::get("/v1/kv?count_only=true")).await?;
+        let revision = now.header("balsa-revision").ok_or(Failure("no revision".into()))?.to_string();
+        let compact = Request {
+            method: "POST",
+            path: "/v1/compact",
+            headers: &[("content-type", "application/json")],
+            body: &format!(r#"{{"revision":{revision}}}"#),
+        };
+        cluster.request_ok(2, compact).await?;
+        eventually("a put to succeed again", WAIT_TIMEOUT, async || {
+            let response = cluster.request(0, Request::put("/x", r#"{"value":1}"#)).await.context("put")?;
+            Ok((!is_full(response, "put of x")?).then_some(()))
+        })
+        .await
+    };
+    let outcome = outcome.await;
+    cluster.explain(outcome)
+}
+
+/// Simulates log output that goes to a full disk or a closed pipe.
+#[tokio::test]
+async fn a_node_keeps_working_when_its_log_output_fails() -> Outcome<()> {
+    let folder = tempfile::tempdir_in(binary::scratch()?).context("create a directory")?;
+    let [clients, peers] = [free_address()?, free_address()?];
+    let script = "\
+        $node serve --data data --listen $clients --peer-listen $peers --initial-peers 0=$peers 2>/dev/full & pid=$!
+        until curl -sf http://$clients/readyz; do kill -0 $pid || exit 1; sleep 0.05; done
+        [ $(cat data/balsa.pid) = $pid ] && kill $pid && wait $pid && [ ! -e data/balsa.pid ]";
+    let mut command = tokio::process::Command::new("bash");
+    command.args(["-c", script]).current_dir(folder.path()).env("node", binary::node()?);
+    command.env("clients", clients).env("peers", peers).kill_on_drop(true);
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await.context("wait for a node")?;
+    let ended = ended.context("run bash")?;
+    ensure(ended.status.success(), || format!("{ended:?}"))
+}
