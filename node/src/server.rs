@@ -38,7 +38,7 @@ use crate::shell::{self, Arrival, Wiring};
 use balsa_engine::Event;
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::request::Unavailable;
-use balsa_log::{DiskDir, LogIdentity, RealDisk};
+use balsa_log::{DiskDir, RealDisk};
 use balsa_peer::{LocalIdentity, PeerHub};
 use balsa_raft::{Index, Term};
 use balsa_store::{StoreError, open_or_rebuild};
@@ -251,6 +251,7 @@ async fn start(
         );
     }
     listeners.reader.store(Arc::new(booted.apply.store().reader()));
+    let log_verifier = booted.log.verifier();
 
     let identity = LocalIdentity { cluster: member.cluster.0, node: member.node, incarnation };
     let (inbox, inbound) = (listeners.inbox.clone(), listeners.inbound.clone());
@@ -314,7 +315,7 @@ async fn start(
     if let Some(interval) = config.row_store().scrub_interval {
         let scrub = Scrub {
             folder: folder.clone(),
-            log_identity: LogIdentity { cluster: member.cluster.0, node: member.node.0 },
+            log: log_verifier,
             identity: identity::load(folder).ok().flatten(),
             incarnation,
         };

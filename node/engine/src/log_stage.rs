@@ -52,6 +52,11 @@ impl LogStage {
         }
     }
 
+    /// Returns a handle with which another thread can verify the log's files.
+    pub fn verifier(&self) -> balsa_log::Verifier {
+        self.log.verifier()
+    }
+
     /// Returns the flag with which the flush stage reports that it is waiting for disk space. While the flag is set,
     /// the log accepts no entries, because applied state that cannot be flushed would grow in memory without bound.
     pub fn store_full_flag(&self) -> StoreFullFlag {

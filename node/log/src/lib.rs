@@ -3,7 +3,7 @@
 //!
 //! [`Log::append`] buffers a write, which is durable once [`Log::sync`] returns `Ok`. Entry payloads and memberships
 //! are opaque bytes. The log has no threads, clock or randomness of its own, and reads entries back only when it is
-//! opened or [verified](Log::verify). `docs/internals/log.md` is a guided tour.
+//! opened or [verified](Verifier). `docs/internals/log.md` is a guided tour.
 //!
 //! The log is a directory of fixed-length segment files:
 //! ```text
@@ -71,6 +71,7 @@ mod replay;
 mod segment;
 mod segments;
 mod state;
+mod verifier;
 mod writer;
 
 pub use archive::Archive;
@@ -82,3 +83,4 @@ pub use next_segment::NextSegment;
 pub use recovery::Recovered;
 pub use segment::LogIdentity;
 pub use state::LogStart;
+pub use verifier::Verifier;

@@ -10,6 +10,7 @@ use crate::recovery::{self, Recovered};
 use crate::segment::{self, LogIdentity};
 use crate::segments::{Listing, Purpose, Segments};
 use crate::state::{LogStart, State};
+use crate::verifier::Verifier;
 use crate::writer::{BATCH_OVERHEAD_BYTES, LAST_BATCH_OVERHEAD_BYTES, Writer};
 use balsa_raft::{Entry, HardState, Index};
 use std::collections::VecDeque;
@@ -118,11 +119,9 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// Checks that [`Log::open`] would accept the log in `dir`, without changing it.
-    ///
-    /// The log may be open. A concurrent write can then cause an error, but not the same error twice in a row.
-    pub fn verify(dir: &DiskDir, identity: LogIdentity) -> Result<(), OpenError> {
-        recovery::verify(dir, identity)
+    /// Returns a handle with which another thread can verify the log's files.
+    pub fn verifier(&self) -> Verifier {
+        self.writer.verifier()
     }
 
     /// Continues in a new segment, because an existing one is damaged. The existing segments are deleted instead of recycled

@@ -91,10 +91,26 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     })
 }
 
-/// Checks that [`open`] would accept the log, without changing it. The reads bypass the page cache if possible.
-pub(crate) fn verify(dir: &DiskDir, identity: LogIdentity) -> Result<(), OpenError> {
+/// Checks that [`open`] would find all batches before `unsynced_batch` and all segments up to `newest_segment`, without
+/// changing the log. The reads bypass the page cache if possible.
+pub(crate) fn verify(
+    dir: &DiskDir,
+    identity: LogIdentity,
+    unsynced_batch: u64,
+    newest_segment: u64,
+) -> Result<(), OpenError> {
     let live = open_live(dir, identity, &Listing::read(dir)?, |file| file.prefer_direct())?;
-    Scan::new(Payloads::Dropped).check(&live).map(drop)
+    let mut scan = Scan::new(Payloads::Dropped);
+    let Tail { active, end, .. } = scan.check(&live)?;
+    if scan.next_batch < unsynced_batch {
+        return Err(damaged(&live[active], end, "the log ends here, but more was synced"));
+    }
+    match live.last() {
+        Some(last) if last.header.sequence < newest_segment => {
+            Err(damaged(last, 0, "the segments after it are missing"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn damaged(segment: &Segment, offset: u64, why: impl Into<String>) -> OpenError {

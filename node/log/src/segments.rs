@@ -142,6 +142,14 @@ impl Segments {
         sync_dir(&self.dir)
     }
 
+    /// Creates the directory again if it was deleted, and forgets the spare segments that were.
+    pub(crate) fn forget_deleted(&mut self) -> Result<(), LogError> {
+        self.dir.disk.create_dir_all(&self.dir.path).context("create", &self.dir.path)?;
+        let existing = Listing::read(&self.dir)?.spare;
+        self.spares.retain(|spare| existing.contains(spare));
+        Ok(())
+    }
+
     /// Returns the maximum number of spare segments to keep, including the one reserved for a full disk.
     pub(crate) fn spares_max(&self) -> usize {
         self.config.recycle_segments + RESERVE_SEGMENTS

@@ -4,6 +4,9 @@
 //! Invariant: the writer leaves a segment only after it is completely durable, so only the last segment that contains
 //! batches can have a torn tail.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use crate::batch::{self, BatchHeader, Position};
 use crate::error::{IoContext, LogError};
 use crate::files::{BLOCK_BYTES, DiskDir};
@@ -12,6 +15,7 @@ use crate::record::Record;
 use crate::segment;
 use crate::segments::{self, Plan, Purpose, Segment, Segments};
 use crate::state::State;
+use crate::verifier::{KnownEnd, Verifier};
 
 /// The capacity, in bytes, to which the write buffer shrinks after a large batch.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
@@ -35,6 +39,7 @@ pub(crate) struct Writer {
     /// The batch being built: either empty, or space for the header followed by encoded records.
     buffer: Vec<u8>,
     next_batch: u64,
+    known_end: Arc<KnownEnd>,
     /// The handle for the next segment after those already prepared, which another thread may be creating.
     next: Option<NextSegment>,
     /// The sequence number below which segments may be damaged, and so must not be recycled.
@@ -56,6 +61,10 @@ impl Writer {
         active.file.prefer_direct();
         let synced = Position { segment: active.header.sequence, offset: end };
         let end = if end.is_multiple_of(BLOCK_BYTES as u64) { end } else { active.header.len_bytes };
+        let known_end = Arc::new(KnownEnd {
+            unsynced_batch: AtomicU64::new(next_batch),
+            newest_segment: AtomicU64::new(segments.next_sequence(&active) - 1),
+        });
         Writer {
             segments,
             state,
@@ -65,9 +74,18 @@ impl Writer {
             dirty: false,
             buffer: Vec::new(),
             next_batch,
+            known_end,
             next: None,
             recyclable_from: 0,
             failure: None,
+        }
+    }
+
+    pub(crate) fn verifier(&self) -> Verifier {
+        Verifier {
+            dir: self.segments.dir.clone(),
+            identity: self.segments.identity,
+            end: Arc::clone(&self.known_end),
         }
     }
 
@@ -180,6 +198,7 @@ impl Writer {
             self.poison_on_error(synced)?;
             self.dirty = false;
             self.synced = Position { segment: self.active.header.sequence, offset: self.end };
+            self.known_end.unsynced_batch.store(self.next_batch, Ordering::Release);
         }
         Ok(())
     }
@@ -215,6 +234,7 @@ impl Writer {
 
     /// Moves on to a segment that did not exist before. All records added so far must be durable.
     pub(crate) fn abandon_segments(&mut self) -> Result<(), LogError> {
+        self.segments.forget_deleted()?;
         if self.next.is_some() {
             // The segment that is being created in the background may already be among the damaged files.
             self.prepare(Purpose::Entries)?;
@@ -301,6 +321,7 @@ impl Writer {
 
     fn add(&mut self, made: Result<Segment, LogError>) -> Result<(), LogError> {
         let segment = self.poison_on_error(made)?;
+        self.known_end.newest_segment.store(segment.header.sequence, Ordering::Release);
         self.segments.prepared.push_back(segment);
         Ok(())
     }

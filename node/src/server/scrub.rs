@@ -6,8 +6,8 @@
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::incarnation;
 use crate::shell::Arrival;
-use balsa_engine::{Event, apply_stage, boot};
-use balsa_log::{DiskDir, Log, LogIdentity, OpenError};
+use balsa_engine::{Event, apply_stage};
+use balsa_log::{DiskDir, OpenError, Verifier};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -19,7 +19,7 @@ const LOG_READS_MAX: usize = 4;
 /// The files of a running member.
 pub(super) struct Scrub {
     pub(super) folder: DiskDir,
-    pub(super) log_identity: LogIdentity,
+    pub(super) log: Verifier,
     /// The identity as it was last read.
     pub(super) identity: Option<Identity>,
     pub(super) incarnation: u64,
@@ -51,10 +51,9 @@ impl Scrub {
     }
 
     fn pass(&mut self) -> Found {
-        let log = boot::log_folder(&self.folder);
-        // Without any log, the whole volume is probably unavailable, and its mount point must stay empty.
-        if !Log::exists(&log).unwrap_or(false) {
-            tracing::error!(directory = %log.path.display(), "the log is unreadable, so this node could not start again");
+        // A directory without a store is probably the mount point of an unavailable volume, and must stay empty.
+        if !self.folder.disk.exists(&self.folder.path.join("state")).unwrap_or(false) {
+            tracing::error!(directory = %self.folder.path.display(), "the data directory is unreadable, so this node could not start again");
             return Found::Unknown;
         }
         let small_files = self.repair_small_files();
@@ -64,16 +63,16 @@ impl Scrub {
                 "a damaged file in the data directory cannot be repaired"
             );
         }
-        match self.verify_log(&log) {
+        match self.verify_log() {
             Found::Nothing if small_files.is_err() => Found::Unknown,
             found => found,
         }
     }
 
-    fn verify_log(&self, log: &DiskDir) -> Found {
+    fn verify_log(&self) -> Found {
         let mut previous = None;
         for _ in 0..LOG_READS_MAX {
-            let damage = match Log::verify(log, self.log_identity) {
+            let damage = match self.log.verify() {
                 Ok(()) => return Found::Nothing,
                 Err(OpenError::Damaged { file, offset, why }) => {
                     format!("{} is damaged at byte {offset}: {why}", file.display())

@@ -70,10 +70,16 @@ fn files_behave_as_the_trait_says() {
 #[test]
 fn damage_in_any_segment_of_an_open_log_is_found_and_left_behind() {
     type Damage = fn(&Path);
-    let damages: [Damage; 3] = [
+    let damages: [Damage; 5] = [
         |path| RealDisk.open(path).unwrap().write_all_at(b"?", 20).unwrap(),
         |path| RealDisk.open(path).unwrap().set_len(8192).unwrap(),
         |path| RealDisk.open(path).unwrap().write_all_at(&[1; 4096], 0).unwrap(),
+        |path| std::fs::remove_dir_all(path.parent().unwrap()).unwrap(),
+        // What is left looks like a complete log.
+        |path| {
+            let files = std::fs::read_dir(path.parent().unwrap()).unwrap().map(|file| file.unwrap().path());
+            files.filter(|file| file.as_path() >= path).for_each(|file| std::fs::remove_file(file).unwrap());
+        },
     ];
     for (segment, damage) in (0..3).flat_map(|segment| damages.map(|damage| (segment, damage))) {
         let temp = tempfile::tempdir().unwrap();
@@ -86,16 +92,17 @@ fn damage_in_any_segment_of_an_open_log_is_found_and_left_behind() {
         for step in [Step::Append(30, 700), Step::Sync, Step::Prepare, Step::Mark] {
             model.step(&mut log, step).unwrap();
         }
-        Log::verify(&folder, IDENTITY).unwrap();
+        log.verifier().verify().unwrap();
         let mut names = RealDisk.list(temp.path()).unwrap();
         names.retain(|name| name.ends_with(".log"));
         let damaged = temp.path().join(&names[names.len() - 1 - segment]);
         damage(&damaged);
-        Log::verify(&folder, IDENTITY).unwrap_err();
+        log.verifier().verify().unwrap_err();
 
         log.abandon_segments().unwrap();
         let last = model.now().entries.last().unwrap().clone();
         log.release(&LogStart { index: last.index, term: last.term, ..log.start().clone() }).unwrap();
+        log.verifier().verify().unwrap();
         assert!(!damaged.exists() && !damaged.with_extension("spare").exists());
         drop(log);
         let (log, recovered) = Log::open(folder, config, IDENTITY).unwrap();
