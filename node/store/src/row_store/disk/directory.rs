@@ -27,6 +27,7 @@ use fjall::{Database, KeyspaceCreateOptions, PersistMode};
 use lsm_tree::compaction::Leveled;
 
 use super::catalog::{Catalog, KeyspaceId};
+use super::damage::blame;
 use super::pointer::{self, POINTER_FILE, sync_directory};
 
 pub(super) const KEYSPACES: &str = "keyspaces";
@@ -35,6 +36,7 @@ pub(super) const POINTER_KEY: &str = "current";
 const ROWS_PREFIX: &str = "rows-";
 const CATALOG_ID: KeyspaceId = 0;
 const LOCK_FILE: &str = "lock";
+const VERSION_FILE: &str = "version";
 /// The name prefix of a quarantined keyspace directory, which has been moved out of [`KEYSPACES`] so that fjall cannot
 /// delete it.
 const QUARANTINE_PREFIX: &str = "quarantined-";
@@ -65,6 +67,9 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
         database.persist(PersistMode::SyncAll)?;
         end_initialisation(directory, sync_directory)?;
     }
+    // Without this file, fjall would try to create a database.
+    let version = directory.join(VERSION_FILE);
+    fs::metadata(&version).map_err(blame(&version))?;
     quarantine_unnamed(directory)?;
     let mut found = read_pointer(directory)?;
     if let Some(number) = found.dangling_pointer
@@ -72,8 +77,10 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
     {
         found = read_pointer(directory)?;
     }
-    let current =
-        found.current.ok_or_else(|| io::Error::other("the keyspace with the current rows is missing"))?;
+    let Some(current) = found.current else {
+        restore_named(directory)?;
+        return Err(io::Error::other("the keyspace with the current rows is missing").into());
+    };
 
     let lock = Lock::acquire(directory)?;
     // Rename each outdated keyspace before deleting it, so that the deletion is atomic.
@@ -211,6 +218,25 @@ fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjal
     sync_directory(&directory.join(KEYSPACES))?;
     sync_directory(directory)?;
     Ok(true)
+}
+
+/// Moves the quarantined keyspaces that have a name back, and fails with the file that they lack. It may be missing only for a
+/// while.
+fn restore_named(directory: &Path) -> fjall::Result<()> {
+    let _lock = Lock::acquire(directory)?;
+    let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
+    let mut restored = Vec::new();
+    for id in ids_in(directory, QUARANTINE_PREFIX)? {
+        let path = keyspace_path(directory, id);
+        if catalog.is_named(id)? && !path.try_exists()? {
+            fs::rename(quarantine_path(directory, id), &path)?;
+            restored.push(path.join(POINTER_FILE));
+        }
+    }
+    for pointer in restored {
+        fs::metadata(&pointer).map_err(blame(&pointer))?;
+    }
+    Ok(())
 }
 
 fn quarantine(directory: &Path, id: KeyspaceId) -> io::Result<()> {

@@ -140,3 +140,19 @@ fn the_scrub_restores_every_file_that_a_start_needs() {
     drop(rows);
     assert_eq!(value(&DiskRows::open(directory.path()).unwrap()), 1);
 }
+
+#[test]
+fn a_file_that_is_missing_during_a_start_is_damage_that_can_pass() {
+    for file in ["version", "keyspaces/2/current"] {
+        let (directory, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        create(directory.path(), 1);
+        let (path, moved) = (directory.path().join(file), elsewhere.path().join("moved"));
+        fs::rename(&path, &moved).unwrap();
+        let rows = open_or_rebuild(directory.path(), SCRUBBED).unwrap();
+        assert!(rows.snapshot().damage().unwrap().contains(&format!("{file} is unreadable")));
+        rows.recheck().unwrap_err();
+        fs::rename(&moved, &path).unwrap();
+        rows.recheck().unwrap();
+        assert_eq!(value(&*rows), 1);
+    }
+}
