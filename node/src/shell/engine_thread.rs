@@ -33,6 +33,10 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of items that one iteration of the engine's loop takes from each input queue.
 const BATCH: usize = 1024;
+/// An iteration of the engine's loop that takes this long may have made peers close their streams, in milliseconds.
+const BLOCKED_MS: u64 = 1_000;
+/// How long the peer transport, which shares the engine's thread, then gets to notice that.
+const TRANSPORT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The queues and shared state that connect the engine thread to the rest of the node.
 pub struct Wiring {
@@ -241,6 +245,10 @@ impl Driver {
             if let Some(status) = self.engine.take_status() {
                 gauges::set_engine(&self.wiring.metrics, &status);
                 self.wiring.status.store(Arc::new(status));
+            }
+            // A write that is forwarded over a closed stream would have an unknown outcome.
+            if self.now_ms() >= now + BLOCKED_MS {
+                tokio::time::sleep(TRANSPORT_PAUSE).await;
             }
         }
     }
