@@ -57,7 +57,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     };
     let history = HistoryStatus {
         oldest_time_ms: view.position().timeline.map(|times| times.first_ms),
-        needs_feature_level: (view.position().level() < STAMPS_LEVEL).then_some(STAMPS_LEVEL),
+        needs_feature_level: (view.damage().is_none() && view.position().level() < STAMPS_LEVEL)
+            .then_some(STAMPS_LEVEL),
     };
     Ok(Json(ClusterResponse {
         cluster,

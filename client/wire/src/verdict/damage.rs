@@ -60,7 +60,7 @@ pub(super) fn without_intact_copy(
         } else {
             let absent = slots(&absent).to_lowercase();
             format!(
-                "Check that {absent} can be reached and has caught up. The repair then starts automatically."
+                "Check that {absent} can be reached. The repair starts automatically from a member that has caught up."
             )
         }
     };

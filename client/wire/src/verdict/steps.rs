@@ -34,8 +34,11 @@ pub(super) fn steps_for_unreachable(
         }
         Place::Machines => match first.client_address.rsplit_once(':') {
             Some(("127.0.0.1" | "localhost" | "[::1]", _)) => vec![step(
-                "Check whether the node is running on this machine:",
-                format!("pgrep -fa 'balsa-node serve .*--slot {slot}'"),
+                &format!(
+                    "Check whether the node at {} is among those that run on this machine:",
+                    first.client_address
+                ),
+                "pgrep -fa 'balsa-node serve'".to_owned(),
             )],
             machine => {
                 let machine = machine.map_or("", |(machine, _)| machine);
