@@ -77,7 +77,7 @@ impl AtomicFile {
                     file.set_permissions(former.permissions())?;
                 }
                 // Falls back to the page cache if `O_DIRECT` is unsupported.
-                let _ = balsa_background::set_direct(&file, true);
+                let _ = balsa_sys::set_direct(&file, true);
                 (destination, Some(partial), file)
             }
         };
@@ -88,7 +88,7 @@ impl AtomicFile {
     /// Syncs the file to disk and renames it to its final name.
     pub fn finish(mut self) -> io::Result<()> {
         let Some(partial) = self.partial.clone() else { return self.write_chunk() };
-        balsa_background::set_direct(&self.file, false)?; // disable `O_DIRECT`: the last chunk may be unaligned
+        balsa_sys::set_direct(&self.file, false)?; // disable `O_DIRECT`: the last chunk may be unaligned
         self.write_chunk()?;
         self.file.sync_all()?;
         std::fs::rename(partial, &self.destination)?;
@@ -129,7 +129,7 @@ impl AtomicFile {
         match self.file.write_all_at(piece, self.written) {
             // The file system supports `O_DIRECT`, but rejects the alignment of this write.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                balsa_background::set_direct(&self.file, false)?;
+                balsa_sys::set_direct(&self.file, false)?;
                 self.file.write_all_at(piece, self.written)?;
             }
             done => done?,

@@ -12,7 +12,7 @@ pub(crate) struct BootInstant(Duration);
 
 impl BootInstant {
     pub(crate) fn now() -> BootInstant {
-        BootInstant(balsa_background::since_boot())
+        BootInstant(balsa_sys::since_boot())
     }
 
     pub(crate) fn after(self, time: Duration) -> BootInstant {

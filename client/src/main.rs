@@ -7,7 +7,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let args = Args::of_process();
     if args.is_heavy() {
-        balsa_background::lower_thread_priority(); // lower the priority before the runtime's threads inherit it
+        balsa_sys::lower_thread_priority(); // lower the priority before the runtime's threads inherit it
     }
     match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(cli::run(args)),

@@ -92,7 +92,7 @@ enum Command {
 fn main() -> ExitCode {
     // Transparent huge pages increase memory use by about a fifth, and add latency: the kernel zeroes a whole huge page
     // on its first use.
-    balsa_background::disable_huge_pages();
+    balsa_sys::disable_huge_pages();
     // Keep new files private: a data directory holds all values, the token digests and the cluster key.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let parser = Cli::command().mut_subcommands(config::without_empty_variables);
@@ -510,7 +510,7 @@ fn terminated() -> impl Future<Output = ()> {
 /// survive a hangup, so `dev` has to stop them when its terminal closes.
 fn terminated_or_hung_up() -> impl Future<Output = ()> {
     let terminated = terminated();
-    let hangups = if balsa_background::ignores_hangups() { None } else { signal(SignalKind::hangup()).ok() };
+    let hangups = if balsa_sys::ignores_hangups() { None } else { signal(SignalKind::hangup()).ok() };
     async {
         let Some(mut hangups) = hangups else { return terminated.await };
         tokio::select! {

@@ -74,7 +74,7 @@ struct Scheduler {
 
 impl Scheduler {
     fn run(mut self) {
-        balsa_background::lower_thread_priority();
+        balsa_sys::lower_thread_priority();
         let mut destination = None;
         loop {
             let pause = self.poll(&mut destination).unwrap_or_else(|error| {

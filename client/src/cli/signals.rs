@@ -17,8 +17,7 @@ impl ShutdownSignals {
         let listen = |kind| {
             unix::signal(kind).map_err(|error| CliError::Failed(format!("cannot handle signals: {error}")))
         };
-        let hangup =
-            if balsa_background::ignores_hangups() { None } else { Some(listen(SignalKind::hangup())?) };
+        let hangup = if balsa_sys::ignores_hangups() { None } else { Some(listen(SignalKind::hangup())?) };
         let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
         Ok(ShutdownSignals { interrupt, terminate, hangup })
     }

@@ -191,7 +191,7 @@ impl BackupReader {
     }
 
     fn run(mut self, mut writer: Writer, first: Bytes, parts: &mpsc::Sender<Part>) -> Result<(), String> {
-        balsa_background::lower_thread_priority();
+        balsa_sys::lower_thread_priority();
         let send = |part| send_within(parts, part, STALL_TIMEOUT);
         let mut trailer = (self.ending == BackupEnding::Trailer).then(Trailer::default);
         let mut send_more = |bytes: Bytes| {

@@ -98,7 +98,7 @@ impl ConnectionLimits {
     /// Raises the process's limit of open files as far as allowed, and lowers the connection limit to fit it. Some file
     /// descriptors are reserved for the log, the store and peers, because a node that cannot open a file exits.
     pub fn within_open_files(self) -> ConnectionLimits {
-        let files = balsa_background::raise_open_files_limit();
+        let files = balsa_sys::raise_open_files_limit();
         let Some(files) = files.and_then(|files| usize::try_from(files).ok()) else { return self };
         let connections = self.connections.min(Budget::limit_within(connections_among(files)));
         if connections < self.connections {

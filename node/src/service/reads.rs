@@ -115,7 +115,7 @@ impl Reads {
             self.note(begun, self.epoch.elapsed(), || false);
             return found;
         }
-        let (found, has_waited) = balsa_background::detect_blocking(read);
+        let (found, has_waited) = balsa_sys::detect_blocking(read);
         self.note(begun, self.epoch.elapsed(), has_waited);
         found
     }
@@ -231,7 +231,7 @@ mod tests {
         let reads = Reads::default();
         (0..10).any(|_| {
             reads.timed(reads.epoch.elapsed(), || {
-                balsa_background::may_block();
+                balsa_sys::may_block();
                 read(WAITED_MAX);
             });
             reads.is_offloading(reads.epoch.elapsed())

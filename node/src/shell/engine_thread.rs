@@ -143,7 +143,7 @@ pub fn start(
     // flush queue, so holding the lane would keep the flush thread from ever exiting.
     let (done, metrics) = (apply_lane.sender().clone(), wiring.metrics.clone());
     threads.push(spawn("balsa-flush", fatal.clone(), move || {
-        balsa_background::lower_thread_priority();
+        balsa_sys::lower_thread_priority();
         flush_thread::run(&flush_queue, &done, flush_stage, &metrics)
     })?);
     let applying = apply_lane.clone();

@@ -109,13 +109,13 @@ fn handle_signals(partial: Option<&Path>, output: &Output) -> io::Result<()> {
     let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
     // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing the process.
     drop(listen(Signal::XFSZ)?);
-    for (signal, name) in STOP_SIGNALS.into_iter().filter(|(signal, _)| !balsa_background::ignores(*signal)) {
+    for (signal, name) in STOP_SIGNALS.into_iter().filter(|(signal, _)| !balsa_sys::ignores(*signal)) {
         let (mut listener, partial, output) = (listen(signal)?, partial.map(Path::to_owned), output.clone());
         tokio::spawn(async move {
             if listener.recv().await.is_some() {
                 let _ = partial.map(std::fs::remove_file); // a finished backup has been renamed
                 output.note(&format!("the backup was interrupted by {name}"));
-                balsa_background::die_of(signal);
+                balsa_sys::die_of(signal);
             }
         });
     }

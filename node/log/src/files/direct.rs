@@ -28,7 +28,7 @@ pub(super) struct Direct {
 impl Direct {
     /// Reopens `file` for direct I/O. Returns `None` if the platform or the file system does not support direct I/O.
     pub(super) fn reopen(file: &File) -> Option<Direct> {
-        let file = balsa_background::reopen_direct(file)?;
+        let file = balsa_sys::reopen_direct(file)?;
         Some(Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) })
     }
 

@@ -128,7 +128,7 @@ impl DiskFile for RealFile {
         // Preallocate the whole file first, so that its blocks are contiguous and a full disk is detected immediately.
         // Then write zeros: the first write to a block that is only preallocated updates metadata, which costs a
         // journal commit.
-        balsa_background::preallocate(&self.file, len_bytes)?;
+        balsa_sys::preallocate(&self.file, len_bytes)?;
         let zeros = vec![0; len_bytes.min(1 << 20) as usize];
         let mut offset = 0;
         while offset < len_bytes {

@@ -69,7 +69,7 @@ impl CachedRows {
 
     /// Returns the row store snapshot for a read that may block on the disk.
     fn on_disk(&self) -> &dyn RowSnapshot {
-        balsa_background::may_block();
+        balsa_sys::may_block();
         &*self.row_store
     }
 
@@ -162,7 +162,7 @@ mod tests {
     fn only_a_cache_miss_is_reported_as_blocking() {
         let cached = CachedRows::of(Arc::new(Counting::default()));
         let waits = || {
-            let (_, has_waited) = balsa_background::detect_blocking(|| {
+            let (_, has_waited) = balsa_sys::detect_blocking(|| {
                 cached.get_cached(b"a").unwrap();
                 std::thread::sleep(std::time::Duration::from_millis(1));
             });

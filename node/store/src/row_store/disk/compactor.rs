@@ -183,7 +183,7 @@ impl Backoff {
 
 impl Worker {
     fn run(mut self) {
-        balsa_background::lower_thread_priority();
+        balsa_sys::lower_thread_priority();
         while !self.shared.is_stopping() {
             match self.round() {
                 Ok(true) => continue,

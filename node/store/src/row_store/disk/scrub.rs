@@ -53,7 +53,7 @@ struct Worker {
 
 impl Worker {
     fn run(self) {
-        balsa_background::lower_thread_priority();
+        balsa_sys::lower_thread_priority();
         loop {
             let started = Instant::now();
             let generation = Arc::clone(self.tree.current().generation());
