@@ -4,7 +4,6 @@
 use anyhow::{Context as _, anyhow};
 use balsa_backup::ReadOptions;
 use balsa_backup::parse_cluster;
-use balsa_backup::time::Moment;
 use balsa_etcd_snapshot::Authentication;
 use balsa_node::config::{self, Config, ServeArgs, Settings};
 use balsa_node::data_dir::cluster_key;
@@ -18,6 +17,7 @@ use balsa_tls::{ca_certificates, jwt, new_key};
 use balsa_wire::environment;
 use balsa_wire::repair::RecoveryLook;
 use balsa_wire::secrets::masked;
+use balsa_wire::time::Moment;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use rustix::fs::Mode;
@@ -249,7 +249,7 @@ struct RestoreArgs {
     /// history are not imported. The file may be packed with gzip, zip or tar
     file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
-    #[arg(long, value_name = "TIME", value_parser = balsa_backup::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = balsa_wire::time::parse)]
     at: Option<u64>,
     /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the history in the first
     /// backup after it. Keys with an expired or revoked lease are omitted. Roles, tokens, leases and locks are those of the backup

@@ -1,7 +1,7 @@
 //! A description of the moments that a store's history covers, for errors.
 
-use balsa_backup::time::format_exactly;
 use balsa_store::{Position, STAMPS_LEVEL};
+use balsa_wire::time::format_exactly;
 
 pub(crate) fn coverage(position: &Position) -> String {
     let (oldest, newest) = (position.compacted, position.revision);

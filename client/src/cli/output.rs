@@ -325,7 +325,7 @@ impl Output {
                 lines += &format!("security  {access}; cluster key {keys}\n");
             }
             if let Ok(HistoryStatus { oldest_time_ms, needs_feature_level }) = HistoryStatus::deserialize(&raw["history"]) {
-                let time = oldest_time_ms.map(|ms| format!(", and to {}", balsa_backup::time::format(ms)));
+                let time = oldest_time_ms.map(|ms| format!(", and to {}", balsa_wire::time::format(ms)));
                 let advice = needs_feature_level.map(|level| {
                     format!("; `balsa feature-level {level}` records times and authors, but rules out a rollback to 0.2")
                 });

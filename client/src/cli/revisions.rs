@@ -4,8 +4,8 @@ use super::args::HistoryArgs;
 use super::error::CliError;
 use super::output::Output;
 use crate::Client;
-use balsa_backup::time::{Moment, format_exactly};
 use balsa_wire::history::RevisionSummary;
+use balsa_wire::time::{Moment, format_exactly};
 
 const UNKNOWN: &str = "unknown";
 

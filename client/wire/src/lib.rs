@@ -42,6 +42,7 @@ pub mod repair;
 pub mod secrets;
 pub mod setting;
 pub mod text;
+pub mod time;
 pub mod txn;
 pub mod usage;
 pub mod verdict;

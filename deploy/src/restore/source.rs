@@ -10,11 +10,11 @@ use crate::maintenance::{Input, MaintenancePod};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use balsa_backup::archive::{is_packed, read_start, unpack};
-use balsa_backup::time::{Moment, format_exactly};
 use balsa_backup::{Download, Keys, Location, ReadOptions};
 use balsa_etcd_snapshot::{Authentication, Snapshot, Summary, UNVERIFIED, convert_member_file, is_snapshot};
 use balsa_wire::backup::{BackupAnswer, is_encrypted};
 use balsa_wire::repair::{RestoreReport, RestoreSource};
+use balsa_wire::time::{Moment, format_exactly};
 use std::fmt;
 use std::fs::File;
 use std::io::Seek;
@@ -30,7 +30,7 @@ pub struct SourceArgs {
     /// zip or tar
     pub file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
-    #[arg(long = "at", value_name = "TIME", value_parser = balsa_backup::time::parse)]
+    #[arg(long = "at", value_name = "TIME", value_parser = balsa_wire::time::parse)]
     pub at_ms: Option<u64>,
     /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the first backup after it
     #[arg(long, value_name = "WHEN", conflicts_with = "at_ms")]

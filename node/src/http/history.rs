@@ -12,11 +12,11 @@ use crate::service::{Consistency, Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_backup::time::Moment;
 use balsa_store::access::{ALL, Scope};
 use balsa_store::command::{Compact, Operation, Permission};
 use balsa_store::{Stamp, Summary};
 use balsa_wire::history::{CompactAnswer, CompactRequest, HistoryPage, RevisionSummary, RevisionTime};
+use balsa_wire::time::Moment;
 
 /// The default and the maximum number of revisions in a page.
 const PAGE_REVISIONS: usize = 250;

@@ -4,8 +4,8 @@ use super::error::HttpError;
 use super::query::Query;
 use crate::service::RequestContext;
 use crate::timeline::coverage;
-use balsa_backup::time::Moment;
 use balsa_store::Stamp;
+use balsa_wire::time::Moment;
 
 /// Returns the past revision that `?revision` or `?at` selects.
 pub(super) async fn revision_to_read(

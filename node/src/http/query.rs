@@ -2,9 +2,9 @@
 //! except the health checks reject an unknown parameter with an error that names it.
 
 use crate::service::Consistency;
-use balsa_backup::time::Moment;
 use balsa_store::Order;
 use balsa_wire::percent::{self, DecodeError};
+use balsa_wire::time::Moment;
 use std::borrow::Cow;
 
 /// All query parameters of the API.

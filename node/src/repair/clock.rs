@@ -1,8 +1,8 @@
 //! The check of the wall clock, from which a restored or recovered cluster gets its first revision.
 
 use super::now_ms;
-use balsa_backup::time::format_exactly;
 use balsa_store::{Position, RevisionJump};
+use balsa_wire::time::format_exactly;
 
 /// Returns a warning if this machine's clock contradicts `state`, or is behind `taken_ms`, the time of its backup.
 pub(super) fn warning(state: &Position, taken_ms: Option<u64>) -> Option<String> {

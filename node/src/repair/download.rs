@@ -6,10 +6,11 @@ use super::{RepairError, Restoration, RestoreOptions};
 use crate::config::Config;
 use crate::logging;
 use balsa_backup::archive::read_start;
-use balsa_backup::{Keys, Location, ReadOptions, Source, time};
+use balsa_backup::{Keys, Location, ReadOptions, Source};
 use balsa_etcd_snapshot::convert_member_file;
 use balsa_wire::backup::{Origin, is_encrypted};
 use balsa_wire::repair::RestoreSource;
+use balsa_wire::time;
 use std::fs::File;
 use std::path::Path;
 

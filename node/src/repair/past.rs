@@ -3,9 +3,9 @@
 use super::{RepairError, backup_file};
 use crate::data_dir::repair_work::ScratchDir;
 use crate::timeline::coverage;
-use balsa_backup::time::{Moment, format_exactly};
 use balsa_store::{DiskRows, SnapshotSink, Store, StoreConfig, StoreError, View};
 use balsa_wire::backup::Origin;
+use balsa_wire::time::{Moment, format_exactly};
 use serde::Serialize;
 use std::path::Path;
 use std::sync::Arc;

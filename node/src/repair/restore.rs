@@ -25,7 +25,6 @@ use crate::data_dir::repair_work::{self, RESTORE, ScratchDir, unfinished_command
 use crate::data_dir::{DataDirLock, cluster_key, identity};
 use balsa_backup::Ancestry;
 use balsa_backup::archive::read_start;
-use balsa_backup::time::Moment;
 use balsa_engine::status::ClusterId;
 use balsa_etcd_snapshot::{Authentication, is_snapshot};
 use balsa_log::{DiskDir, RealDisk};
@@ -33,6 +32,7 @@ use balsa_raft::{NodeId, Term};
 use balsa_store::{Position, RevisionJump, SnapshotSink, StagedSnapshot, Store};
 use balsa_wire::backup::{Header, Origin};
 use balsa_wire::repair::{RestorationAnswer, RestoreReport, RestoreSource};
+use balsa_wire::time::Moment;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;

@@ -19,7 +19,6 @@
 
 mod error;
 mod location;
-pub mod time;
 
 mod ancestry;
 mod catalog;

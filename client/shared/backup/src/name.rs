@@ -2,7 +2,7 @@
 //!
 //! Only a name in exactly this form parses. Any other file in a destination is left alone.
 
-use crate::time;
+use balsa_wire::time;
 use std::fmt;
 
 /// The suffix of an empty file that confirms the claim with the same name, if the claim cannot be deleted.

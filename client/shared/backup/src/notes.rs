@@ -1,6 +1,7 @@
 //! The remarks in a node's status about backups that an operator should know of.
 
-use crate::{Ancestry, Catalog, time};
+use crate::{Ancestry, Catalog};
+use balsa_wire::time;
 
 /// The maximum number of notes of each kind.
 const NOTES_MAX: usize = 5;

@@ -160,7 +160,7 @@ impl Retention {
 mod tests {
     use super::*;
     use crate::tests::{OWN, backup, catalog};
-    use crate::time;
+    use balsa_wire::time;
 
     fn at(text: &str) -> u64 {
         time::parse(text).unwrap()

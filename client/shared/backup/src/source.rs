@@ -3,10 +3,9 @@
 mod choice;
 
 use crate::catalog::looks_like_backup;
-use crate::time::Moment;
-use crate::{
-    Backup, BackupName, Catalog, Destination, Download, Error, ErrorKind, Keys, Location, origin, time,
-};
+use crate::{Backup, BackupName, Catalog, Destination, Download, Error, ErrorKind, Keys, Location, origin};
+use balsa_wire::time;
+use balsa_wire::time::Moment;
 
 /// The options for reading from a [`Source`].
 #[derive(Clone, Copy, Debug, Default)]

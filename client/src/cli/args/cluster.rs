@@ -17,7 +17,7 @@ pub struct BackupArgs {
     #[arg(long, conflicts_with_all = ["verify", "at", "quiet"])]
     pub list: bool,
     /// Verify the newest backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
-    #[arg(long, value_name = "TIME", requires = "verify", value_parser = balsa_backup::time::parse)]
+    #[arg(long, value_name = "TIME", requires = "verify", value_parser = balsa_wire::time::parse)]
     pub at: Option<u64>,
     /// Verify the newest backup of this cluster
     #[arg(long, value_name = "ID", requires = "verify", value_parser = balsa_backup::parse_cluster)]

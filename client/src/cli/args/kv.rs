@@ -1,7 +1,7 @@
 //! Arguments of the key-value commands: `get`, `put`, `delete`, `range` and `watch`.
 
 use super::duration::duration;
-use balsa_backup::time::Moment;
+use balsa_wire::time::Moment;
 use clap::{Args as ClapArgs, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -20,7 +20,7 @@ pub(super) use tree::{
     DiffArgs, ExportArgs, FileFormat, HistoryArgs, ImportArgs, LsArgs, SyncArgs, UndoArgs, WaitArgs,
 };
 
-use balsa_backup::time::Moment;
+use balsa_wire::time::Moment;
 use clap::{Parser, Subcommand, ValueEnum};
 use duration::duration;
 use std::ffi::OsString;

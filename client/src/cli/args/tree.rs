@@ -1,7 +1,7 @@
 //! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `import`, `sync` and `wait`.
 
 use super::duration::duration;
-use balsa_backup::time::Moment;
+use balsa_wire::time::Moment;
 use clap::{Args as ClapArgs, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;

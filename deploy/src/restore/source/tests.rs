@@ -1,8 +1,9 @@
 use super::*;
 use crate::sample::header;
-use balsa_backup::{BackupName, time};
+use balsa_backup::BackupName;
 use balsa_etcd_snapshot::testing::etcd_3_6;
 use balsa_wire::backup::{Header, Writer};
+use balsa_wire::time;
 use std::io::Read;
 use std::path::Path;
 

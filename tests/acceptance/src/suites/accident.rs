@@ -1,12 +1,12 @@
 //! The `accident` test: a user clears all keys, many writes follow, and all nodes restart. The runbook's commands must find
 //! and revert the clear. Then all disks are lost, and the scheduled backups must give the keys from just before it.
 
-use balsa_backup::time::{Moment, format_exactly};
 use balsa_client::Client;
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::{Context, Outcome, ensure};
 use balsa_harness::k8s::run_command;
+use balsa_wire::time::{Moment, format_exactly};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -3,7 +3,8 @@
 //! The clusters form a *chain* if the newest one descends from all others, and none has a backup from after the state that its
 //! successor started from. Anything else is a *fork*, which only the operator can resolve.
 
-use crate::{Ancestry, BackupName, Catalog, Destination, Error, ErrorKind, ReadOptions, time};
+use crate::{Ancestry, BackupName, Catalog, Destination, Error, ErrorKind, ReadOptions};
+use balsa_wire::time;
 
 /// The maximum number of clusters that an error lists.
 const LISTED_MAX: usize = 8;

@@ -5,11 +5,12 @@ use super::steps::{
     LIMIT, MEMBERS, call, ensure_contains, ensure_value, ensure_waiting, lose_all_volumes, put,
     wait_for_backup,
 };
-use balsa_backup::{BackupName, time};
+use balsa_backup::BackupName;
 use balsa_harness::binary::text;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::http::Request;
 use balsa_harness::k8s::{NAME, Namespace, Release, S3Store, deploy, deploy_with};
+use balsa_wire::time;
 use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 

@@ -105,7 +105,7 @@ pub fn format_exactly(ms: u64) -> String {
 }
 
 /// Formats a time for a file name, in the basic format of ISO 8601: `20260301T143000.000Z`.
-pub(crate) fn format_basic(ms: u64) -> String {
+pub fn format_basic(ms: u64) -> String {
     timestamp(ms).strftime("%Y%m%dT%H%M%S%.3fZ").to_string()
 }
 
