@@ -4,12 +4,12 @@
 //! read takes its view of the store, the caller is authorized again. For writes, the store repeats the authorization
 //! when it applies the command.
 
-use super::access_error::{AccessError, describe, verb};
+use super::auth::access_error::{AccessError, describe, verb};
+use super::auth::credentials::{Authorization, Credentials};
+use super::auth::local_access::Suspension;
+use super::auth::service_accounts::{ServiceAccounts, VerifyError};
 use super::connection::ConnectionInfo;
-use super::credentials::{Authorization, Credentials};
 use super::error::Error;
-use super::local_access::Suspension;
-use super::service_accounts::{ServiceAccounts, VerifyError};
 use super::state::Service;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS, KUBERNETES, Scope};

@@ -1,13 +1,13 @@
 //! The request context: the authenticated caller and the deadline, with the operations that the HTTP API and the etcd
 //! API are built from.
 
-use super::access_error::AccessError;
+use super::auth::access_error::AccessError;
+use super::auth::credentials::Credentials;
 use super::caller::Caller;
-use super::credentials::Credentials;
 use super::error::Error;
-use super::limits::Limits;
+use super::limits::settings::Limits;
 use super::state::Service;
-use super::trace::{RequestTrace, Stage};
+use super::telemetry::trace::{RequestTrace, Stage};
 use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable};
 use balsa_engine::status::{Phase, Status};
 use balsa_store::access::{ALL, ANONYMOUS, Scope};

@@ -1,7 +1,7 @@
 //! The service's error type. Each API translates it into its own wire format.
 
-use super::access_error::AccessError;
-use super::origin::OriginError;
+use super::auth::access_error::AccessError;
+use super::auth::origin::OriginError;
 use crate::metrics::Rejected;
 use crate::watch::RegisterError;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};

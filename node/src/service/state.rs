@@ -2,19 +2,19 @@
 //!
 //! The service owns no part of the node. It has a handle to the engine, a reader of the store, and values that others update.
 
-use super::admission::WriteAdmission;
-use super::audit::{AuditLog, Entry};
+use super::auth::local_access::LocalAccess;
+use super::auth::origin;
+use super::auth::service_accounts::ServiceAccounts;
 use super::error::{Error, ErrorReport};
 use super::leader::LeaderMonitor;
-use super::limits::{ConnectionLimits, Limits};
-use super::local_access::LocalAccess;
-use super::origin;
-use super::reads::{HISTORY_READS_MAX, LONG_READS_MAX, Permits, Reads, WATCHER_READS_MAX};
-use super::response_budget::ResponseBudget;
-use super::service_accounts::ServiceAccounts;
-use super::trace::{RequestSummary, RequestTrace, SlowLog};
-use super::traffic::TrafficLog;
-use super::unread::{OpenConnections, Unread};
+use super::limits::admission::WriteAdmission;
+use super::limits::reads::{HISTORY_READS_MAX, LONG_READS_MAX, Permits, Reads, WATCHER_READS_MAX};
+use super::limits::response_budget::ResponseBudget;
+use super::limits::settings::{ConnectionLimits, Limits};
+use super::limits::unread::{OpenConnections, Unread};
+use super::telemetry::audit::{AuditLog, Entry};
+use super::telemetry::trace::{RequestSummary, RequestTrace, SlowLog};
+use super::telemetry::traffic::TrafficLog;
 use crate::fair::{Budget, FairSemaphore, Holder};
 use crate::metrics::Metrics;
 use crate::pace::Pace;

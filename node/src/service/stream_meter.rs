@@ -1,8 +1,8 @@
 //! Traffic accounting for streaming responses, which outlive their requests.
 
 use super::state::Service;
-use super::trace::RequestTrace;
-use super::traffic::LARGE_TRANSFER_BYTES;
+use super::telemetry::trace::RequestTrace;
+use super::telemetry::traffic::LARGE_TRANSFER_BYTES;
 use balsa_wire::usage::Load;
 use std::sync::Arc;
 

@@ -4,8 +4,8 @@
 //! is read then, and watchers that have stopped reading are disconnected. They can resume from their last event.
 
 use super::error::Error;
+use super::limits::unread::UnreadGuard;
 use super::state::Service;
-use super::unread::UnreadGuard;
 use crate::fair::Holder;
 use crate::watch::Event;
 use std::sync::Arc;

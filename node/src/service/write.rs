@@ -1,11 +1,11 @@
 //! The write path of both APIs: admission, authorization, the proposal and its result.
 
-use super::access_error::AccessError;
-use super::admission::WritePermit;
-use super::audit::Deletion;
+use super::auth::access_error::AccessError;
 use super::context::{RequestContext, within_grace};
 use super::error::Error;
-use super::traffic;
+use super::limits::admission::WritePermit;
+use super::telemetry::audit::Deletion;
+use super::telemetry::traffic;
 use crate::metrics::GaugeGuard;
 use crate::shell::WriteProgress;
 use balsa_engine::request::{ReadError, Unavailable};

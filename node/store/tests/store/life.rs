@@ -1,6 +1,6 @@
 //! Model-based tests of the store on the production row store, through flushes, snapshots, restores and restarts.
 //!
-//! `tests/acceptance/scripts/store-life` runs the long form: `BALSA_LIFE_DEPTH` is the length of the exhaustive sequences, and
+//! `tests/run store-life` runs the long form: `BALSA_LIFE_DEPTH` is the length of the exhaustive sequences, and
 //! `BALSA_LIFE_CASES` the number of random ones.
 
 use std::cell::Cell;

@@ -14,7 +14,7 @@ pub(crate) const LARGE_MULTIPLEXED_BYTES: usize = 4 << 10;
 
 /// The memory budget for large responses that clients have not read yet.
 #[derive(Debug)]
-pub(super) struct ResponseBudget {
+pub(in crate::service) struct ResponseBudget {
     bytes: Budget,
     unread: Unread,
 }
@@ -34,20 +34,20 @@ impl AsRef<[u8]> for Counted {
 
 impl ResponseBudget {
     /// Creates a budget of `bytes_max` bytes for unread responses.
-    pub(super) fn new(bytes_max: usize, unread: Unread) -> ResponseBudget {
+    pub(in crate::service) fn new(bytes_max: usize, unread: Unread) -> ResponseBudget {
         ResponseBudget { bytes: Budget::with_connection_shares(bytes_max), unread }
     }
 
     /// Returns whether unread responses exceed the memory budget or the holder's share. Only responses to writes, and the
     /// chunks of long reads, are admitted beyond it.
-    pub(super) fn is_overfull(&self, holder: Holder) -> bool {
+    pub(in crate::service) fn is_overfull(&self, holder: Holder) -> bool {
         self.claim(holder, 0).is_none()
     }
 
     /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory. Returns
     /// `None` if the body would exceed the budget, unless the request `has_written`: the outcome of a write is always
     /// reported.
-    pub(super) fn count(
+    pub(in crate::service) fn count(
         &self,
         holder: Holder,
         body: Bytes,
@@ -80,7 +80,7 @@ impl ResponseBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::unread::OpenConnections;
+    use crate::service::limits::unread::OpenConnections;
     use std::time::Duration;
     use tokio::sync::oneshot::error::TryRecvError;
 

@@ -5,8 +5,8 @@
 //! rate-limited, and dropped lines are counted. Rejections have their own budget, so that unauthenticated clients cannot crowd out
 //! the record of a change.
 
-use super::connection::ConnectionInfo;
 use crate::metrics::Metrics;
+use crate::service::connection::ConnectionInfo;
 use balsa_store::command::{CommandResult, EtcdOp, EtcdOpKind, EtcdOpResult, EtcdOpResultKind, Operation};
 use balsa_wire::secrets::masked;
 use bytes::Bytes;
@@ -21,30 +21,30 @@ const FIELD_BYTES_MAX: usize = 400;
 const CHANGE_BYTES_MAX: usize = 2_000;
 
 /// One line of the audit log.
-pub(super) struct Entry<'a> {
-    pub(super) caller: &'a str,
-    pub(super) connection: ConnectionInfo,
-    pub(super) method: &'a str,
-    pub(super) path: &'a str,
-    pub(super) status: u16,
+pub(in crate::service) struct Entry<'a> {
+    pub(in crate::service) caller: &'a str,
+    pub(in crate::service) connection: ConnectionInfo,
+    pub(in crate::service) method: &'a str,
+    pub(in crate::service) path: &'a str,
+    pub(in crate::service) status: u16,
     /// The reason why the request was rejected, if it was.
-    pub(super) why: Option<&'a str>,
+    pub(in crate::service) why: Option<&'a str>,
     /// How a role or token was changed.
-    pub(super) change: Option<&'a str>,
-    pub(super) deletion: Option<&'a Deletion>,
+    pub(in crate::service) change: Option<&'a str>,
+    pub(in crate::service) deletion: Option<&'a Deletion>,
 }
 
 /// The effect of a clear, or of a range deletion that deleted something.
-pub(super) struct Deletion {
+pub(in crate::service) struct Deletion {
     /// The start of the range, or `None` for a clear.
-    pub(super) start: Option<Bytes>,
-    pub(super) keys: u64,
+    pub(in crate::service) start: Option<Bytes>,
+    pub(in crate::service) keys: u64,
     /// The revision after the last batch.
-    pub(super) revision: u64,
+    pub(in crate::service) revision: u64,
 }
 
 impl Deletion {
-    pub(super) fn of(operation: &Operation, result: &CommandResult) -> Option<Deletion> {
+    pub(in crate::service) fn of(operation: &Operation, result: &CommandResult) -> Option<Deletion> {
         let (start, keys, revision) = match (operation, result) {
             (_, CommandResult::Clear(done)) => (None, done.deleted, done.revision),
             (Operation::DeleteRange(range), CommandResult::RangeDeleted(done)) if done.deleted > 0 => {
@@ -78,7 +78,7 @@ fn deleted_ranges<'a>(steps: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(
 
 /// The rate limiter of the audit log.
 #[derive(Debug)]
-pub(super) struct AuditLog {
+pub(in crate::service) struct AuditLog {
     since: Instant,
     /// Rate limit counters: the current second in the upper 32 bits, and the number of lines logged in that second in
     /// the lower 32. Each of the three budgets has one.
@@ -86,12 +86,12 @@ pub(super) struct AuditLog {
 }
 
 impl AuditLog {
-    pub(super) fn new() -> AuditLog {
+    pub(in crate::service) fn new() -> AuditLog {
         AuditLog { since: Instant::now(), second_and_lines: Default::default() }
     }
 
     /// Writes a line to the audit log, unless its rate limit is reached.
-    pub(super) fn record(&self, metrics: &Metrics, entry: &Entry<'_>) {
+    pub(in crate::service) fn record(&self, metrics: &Metrics, entry: &Entry<'_>) {
         if !self.within_budget(entry, self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
         }

@@ -66,12 +66,12 @@ pub(crate) enum AccessError {
 
 impl AccessError {
     /// Creates the error for a write whose permission was revoked before the store applied it.
-    pub(super) fn revoked(name: &str, missing: Forbidden) -> AccessError {
+    pub(in crate::service) fn revoked(name: &str, missing: Forbidden) -> AccessError {
         AccessError::Revoked { name: name.to_owned(), what: describe(&missing), missing: Box::new(missing) }
     }
 
     /// Adds instructions on how a Pod gets a token to this error, in a cluster that accepts service account tokens.
-    pub(super) fn with_pod_hint(mut self, accounts: &ServiceAccounts) -> AccessError {
+    pub(in crate::service) fn with_pod_hint(mut self, accounts: &ServiceAccounts) -> AccessError {
         if let AccessError::Unauthenticated { hint, .. } = &mut self {
             let audience = accounts.audience();
             let name = audience.split('.').next().unwrap_or_default();
@@ -92,7 +92,7 @@ impl AccessError {
     }
 }
 
-pub(super) fn verb(can: Permission) -> &'static str {
+pub(in crate::service) fn verb(can: Permission) -> &'static str {
     match can {
         Permission::Read => "read",
         Permission::Write => "write",
@@ -103,7 +103,7 @@ pub(super) fn verb(can: Permission) -> &'static str {
 }
 
 /// Describes the action that a missing permission would allow.
-pub(super) fn describe(missing: &Forbidden) -> String {
+pub(in crate::service) fn describe(missing: &Forbidden) -> String {
     let start = String::from_utf8_lossy(&missing.start);
     let (can, verb) = (missing.can(), verb(missing.can()));
     match &missing.end {

@@ -46,7 +46,7 @@ pub(crate) enum OriginError {
 
 /// Rejects requests from web pages of other origins, and from web pages that reach this server by a host name that is
 /// not in `hosts`.
-pub(super) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
+pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
     // Clients other than browsers send few headers, so scanning them is faster than two lookups.
     if !headers.keys().any(|name| name == ORIGIN || name == SEC_FETCH_SITE) {
         return Ok(());
@@ -90,7 +90,7 @@ fn name_in(host: &[u8]) -> &str {
 }
 
 /// Returns whether `host` is an IP address or `localhost`, with or without a port.
-pub(super) fn is_ip_or_localhost(host: &[u8]) -> bool {
+pub(in crate::service) fn is_ip_or_localhost(host: &[u8]) -> bool {
     let Ok(host) = std::str::from_utf8(host) else { return false };
     if let Some((address, _)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address.parse::<Ipv6Addr>().is_ok();

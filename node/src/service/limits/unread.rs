@@ -3,8 +3,8 @@
 //! Only closing its connection frees such data, because it sits in the buffers of the HTTP library. That also ends the
 //! connection's other streams, so an overdue connection stays open until another one needs the memory.
 
-use super::connection::may_warn;
 use crate::fair::ConnectionId;
+use crate::service::connection::may_warn;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,24 +16,24 @@ const SLOWEST_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 
 /// The open client connections, each of which can be told to close. Clones share the set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OpenConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<()>>>>);
+pub(in crate::service) struct OpenConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<()>>>>);
 
 impl OpenConnections {
     /// Registers a connection, and returns a receiver that resolves when it must close.
-    pub(super) fn open(&self, connection: ConnectionId) -> oneshot::Receiver<()> {
+    pub(in crate::service) fn open(&self, connection: ConnectionId) -> oneshot::Receiver<()> {
         let (open, closed) = oneshot::channel();
         lock(&self.0).insert(connection, open);
         closed
     }
 
-    pub(super) fn close(&self, connection: ConnectionId) {
+    pub(in crate::service) fn close(&self, connection: ConnectionId) {
         lock(&self.0).remove(&connection);
     }
 }
 
 /// The unread data of one memory budget, by connection.
 #[derive(Debug)]
-pub(super) struct Unread {
+pub(in crate::service) struct Unread {
     ledger: Arc<Mutex<Ledger>>,
     connections: OpenConnections,
     timeout_max: Duration,
@@ -61,12 +61,12 @@ pub(crate) struct UnreadGuard {
 }
 
 impl Unread {
-    pub(super) fn new(connections: OpenConnections, timeout_max: Duration) -> Unread {
+    pub(in crate::service) fn new(connections: OpenConnections, timeout_max: Duration) -> Unread {
         Unread { ledger: Arc::default(), connections, timeout_max }
     }
 
     /// Records that `bytes` wait for a connection.
-    pub(super) fn add(&self, connection: ConnectionId, bytes: usize) -> UnreadGuard {
+    pub(in crate::service) fn add(&self, connection: ConnectionId, bytes: usize) -> UnreadGuard {
         let Ledger { accounts, next_number } = &mut *lock(&self.ledger);
         let account = accounts.entry(connection).or_default();
         account.bytes += bytes;
@@ -78,7 +78,7 @@ impl Unread {
     }
 
     /// Closes overdue connections other than `requester`, the largest first, until they add up to `bytes`. Returns whether they do.
-    pub(super) fn reclaim(&self, requester: ConnectionId, mut bytes: usize) -> bool {
+    pub(in crate::service) fn reclaim(&self, requester: ConnectionId, mut bytes: usize) -> bool {
         let (now, mut ledger) = (Instant::now(), lock(&self.ledger));
         let is_overdue =
             |account: &Account| account.pieces.keys().next().is_some_and(|(deadline, _)| *deadline <= now);

@@ -18,20 +18,20 @@ const PREFIX_BYTES_MAX: usize = 128;
 /// The number of path segments by which small requests are told apart.
 const DEPTH_MAX: usize = 3;
 /// A transfer of this size is charged to its key, and a smaller one to the key's folder.
-pub(super) const LARGE_TRANSFER_BYTES: usize = 16 << 10;
+pub(in crate::service) const LARGE_TRANSFER_BYTES: usize = 16 << 10;
 const OTHERS: &str = "(others)";
 
 /// The caller and the keys to which traffic is charged.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Source {
-    pub(super) caller: String,
-    pub(super) address: Option<IpAddr>,
-    pub(super) prefix: Vec<u8>,
+pub(in crate::service) struct Source {
+    pub(in crate::service) caller: String,
+    pub(in crate::service) address: Option<IpAddr>,
+    pub(in crate::service) prefix: Vec<u8>,
 }
 
 impl Source {
     /// Sets the prefix from the first keys that a request uses.
-    pub(super) fn uses(&mut self, keys: Scope<'_>) {
+    pub(in crate::service) fn uses(&mut self, keys: Scope<'_>) {
         let prefix = match keys {
             Scope::One(key) => key,
             // The end of a prefix differs from the prefix in its last byte.
@@ -62,7 +62,7 @@ impl Source {
 
 /// The recent traffic of one node. Times are measured from the node's start.
 #[derive(Default)]
-pub(super) struct TrafficLog(Mutex<Windows>);
+pub(in crate::service) struct TrafficLog(Mutex<Windows>);
 
 #[derive(Clone, Default)]
 struct Windows {
@@ -75,7 +75,7 @@ struct Windows {
 struct Table(HashMap<Source, Load>);
 
 impl TrafficLog {
-    pub(super) fn record(&self, mut source: Source, load: &Load, now: Duration) {
+    pub(in crate::service) fn record(&self, mut source: Source, load: &Load, now: Duration) {
         if load.received_bytes + load.sent_bytes < LARGE_TRANSFER_BYTES as f64 {
             source.shorten_to_folder();
         }
@@ -84,7 +84,7 @@ impl TrafficLog {
         windows.current.add(source, load, 1.0);
     }
 
-    pub(super) fn report(&self, now: Duration) -> Vec<Traffic> {
+    pub(in crate::service) fn report(&self, now: Duration) -> Vec<Traffic> {
         let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         windows.advance(now);
         let seconds = now.saturating_sub(windows.start.saturating_sub(WINDOW)).as_secs_f64().max(1.0);
@@ -143,7 +143,7 @@ impl Table {
 }
 
 /// Returns the first keys or lock name that an operation uses.
-pub(super) fn keys_of(operation: &Operation) -> Scope<'_> {
+pub(in crate::service) fn keys_of(operation: &Operation) -> Scope<'_> {
     match operation {
         Operation::Put(put) => Scope::One(&put.key),
         Operation::Delete(delete) => Scope::One(&delete.key),

@@ -40,7 +40,7 @@ struct Scan {
 
 /// The reason why administrator access from the loopback interface (local access) is suspended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum Suspension {
+pub(in crate::service) enum Suspension {
     #[error(
         "local_access is suspended, because another process in this Pod or machine (a sidecar?) listens on port {port} and \
          could forward remote clients; bind it to loopback, or use a token from `balsa-node admin-token`"
@@ -65,7 +65,7 @@ impl LocalAccess {
     }
 
     /// Returns whether a local caller that addressed this node as `host` is an administrator, or why no local caller is.
-    pub(super) fn admits(&self, host: Option<&[u8]>) -> Result<bool, Suspension> {
+    pub(in crate::service) fn admits(&self, host: Option<&[u8]>) -> Result<bool, Suspension> {
         if !host.is_none_or(is_ip_or_localhost) {
             return Ok(false);
         }

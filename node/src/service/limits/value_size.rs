@@ -2,8 +2,8 @@
 //!
 //! Invariant: whatever one of them accepts, a transaction accepts too, so `undo` and `import` can write any value back.
 
-use super::error::Error;
-use super::limits::Limits;
+use super::settings::Limits;
+use crate::service::error::Error;
 use balsa_log::RECORD_BYTES_MAX;
 
 /// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the request's ID,

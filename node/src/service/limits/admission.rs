@@ -30,7 +30,7 @@ const ADMINISTRATION_RESERVED: usize = 64;
 
 /// The limits on writes in flight, and their current use.
 #[derive(Debug)]
-pub(super) struct WriteAdmission {
+pub(in crate::service) struct WriteAdmission {
     /// The number of writes in flight. Its limit adapts to latency, up to `writes_max`.
     writes: Budget,
     bytes: Budget,
@@ -57,7 +57,7 @@ pub(crate) struct WritePermit<'a> {
 
 impl WriteAdmission {
     /// Creates the limiter for writes in flight. Writes count as slow after half of `request_timeout`.
-    pub(super) fn new(
+    pub(in crate::service) fn new(
         writes_max: usize,
         bytes_max: usize,
         request_timeout: Duration,
@@ -79,7 +79,7 @@ impl WriteAdmission {
     }
 
     /// Adjusts the limit on writes in flight according to the latency of a finished write.
-    pub(super) fn record_latency(&self, latency: Duration) {
+    pub(in crate::service) fn record_latency(&self, latency: Duration) {
         let max = self.writes.limit();
         if latency < self.slow {
             if max < self.writes_max {
@@ -99,13 +99,21 @@ impl WriteAdmission {
     }
 
     /// Admits a write whose body has at most `bytes`, or returns the limit that it would exceed.
-    pub(super) fn admit(&self, holder: Holder, bytes: usize) -> Result<WritePermit<'_>, Rejected> {
+    pub(in crate::service) fn admit(
+        &self,
+        holder: Holder,
+        bytes: usize,
+    ) -> Result<WritePermit<'_>, Rejected> {
         let write = self.writes.claim(holder, 1).ok_or(Rejected::WritesInFlight)?;
         Ok(self.permit(write, Some(self.bytes.claim(holder, bytes).ok_or(Rejected::BytesInFlight)?)))
     }
 
     /// Admits a write to the reserve of its priority class.
-    pub(super) fn admit_reserved(&self, holder: Holder, priority: Priority) -> Option<WritePermit<'_>> {
+    pub(in crate::service) fn admit_reserved(
+        &self,
+        holder: Holder,
+        priority: Priority,
+    ) -> Option<WritePermit<'_>> {
         let reserve = match priority {
             Priority::Renewal => &self.renewals,
             Priority::Release => &self.releases,

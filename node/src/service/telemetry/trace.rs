@@ -3,11 +3,11 @@
 //! A node reports only the stages that it can observe. It sees `commit` and `apply` only for writes that it proposes as the leader;
 //! for any other write, everything after `queue` is `forward`.
 
-use super::connection::ConnectionInfo;
-use super::error::ErrorReport;
 use super::traffic::Source;
 use crate::fair::Holder;
 use crate::metrics::WriteStage;
+use crate::service::connection::ConnectionInfo;
+use crate::service::error::ErrorReport;
 use crate::shell::WriteProgress;
 use balsa_store::access::Scope;
 use balsa_wire::usage::Load;
@@ -23,7 +23,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stage in which a request spends time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(in crate::service) enum Stage {
     /// A write waits for the engine to take it from its queue.
     Queue,
     /// The leader appends and replicates a write, until a quorum has synced it to disk.
@@ -73,14 +73,14 @@ pub(crate) struct RequestTrace {
 
 /// The details that are collected for the logs while a request is handled.
 #[derive(Default)]
-pub(super) struct Notes {
-    pub(super) timings: Timings,
-    pub(super) load: Load,
+pub(in crate::service) struct Notes {
+    pub(in crate::service) timings: Timings,
+    pub(in crate::service) load: Load,
     /// The caller's name, if the request belongs in the audit log.
-    pub(super) audited_caller: Option<String>,
+    pub(in crate::service) audited_caller: Option<String>,
     /// A description of how the request changed a role or token.
-    pub(super) change: Option<String>,
-    pub(super) deletion: Option<super::audit::Deletion>,
+    pub(in crate::service) change: Option<String>,
+    pub(in crate::service) deletion: Option<super::audit::Deletion>,
 }
 
 /// A description of a finished request, which the HTTP API or the etcd API provides for the metrics and the logs.
@@ -101,7 +101,7 @@ impl RequestTrace {
     }
 
     /// Charges the request's resources to `principal` from now on. `name` is the caller's name in logs and traffic reports.
-    pub(super) fn set_principal(&self, principal: &str, name: String) {
+    pub(in crate::service) fn set_principal(&self, principal: &str, name: String) {
         self.holder.get_or_init(|| self.connection.holder(principal));
         self.source.lock().unwrap_or_else(PoisonError::into_inner).caller = name;
     }
@@ -122,7 +122,7 @@ impl RequestTrace {
     }
 
     /// Returns the caller and the keys to which the request's traffic is charged.
-    pub(super) fn source(&self) -> Source {
+    pub(in crate::service) fn source(&self) -> Source {
         let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner).clone();
         source.address = self.connection.peer_address.map(|address| address.ip().to_canonical());
         if source.caller.is_empty() {
@@ -149,17 +149,17 @@ impl RequestTrace {
     }
 
     /// Attributes the time until the returned timer is dropped to `stage`.
-    pub(super) fn time(&self, stage: Stage) -> StageTimer<'_> {
+    pub(in crate::service) fn time(&self, stage: Stage) -> StageTimer<'_> {
         StageTimer { trace: self, stage, started: Instant::now() }
     }
 
-    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
+    pub(in crate::service) fn notes(&self) -> MutexGuard<'_, Notes> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A timer that adds the time until it is dropped to one stage of a request.
-pub(super) struct StageTimer<'a> {
+pub(in crate::service) struct StageTimer<'a> {
     trace: &'a RequestTrace,
     stage: Stage,
     started: Instant,
@@ -173,7 +173,7 @@ impl Drop for StageTimer<'_> {
 
 /// The time that a request has spent in each [`Stage`].
 #[derive(Default)]
-pub(super) struct Timings {
+pub(in crate::service) struct Timings {
     spent: [Duration; Stage::ALL.len()],
     /// The stage in which the request's last write failed or timed out.
     failed_in: Option<Stage>,
@@ -182,7 +182,12 @@ pub(super) struct Timings {
 impl Timings {
     /// Adds the stage times of a write that has ended. `was_leader` is whether this node was the leader when the write
     /// was submitted.
-    pub(super) fn add_write(&mut self, progress: &WriteProgress, was_leader: bool, succeeded: bool) {
+    pub(in crate::service) fn add_write(
+        &mut self,
+        progress: &WriteProgress,
+        was_leader: bool,
+        succeeded: bool,
+    ) {
         let [dequeued, committed, applied] =
             [WriteStage::Queue, WriteStage::Commit, WriteStage::Apply].map(|stage| progress.end_of(stage));
         // A write that succeeds without being committed by this node was forwarded, even if this node was the leader at first.
@@ -201,7 +206,7 @@ impl Timings {
     }
 
     /// Returns the request's `total` duration minus its intentional waits, such as for a lock or a future revision.
-    pub(super) fn busy(&self, total: Duration) -> Duration {
+    pub(in crate::service) fn busy(&self, total: Duration) -> Duration {
         total.saturating_sub(self.spent[Stage::Wait as usize])
     }
 
@@ -213,7 +218,7 @@ impl Timings {
 
 /// The rate limiter of the slow-request log.
 #[derive(Default)]
-pub(super) struct SlowLog(Mutex<SlowLogState>);
+pub(in crate::service) struct SlowLog(Mutex<SlowLogState>);
 
 #[derive(Default)]
 struct SlowLogState {
@@ -224,7 +229,7 @@ struct SlowLogState {
 
 impl SlowLog {
     /// Logs a slow request unless another one was logged recently. Returns its `Server-Timing` header.
-    pub(super) fn record(
+    pub(in crate::service) fn record(
         &self,
         source: &Source,
         request: &RequestSummary<'_>,

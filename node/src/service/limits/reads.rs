@@ -9,7 +9,7 @@
 //! A read is also slow when the CPU is contended. Offloading would make the contention worse, so only waits for the
 //! disk count.
 
-use super::error::Error;
+use crate::service::error::Error;
 use crate::shell::BLOCKING_THREADS_MAX;
 use balsa_store::View;
 use balsa_store::command::Value;
@@ -33,12 +33,12 @@ const PROBE_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent reads that are offloaded to the blocking pool.
 const OFFLOADED_READS_MAX: usize = 16;
 /// Maximum number of concurrent history reads. Each may block a thread while it waits for the disk.
-pub(super) const HISTORY_READS_MAX: usize = 8;
+pub(in crate::service) const HISTORY_READS_MAX: usize = 8;
 /// Maximum number of concurrent history reads for watchers that are catching up.
-pub(super) const WATCHER_READS_MAX: usize = 4;
+pub(in crate::service) const WATCHER_READS_MAX: usize = 4;
 /// Maximum number of concurrent long reads of one client, each of which pins a view of the store. A quarter more is reserved
 /// for other clients.
-pub(super) const LONG_READS_MAX: usize = 8;
+pub(in crate::service) const LONG_READS_MAX: usize = 8;
 /// Number of blocking pool threads reserved for the disk probe and two snapshot streams.
 const OTHER_BLOCKING_THREADS: usize = 3;
 const _: () = assert!(
@@ -48,7 +48,7 @@ const _: () = assert!(
 
 /// Tracks how long recent reads have waited for the disk. Threads update it without synchronisation; a lost update is
 /// harmless.
-pub(super) struct Reads {
+pub(in crate::service) struct Reads {
     epoch: Instant,
     /// The sequence number of the current window for measuring the disk waits of reads.
     window: AtomicU64,
@@ -72,7 +72,7 @@ impl Default for Reads {
 impl Reads {
     /// Returns the value of a key in `view`. A read that is offloaded to the blocking pool waits for a thread until the
     /// deadline.
-    pub(super) async fn get(
+    pub(in crate::service) async fn get(
         &self,
         view: &View,
         key: &str,
@@ -90,7 +90,7 @@ impl Reads {
     }
 
     /// Reads a few keys. A read that is offloaded to the blocking pool waits for a thread until the deadline.
-    pub(super) async fn small<T: Send + 'static>(
+    pub(in crate::service) async fn small<T: Send + 'static>(
         &self,
         holder: Holder,
         deadline: Instant,
@@ -142,26 +142,26 @@ impl Reads {
 }
 
 /// Limits concurrent reads on threads that may block.
-pub(super) struct Permits(FairSemaphore);
+pub(in crate::service) struct Permits(FairSemaphore);
 
 /// A permit for one blocking read. It is held until the read ends, even if the request is cancelled.
-pub(super) struct Permit {
+pub(in crate::service) struct Permit {
     _permit: FairPermit,
 }
 
 impl Permits {
     /// Creates a limiter that allows `at_once` concurrent reads.
-    pub(super) fn new(at_once: usize) -> Permits {
+    pub(in crate::service) fn new(at_once: usize) -> Permits {
         Permits(FairSemaphore::new(at_once, at_once))
     }
 
     /// Waits for a permit to run one blocking read.
-    pub(super) async fn permit(&self, holder: Holder) -> Permit {
+    pub(in crate::service) async fn permit(&self, holder: Holder) -> Permit {
         Permit { _permit: self.0.acquire(holder).await }
     }
 
     /// Runs a request's read on the blocking pool. Fails if no permit is available by the request's deadline.
-    pub(super) async fn read_by<T: Send + 'static>(
+    pub(in crate::service) async fn read_by<T: Send + 'static>(
         &self,
         holder: Holder,
         deadline: Instant,
@@ -175,7 +175,7 @@ impl Permits {
 
 impl Permit {
     /// Runs a read on the blocking pool.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(in crate::service) async fn read<T: Send + 'static>(
         self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {

@@ -29,7 +29,7 @@ struct Known {
 }
 
 /// The reason why a service account token was not accepted.
-pub(super) enum VerifyError {
+pub(in crate::service) enum VerifyError {
     /// The service account token is not valid.
     Invalid(TokenError),
     /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
@@ -70,12 +70,12 @@ impl ServiceAccounts {
     }
 
     /// Returns the cached verification result for a service account token that was verified recently.
-    pub(super) fn remembered(&self, token: &str) -> Option<VerifiedToken> {
+    pub(in crate::service) fn remembered(&self, token: &str) -> Option<VerifiedToken> {
         self.known.load().as_ref()?.keys.remembered(token)
     }
 
     /// Verifies a service account token.
-    pub(super) fn check(&self, token: &str) -> Result<VerifiedToken, VerifyError> {
+    pub(in crate::service) fn check(&self, token: &str) -> Result<VerifiedToken, VerifyError> {
         let known = self.known.load();
         let checked = known.as_ref().map(|known| known.keys.check(token));
         let is_complete = known.as_ref().and_then(|known| known.fetched);
