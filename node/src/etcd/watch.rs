@@ -173,7 +173,7 @@ impl Session {
             let asking = self.watches.iter().filter(|(_, watch)| watch.with_progress);
             asking.for_each(|(id, _)| self.multiplex.request_progress(*id));
         }
-        self.refresh_before_compaction(head.newest.1);
+        self.refresh_before_compaction(head.newest.revision);
     }
 
     /// Sends a progress notification to watches that would resume from the older half of the history that automatic
@@ -196,7 +196,7 @@ impl Session {
         }
         self.ending.iter_mut().for_each(|ending| ending.has_last_round_begun = true);
         let head = self.head.borrow().newest;
-        self.multiplex.request_progress_if_behind(head.1);
+        self.multiplex.request_progress_if_behind(head.revision);
         self.multiplex.begin_round(head);
         self.reauthorize()
     }

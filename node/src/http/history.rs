@@ -6,7 +6,7 @@ use super::extract::RequestHead;
 use super::headers::Replayed;
 use super::moment::stamp_at;
 use super::query::{self, Events, Query};
-use super::range::Span;
+use super::range::KeyInterval;
 use super::receive;
 use crate::service::{Consistency, Error, RequestContext};
 use axum::Json;
@@ -27,9 +27,9 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     let span = match (&key, prefix) {
         (Some(key), None) => {
             context.check_key(key)?;
-            Span { start: key.clone().into(), end: Some(format!("{key}\0").into()) }
+            KeyInterval { start: key.clone().into(), end: Some(format!("{key}\0").into()) }
         }
-        (None, prefix) => Span::from_prefix(&prefix.unwrap_or_default()),
+        (None, prefix) => KeyInterval::from_prefix(&prefix.unwrap_or_default()),
         (Some(_), Some(_)) => return Err(HttpError::Parameters("use either `key` or `prefix`")),
     };
     let over = key.as_ref().map_or(span.scope(), |key| Scope::One(key.as_bytes()));

@@ -8,7 +8,7 @@ use super::extract::RequestHead;
 use super::headers::{AppliedAge, Replayed, Revision};
 use super::leases::{remaining_ms_of, ttl_field};
 use super::query;
-use super::range::Span;
+use super::range::KeyInterval;
 use super::receive;
 use crate::service::{Caller, LockWaiter, RequestContext};
 use axum::body::Body;
@@ -195,7 +195,7 @@ fn details(context: &RequestContext, view: &View, entry: &LockInfo) -> HolderDet
 /// Handles `GET /v1/locks`, which lists the locks.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LOCK_LIST)?;
-    let span = Span::from_prefix(&query.prefix.unwrap_or_default());
+    let span = KeyInterval::from_prefix(&query.prefix.unwrap_or_default());
     let may = |caller: &Caller| {
         caller.check(Permission::Read, span.scope()).or_else(|_| caller.check(Permission::Lock, span.scope()))
     };

@@ -41,40 +41,40 @@ const SLOW_SEARCH: Duration = Duration::from_millis(5);
 /// Maximum number of keys that a range delete removes in one batch, at one revision.
 const BATCH_KEYS: u32 = 1_000;
 
-/// A range of keys, with an inclusive start and an exclusive end.
+/// A range of keys, with an inclusive start and an exclusive end. Without an end, it includes all later keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Span {
+pub(super) struct KeyInterval {
     pub(super) start: Bytes,
     pub(super) end: Option<Bytes>,
 }
 
-impl Span {
+impl KeyInterval {
     /// Returns the range of all keys with a prefix.
-    pub(super) fn from_prefix(prefix: &str) -> Span {
+    pub(super) fn from_prefix(prefix: &str) -> KeyInterval {
         let prefix = prefix.as_bytes();
-        Span { start: Bytes::copy_from_slice(prefix), end: end_of_prefix(prefix) }
+        KeyInterval { start: Bytes::copy_from_slice(prefix), end: end_of_prefix(prefix) }
     }
 
     /// Returns the key range that the query parameters describe, or `None` if they conflict.
-    pub(super) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> Option<Span> {
+    pub(super) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> Option<KeyInterval> {
         if let Some(prefix) = prefix {
-            return (start.is_none() && end.is_none()).then(|| Span::from_prefix(prefix));
+            return (start.is_none() && end.is_none()).then(|| KeyInterval::from_prefix(prefix));
         }
         let start = Bytes::copy_from_slice(start.unwrap_or_default().as_bytes());
-        Some(Span { start, end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())) })
+        Some(KeyInterval { start, end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())) })
     }
 
-    fn from_query(query: &Query) -> Result<Span, HttpError> {
-        Span::new(query.prefix.as_deref(), query.start.as_deref(), query.end.as_deref())
+    fn from_query(query: &Query) -> Result<KeyInterval, HttpError> {
+        KeyInterval::new(query.prefix.as_deref(), query.start.as_deref(), query.end.as_deref())
             .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
     }
 
     /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty if
     /// `first` is `None`.
-    fn beginning_at(self, first: Option<Bytes>) -> Span {
+    fn beginning_at(self, first: Option<Bytes>) -> KeyInterval {
         match first {
-            Some(key) => Span { start: key, end: self.end },
-            None => Span { end: Some(self.start.clone()), start: self.start },
+            Some(key) => KeyInterval { start: key, end: self.end },
+            None => KeyInterval { end: Some(self.start.clone()), start: self.start },
         }
     }
 
@@ -100,7 +100,7 @@ impl Span {
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_GET)?;
     conditions::check_without_etag(&head.headers)?;
-    let mut span = Span::from_query(&query)?;
+    let mut span = KeyInterval::from_query(&query)?;
     let cursor = match query.cursor.as_deref() {
         None => None,
         Some(text) => Some(
@@ -214,7 +214,7 @@ pub(super) async fn delete(
 ) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_DELETE)?;
     head.reject_conditions()?;
-    let span = Span::from_query(&query)?;
+    let span = KeyInterval::from_query(&query)?;
     if span.is_everything() != query.all {
         return Err(HttpError::Parameters(if query.all {
             "`all` is only for deleting every key; remove it, or the other parameters"
@@ -233,7 +233,8 @@ pub(super) async fn delete(
         {
             Ok(written) => written,
             Err(error) if batch == 0 => return Err(error.into()),
-            _ => {
+            Err(error) => {
+                tracing::warn!(%error, batch, "a range delete stopped early");
                 let why = "only some of the keys were deleted before an error; send the request again to delete the rest";
                 return Err(Error::from(WriteError::Unknown { why }).into());
             }
@@ -252,7 +253,7 @@ pub(super) async fn delete(
 
 /// Moves the start of a range delete to the range's first existing key if that key took long to find, because many keys
 /// before it were deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
-async fn skip_tombstones(context: &RequestContext, span: Span) -> Result<Span, Error> {
+async fn skip_tombstones(context: &RequestContext, span: KeyInterval) -> Result<KeyInterval, Error> {
     let over = span.scope();
     context.authorize(Permission::Write, over).await?;
     context.confirm_read().await?;
@@ -305,18 +306,18 @@ mod tests {
 
     #[test]
     fn the_end_of_a_prefix() {
-        let end = |prefix: &str| Span::from_prefix(prefix).end;
+        let end = |prefix: &str| KeyInterval::from_prefix(prefix).end;
         assert_eq!(end("a"), Some(Bytes::from("b")));
         assert_eq!(end("a/"), Some(Bytes::from("a0")));
         assert_eq!(end(""), None);
         assert_eq!(end("\u{10ffff}").as_deref(), Some(&b"\xf4\x8f\xbf\xc0"[..]));
-        assert!(Span::from_prefix("").is_everything());
-        assert_eq!(Span::new(Some("a"), Some("b"), None), None);
+        assert!(KeyInterval::from_prefix("").is_everything());
+        assert_eq!(KeyInterval::new(Some("a"), Some("b"), None), None);
     }
 
     #[test]
     fn a_range_can_begin_at_its_first_key_but_never_goes_past_its_end() {
-        let span = || Span::from_prefix("a/");
+        let span = || KeyInterval::from_prefix("a/");
         let rest = span().beginning_at(Some(Bytes::from("a/7")));
         assert_eq!((&rest.start[..], rest.end), (&b"a/7"[..], span().end));
         let nothing = span().beginning_at(None);

@@ -8,7 +8,7 @@ use super::extract::RequestHead;
 use super::headers::{Replayed, Revision};
 use super::item::Item;
 use super::middleware::ReadOnly;
-use super::range::Span;
+use super::range::KeyInterval;
 use super::receive;
 use crate::service::{Error, Limits, RequestContext, TXN_BYTES_MAX, unescaped_len};
 use axum::body::Body;
@@ -232,8 +232,9 @@ fn parse_operation(context: &RequestContext, op: Op) -> Result<TxnOpKind, Invali
         Op::Delete(delete) => TxnOpKind::Delete(parse_key(context, "/delete/key", &delete.key)?),
         Op::Put(put) => TxnOpKind::Put(parse_put(context, put)?),
         Op::Range(range) => {
-            let span = Span::new(range.prefix.as_deref(), range.start.as_deref(), range.end.as_deref());
-            let Some(Span { start, end }) = span else {
+            let span =
+                KeyInterval::new(range.prefix.as_deref(), range.start.as_deref(), range.end.as_deref());
+            let Some(KeyInterval { start, end }) = span else {
                 return Err(invalid("/range", "use either `prefix`, or `start` and `end`"));
             };
             let limit = range.limit.unwrap_or(TXN_RANGE_ITEMS_MAX);

@@ -3,7 +3,7 @@
 use super::error::HttpError;
 use super::extract::RequestHead;
 use super::page::Cursor;
-use super::range::Span;
+use super::range::KeyInterval;
 use super::{body, receive, request_id};
 use crate::service::{Consistency, Error, RequestContext, WriteOptions};
 use axum::Json;
@@ -27,7 +27,7 @@ pub(super) async fn post(
         return Err(HttpError::Field("`revision` must be 1 or greater".into()));
     }
     let oldest = along_with.iter().copied().fold(revision, u64::min);
-    let span = Span::from_prefix(&prefix);
+    let span = KeyInterval::from_prefix(&prefix);
     let mut rest = span.clone();
     if let Some(cursor) = cursor {
         let cursor =

@@ -5,7 +5,7 @@
 use super::error::HttpError;
 use super::extract::RequestHead;
 use super::query;
-use super::range::Span;
+use super::range::KeyInterval;
 use crate::service::{Consistency, Error, LongRead, RequestContext};
 use axum::Json;
 use balsa_store::command::Permission;
@@ -21,7 +21,7 @@ const PAGE_ROWS: usize = 2_000;
 const PAGE_BYTES: usize = 4 << 20;
 
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Json<UsageAnswer>, HttpError> {
-    let span = Span::from_prefix(&head.query(query::USAGE)?.prefix.unwrap_or_default());
+    let span = KeyInterval::from_prefix(&head.query(query::USAGE)?.prefix.unwrap_or_default());
     context.prepare_read(Consistency::Linearizable, Permission::Read, span.scope()).await?;
     let read = context.start_long_read().await?;
     let view = context.view_for(Permission::Read, span.scope())?;
@@ -50,7 +50,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Js
 struct Survey {
     read: LongRead,
     view: View,
-    span: Span,
+    span: KeyInterval,
     total: Sums,
     folders: BTreeMap<Vec<u8>, Sums>,
     /// Whether folders were evicted.
@@ -121,7 +121,7 @@ impl Survey {
 
     async fn read_page<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&View, &Span) -> Result<T, HistoryError> + Send + 'static,
+        read: impl FnOnce(&View, &KeyInterval) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, Error> {
         let (view, span) = (self.view.clone(), self.span.clone());
         Ok(self.read.run(move || read(&view, &span)).await??)

@@ -215,7 +215,7 @@ impl EventStream {
             let until = self.until.unwrap_or(u64::MAX);
             let is_over = match &next {
                 Next::Revision(revision) => revision.revision > until,
-                Next::Wait => head.newest.1 >= until && self.is_still_authorized(),
+                Next::Wait => head.newest.revision >= until && self.is_still_authorized(),
                 Next::Behind => false,
             };
             if is_over {
@@ -265,7 +265,7 @@ impl EventStream {
                     // A watch that starts at a future revision has received nothing yet, so report the quorum-confirmed
                     // revision instead of the watch's position.
                     let after = self.cursor.after();
-                    let reached = if after > head.newest.1 { head.proven } else { after };
+                    let reached = if after > head.newest.revision { head.proven } else { after };
                     let bytes =
                         if reached >= self.last_id_sent { sse::progress(reached) } else { sse::comment("") };
                     self.last_id_sent = self.last_id_sent.max(reached);

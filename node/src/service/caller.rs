@@ -167,6 +167,11 @@ impl Caller {
         self.authorized_at == access
     }
 
+    /// Returns whether the caller was authorized before this node knew of any roles or tokens.
+    pub(super) fn predates_roles(&self) -> bool {
+        self.authorized_at == 0
+    }
+
     /// Returns whether the caller is an administrator regardless of roles.
     pub(super) fn is_builtin_admin(&self) -> bool {
         ADMINISTRATORS.contains(&self.name())
@@ -197,7 +202,7 @@ impl Caller {
     pub(super) fn provenance(&self) -> Option<command::Provenance> {
         let principal = self.principal.as_ref()?;
         let differs =
-            self.authorized_at == 0 || principal.cluster_key.is_some() || principal.certificate.is_some();
+            self.predates_roles() || principal.cluster_key.is_some() || principal.certificate.is_some();
         differs.then(|| command::Provenance { author: Some(self.audit_name()), ..Default::default() })
     }
 

@@ -65,7 +65,7 @@ impl RequestContext {
     /// grant if any role or token has changed since the grant was authorized.
     pub(super) async fn reauthorize_grant(&self, command: &mut Command) -> Result<bool, Error> {
         let Some(grant @ Operation::GrantLease(_)) = &command.operation else { return Ok(false) };
-        if self.caller.is_authorized_at(0) || Instant::now() >= self.deadline() {
+        if self.caller.predates_roles() || Instant::now() >= self.deadline() {
             return Ok(false);
         }
         command.caller = self.authorize_effects(grant).await?;

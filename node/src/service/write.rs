@@ -154,7 +154,7 @@ impl RequestContext {
     /// after a restart, records no caller, so the store takes its commands for anonymous ones.
     async fn reauthorize(&self, command: &mut Command) -> Result<bool, Error> {
         let lacks_caller =
-            command.caller.is_none() && self.caller.is_authorized_at(0) && self.caller.name() != ANONYMOUS;
+            command.caller.is_none() && self.caller.predates_roles() && self.caller.name() != ANONYMOUS;
         let Some(operation) = command.operation.as_ref().filter(|_| lacks_caller) else {
             return self.reauthorize_grant(command).await;
         };
@@ -204,7 +204,7 @@ impl RequestContext {
     fn forbidden(&self, command: &Command, missing: Forbidden) -> Error {
         let has_effects =
             matches!(command.operation, Some(Operation::RevokeLease(_) | Operation::ReleaseLock(_)));
-        if self.caller.is_authorized_at(0) {
+        if self.caller.predates_roles() {
             // This node did not know yet that the cluster has roles, and may have ignored the credentials.
             ReadError::Unavailable(Unavailable::NoLeader).into()
         } else if has_effects && self.caller.lacks(&missing) {

@@ -17,7 +17,7 @@ use balsa_watch::cursor::{Cursor, Next};
 use balsa_watch::event::EventPool;
 use balsa_watch::feed::{Feed, FeedResult};
 use balsa_watch::filter::{Filter, Interest, Interests};
-use balsa_watch::ring::Ring;
+use balsa_watch::ring::{Ring, RingHead};
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -53,9 +53,8 @@ pub struct HubConfig {
 /// The state that the watch hub broadcasts to all watchers.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Head {
-    /// The sequence number of the newest batch in the ring buffer of changes, and the last revision that the batch
-    /// covers.
-    pub newest: (u64, u64),
+    /// The newest batch in the ring buffer of changes.
+    pub newest: RingHead,
     /// Number of times that a ReadIndex has confirmed the watchers' progress.
     pub proofs: u64,
     /// The store's revision when a ReadIndex last confirmed progress. A watcher that has reached this revision has seen
@@ -380,7 +379,7 @@ impl Shared {
                 wake_all
             });
             if fed == FeedResult::News
-                && let Some(batch) = self.ring.get(newest.0)
+                && let Some(batch) = self.ring.get(newest.seq)
             {
                 woken = woken.max(self.interests.notify(&batch));
             }
@@ -393,10 +392,9 @@ impl Shared {
         match proven {
             Ok(()) => {
                 self.follow(feed)?;
-                let (_, through) = feed.head();
                 self.head.send_modify(|head| {
                     head.proofs += 1;
-                    head.proven = through;
+                    head.proven = feed.head().revision;
                 });
                 Ok(())
             }

@@ -5,7 +5,7 @@
 
 use crate::event::{Event, EventKind, EventPool};
 use crate::filter::{Filter, Interest, LargePages, LastChange};
-use crate::ring::{Item, Ring};
+use crate::ring::{Item, Ring, RingHead};
 use balsa_store::{Change, Changed, HistoryError, Scan, Values, View};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -116,9 +116,9 @@ impl Cursor {
         self.page.iter()
     }
 
-    /// Returns the watcher's next events. `newest` is the sequence number of the ring buffer's newest batch, which ends
-    /// at revision `through`.
-    pub fn next(&mut self, ring: &Ring, (newest, through): (u64, u64)) -> Next {
+    /// Returns the watcher's next events, up to `head`.
+    pub fn next(&mut self, ring: &Ring, head: RingHead) -> Next {
+        let RingHead { seq: newest, revision: through } = head;
         if let Some(revision) = self.page.pop_front() {
             if revision.is_last {
                 self.after = revision.revision;

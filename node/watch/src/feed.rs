@@ -3,7 +3,7 @@
 
 use crate::event::{Event, EventKind};
 use crate::filter::{Interests, Wanted};
-use crate::ring::{BATCHES_MAX, Batch, Item, Ring};
+use crate::ring::{BATCHES_MAX, Batch, Item, Ring, RingHead};
 use balsa_store::{Change, Changed, HistoryError, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -45,9 +45,9 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// Returns the sequence number of the ring buffer's newest batch, and that batch's last revision.
-    pub fn head(&self) -> (u64, u64) {
-        (self.seq, self.through)
+    /// Returns the position of the ring buffer's newest batch.
+    pub fn head(&self) -> RingHead {
+        RingHead { seq: self.seq, revision: self.through }
     }
 
     /// Returns whether half of the ring buffer has been replaced since this method last returned `true`. Idle watchers

@@ -36,4 +36,4 @@ pub use event::{Event, EventKind};
 pub use feed::{Feed, FeedResult};
 pub use filter::{Filter, Interest, Interests, Keys};
 pub use multiplex::{Multiplex, Step};
-pub use ring::Ring;
+pub use ring::{Ring, RingHead};

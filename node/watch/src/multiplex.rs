@@ -11,7 +11,7 @@
 
 use crate::cursor::{Cursor, Next};
 use crate::event::Event;
-use crate::ring::Ring;
+use crate::ring::{Ring, RingHead};
 use balsa_store::{HistoryError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +30,8 @@ const PAGES_AT_ONCE: usize = 64;
 #[derive(Debug, Default)]
 pub struct Multiplex {
     watches: BTreeMap<i64, Watch>,
-    /// The ring buffer's head (newest batch and its last revision), up to which all watches read in this scheduling
-    /// round.
-    head: (u64, u64),
+    /// The ring buffer's head, up to which all watches read in this round.
+    head: RingHead,
     /// The watches that still have a turn in this scheduling round, with the next one last.
     round: Vec<i64>,
     turn: Turn,
@@ -136,7 +135,7 @@ impl Multiplex {
     /// Requests one progress notification for the whole stream, once all watches have reached `revision`.
     pub fn request_stream_progress(&mut self, revision: u64) {
         (self.awaited, self.is_progress_round) =
-            (Some(revision), self.is_progress_round && revision <= self.head.1);
+            (Some(revision), self.is_progress_round && revision <= self.head.revision);
     }
 
     /// Returns whether a progress notification for the whole stream is pending. If so, the stream's owner must begin a
@@ -147,11 +146,11 @@ impl Multiplex {
 
     /// Begins the next scheduling round, after [`Multiplex::next`] has ended the previous one. Returns whether the
     /// round has any work.
-    pub fn begin_round(&mut self, head: (u64, u64)) -> bool {
+    pub fn begin_round(&mut self, head: RingHead) -> bool {
         assert!(self.round.is_empty(), "a round begins before the turns of {:?}", self.round);
         self.head = head;
         let was_behind = std::mem::take(&mut self.is_behind) && !self.due.is_empty();
-        self.is_progress_round = !was_behind && self.awaited.is_some_and(|awaited| awaited <= head.1);
+        self.is_progress_round = !was_behind && self.awaited.is_some_and(|awaited| awaited <= head.revision);
         if self.is_progress_round {
             self.wake_all();
         }
@@ -169,7 +168,7 @@ impl Multiplex {
         if !std::mem::take(&mut self.is_progress_round) || self.has_abandoned {
             return None;
         }
-        let through = self.head.1;
+        let through = self.head.revision;
         let resume_after = self.watches.values().map(|watch| watch.resume_after).max();
         if !self.watches.values().all(|watch| watch.is_at(through)) {
             self.awaited = self.awaited.max(resume_after);
@@ -254,7 +253,7 @@ impl Multiplex {
             events.sort_by_key(|event| (event.revision, event.nth));
             return Some(Step::Events(id, events));
         }
-        let through = self.head.1;
+        let through = self.head.revision;
         (!is_behind && std::mem::take(&mut watch.owes_progress) && watch.is_at(through)).then(|| {
             watch.resume_after = through;
             Step::Progress(Some(id), through)

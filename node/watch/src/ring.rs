@@ -10,6 +10,15 @@ use std::sync::Arc;
 /// The default capacity of the ring buffer, in batches.
 pub const BATCHES_MAX: usize = 2_048;
 
+/// The position of the ring buffer's newest batch.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct RingHead {
+    /// The batch's sequence number.
+    pub seq: u64,
+    /// The last revision that the batch covers.
+    pub revision: u64,
+}
+
 /// A batch of consecutive changes, which is one element of the ring buffer.
 #[derive(Debug)]
 pub struct Batch {

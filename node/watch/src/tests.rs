@@ -291,7 +291,7 @@ fn large_previous_values_are_read_piece_by_piece() {
     let interest = world.interests.add(&filter);
     let mut cursor = Cursor::new(filter, 0, &interest);
     while world.follow() {
-        let newest = world.ring.get(world.feed.head().0).unwrap();
+        let newest = world.ring.get(world.feed.head().seq).unwrap();
         let memory: usize = newest.items.iter().map(|item| item.bytes()).sum();
         assert!(memory <= 5 << 20, "a batch takes {memory} bytes");
     }
@@ -378,7 +378,7 @@ fn a_few_lagging_watchers_read_large_pages_and_the_others_small_ones() {
     let mut cursors: Vec<Cursor> = (0..10).map(|_| lagging()).collect();
     let events: Vec<usize> = cursors.iter().map(|cursor| cursor.page().count()).collect();
     assert_eq!(events, [24, 24, 24, 24, 24, 24, 24, 24, 1, 1]);
-    while let Next::Revision(_) = cursors[0].next(&world.ring, (0, 0)) {}
+    while let Next::Revision(_) = cursors[0].next(&world.ring, crate::RingHead { seq: 0, revision: 0 }) {}
     assert_eq!(lagging().page().count(), 24, "a delivered page frees its permit");
 }
 
@@ -393,7 +393,7 @@ fn the_ring_is_limited_by_memory_too() {
         world.step(Step::Publish);
         assert!(world.follow());
     }
-    let held = (0..=world.feed.head().0).filter_map(|seq| world.ring.get(seq));
+    let held = (0..=world.feed.head().seq).filter_map(|seq| world.ring.get(seq));
     let memory: usize = held.map(|batch| batch.items.iter().map(|item| item.bytes()).sum::<usize>()).sum();
     assert!((10 << 20..=20 << 20).contains(&memory), "the ring takes {memory} bytes");
 }
