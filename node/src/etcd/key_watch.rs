@@ -1,23 +1,17 @@
 //! A watch that the node keeps on behalf of a `Lock`, `Campaign` or `Observe` call.
 //!
-//! It counts against the node's limit on watchers, and sleeps until its keys change or the watch hub wakes all
-//! watchers. It outlasts a missing quorum, because the hub keeps following the store.
+//! It counts against the node's limit on watchers, and outlasts a missing quorum.
 
 use super::call::Call;
 use super::error::EtcdError;
-use crate::service::{AccessError, Caller, Error};
-use crate::watch::{Cursor, Event, Filter, Next, RegisterError, Registration};
-use balsa_store::{HistoryError, View};
+use crate::service::{AccessError, Caller, Ending, Error, Update, Watch, WatchOptions};
+use crate::watch::{Event, Filter, RegisterError, WithoutQuorum};
+use balsa_store::View;
 use std::sync::Arc;
 use tonic::Code;
 
-/// A registered watcher and its position in the stream of changes.
-pub(super) struct KeyWatch {
-    registration: Registration,
-    cursor: Cursor,
-    /// The hub's count of failures when the watch started. A later failure, such as this node's removal, ends the watch.
-    failures: u64,
-}
+/// A [`Watch`] with etcd's errors.
+pub(super) struct KeyWatch(Watch);
 
 /// The reason why [`KeyWatch::next`] returned.
 pub(super) enum Wakeup {
@@ -30,23 +24,23 @@ pub(super) enum Wakeup {
 impl KeyWatch {
     /// Starts to watch the changes after the revision `after`.
     pub(super) fn new(call: &Call, filter: Filter, after: u64) -> Result<KeyWatch, EtcdError> {
-        let mut registration =
-            call.context.service.hub.register(call.context.trace.holder(), filter).map_err(|error| {
-                match error {
-                    RegisterError::Closed => EtcdError::stopped(),
-                    full => EtcdError { code: Code::ResourceExhausted, ..Error::from(full).into() },
-                }
-            })?;
-        Ok(KeyWatch {
-            cursor: registration.cursor(after),
-            failures: registration.head().failures,
-            registration,
-        })
+        let options = WatchOptions {
+            without_quorum: WithoutQuorum::Wait,
+            sends_events: false,
+            until: None,
+            prepare: |_, _| {},
+        };
+        let mut watch = call.context.watch(filter, options).map_err(|error| match error {
+            RegisterError::Closed => EtcdError::stopped(),
+            full => EtcdError { code: Code::ResourceExhausted, ..Error::from(full).into() },
+        })?;
+        watch.skip_to(after);
+        Ok(KeyWatch(watch))
     }
 
     /// Skips the changes up to and including `revision`.
     pub(super) fn skip_to(&mut self, revision: u64) {
-        self.cursor = self.registration.cursor(revision);
+        self.0.skip_to(revision);
     }
 
     /// Waits for the next change. Fails if the node stops, is removed or damaged, or the caller no longer passes the permission check `may`.
@@ -55,40 +49,20 @@ impl KeyWatch {
         call: &Call,
         may: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<Wakeup, EtcdError> {
-        let service = &call.context.service;
         loop {
-            let news = self.registration.listen();
-            let head = self.registration.head();
-            let next = self.registration.next(&mut self.cursor, &head);
-            // Authorize after taking the events, so that none is newer than the roles that allow it.
-            let view = authorized_view(call, &may)?;
-            if service.is_stopping() || view.damage().is_some() || head.failures > self.failures {
-                return Err(EtcdError::stopped());
+            let update = self.0.next(&may).await;
+            if self.0.watcher().caller().name() != call.context.caller.name() {
+                return Err(EtcdError::invalid_token());
             }
-            match next {
-                Next::Revision(revision) => return Ok(Wakeup::Events(revision.events)),
-                Next::Behind => {
-                    let mut cursor = std::mem::replace(&mut self.cursor, self.registration.cursor(0));
-                    let read;
-                    (read, self.cursor) = service
-                        .read_for_watcher(call.context.trace.holder(), move || {
-                            (cursor.read_history(&view), cursor)
-                        })
-                        .await?;
-                    match read {
-                        Ok(()) => {}
-                        Err(HistoryError::Compacted { .. }) => return Ok(Wakeup::Compacted),
-                        Err(error) => return Err(Error::from(error).into()),
-                    }
-                }
-                Next::Wait => {
-                    // A view keeps old data alive, so it must not be held while sleeping.
-                    drop(view);
-                    if !self.registration.changed(news).await {
-                        return Err(EtcdError::stopped());
-                    }
-                }
-            }
+            return match update {
+                Update::Progress(_) => continue,
+                Update::Events(revision) => Ok(Wakeup::Events(revision.events)),
+                Update::Compacted { .. } => Ok(Wakeup::Compacted),
+                Update::Ended(Ending::Cancelled(_) | Ending::Complete(_)) => Err(EtcdError::stopped()),
+                Update::Ended(Ending::Expired) => Err(EtcdError::invalid_token()),
+                Update::Ended(Ending::Denied(denied)) => Err(Error::from(denied).into()),
+                Update::Ended(Ending::Failed(error)) => Err(error.into()),
+            };
         }
     }
 }

@@ -83,7 +83,7 @@ pub(super) fn keep_alive(
     call: Arc<Call>,
     requests: Messages<LeaseRequest>,
 ) -> Messages<LeaseKeepAliveResponse> {
-    let mut stops = Box::pin(call.context.service.hub.closed().fuse());
+    let mut stops = Box::pin(call.context.service.stopping().fuse());
     let mut responses = requests
         .map_ok(move |request| Box::pin(keep(Arc::clone(&call), request)))
         .try_buffered(KEEP_ALIVES_IN_FLIGHT);

@@ -90,7 +90,7 @@ impl Queue {
         let result = tokio::select! {
             biased;
             result = call.context.wait_intentionally(waiter.wait_until_first()) => result,
-            () = call.context.service.hub.closed() => Err(EtcdError::stopped()),
+            () = call.context.service.stopping() => Err(EtcdError::stopped()),
         };
         match result {
             Ok(revision) => {

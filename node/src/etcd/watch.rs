@@ -20,9 +20,10 @@ use super::kv::span;
 use super::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use super::protocol::Messages;
 use super::require_leader;
-use crate::service::{Caller, Error};
-use crate::watch::hub::STOPPING;
-use crate::watch::{self, ChangedWatches, Filter, Head, Keys, Multiplex, RegisterError, Step};
+use crate::service::{Caller, Error, Permissions, Watcher};
+use crate::watch::{
+    self, ChangedWatches, EndReason, Filter, Head, Keys, Multiplex, RegisterError, Step, WithoutQuorum,
+};
 use balsa_engine::status::Phase;
 use balsa_store::HistoryError;
 use balsa_store::access::end_of_prefix;
@@ -47,11 +48,13 @@ const NO_WATCH: i64 = -1;
 
 /// Serves a watch stream until the client disconnects, or an error makes the client move to another node.
 pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchReply> {
-    let mut head = call.context.service.hub.subscribe();
+    let watcher = Watcher::new(&call.context);
+    let mut head = watcher.subscribe();
     let seen = *head.borrow_and_update();
     let session = Box::new(Session {
         leader_lost: require_leader::lost(&call).fuse(),
         call,
+        watcher,
         requests: requests.fuse(),
         responses: VecDeque::new(),
         multiplex: Multiplex::default(),
@@ -71,11 +74,12 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
 /// The state of one watch stream: its incoming requests and its watches.
 struct Session {
     call: Arc<Call>,
+    watcher: Watcher,
     requests: stream::Fuse<Messages<WatchRequest>>,
     /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a response.
     responses: VecDeque<WatchReply>,
     multiplex: Multiplex,
-    watches: BTreeMap<i64, Watch>,
+    watches: BTreeMap<i64, WatchSettings>,
     next_id: i64,
     news: ChangedWatches,
     head: Receiver<Head>,
@@ -84,11 +88,11 @@ struct Session {
     /// When all watches were last sent a progress notification to stay ahead of age-based history compaction.
     refreshed: Instant,
     leader_lost: Fuse<BoxFuture<'static, ()>>,
-    ending: Option<Ending>,
+    ending: Option<StreamEnd>,
 }
 
 /// The pending end of a watch stream. The watches get a last progress notification before the stream ends.
-struct Ending {
+struct StreamEnd {
     error: EtcdError,
     has_last_round_begun: bool,
 }
@@ -103,7 +107,7 @@ enum Start {
 }
 
 /// The options of a watch.
-struct Watch {
+struct WatchSettings {
     span: Span,
     with_prev: bool,
     with_progress: bool,
@@ -114,7 +118,7 @@ impl Session {
     /// Returns the next watch response, or `None` if the client has closed its side of the stream and no watch is left.
     async fn next(&mut self) -> Result<Option<WatchReply>, EtcdError> {
         while self.responses.is_empty() {
-            match self.multiplex.next(self.call.context.service.hub.ring()) {
+            match self.multiplex.next(self.watcher.ring()) {
                 // When the stream is ending, drop a watch that is still catching up, so that it does not delay the
                 // failover of the other watches.
                 Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.abandon(id),
@@ -134,7 +138,7 @@ impl Session {
         while let Some(Some(ids)) = self.news.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
         }
-        let followed = self.call.context.service.hub.followed();
+        let followed = self.watcher.followed();
         let has_work = self.multiplex.begin_round(self.head.borrow().newest);
         self.reauthorize()?;
         let (has_work, owes_progress) =
@@ -143,7 +147,7 @@ impl Session {
             biased;
             _ = self.head.changed() => self.follow_hub(),
             () = &mut self.leader_lost => {
-                self.ending = Some(Ending { error: EtcdError::no_leader(), has_last_round_begun: false });
+                self.ending = Some(StreamEnd { error: EtcdError::no_leader(), has_last_round_begun: false });
             }
             request = self.requests.next(), if !self.requests.is_done() => {
                 if let Some(request) = request {
@@ -162,10 +166,12 @@ impl Session {
     fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
-        if head.failures > before.failures || (self.call.needs_leader && head.endings > before.endings) {
-            let why = if head.why == STOPPING { EtcdError::stopped() } else { EtcdError::no_leader() };
+        let without_quorum = if self.call.needs_leader { WithoutQuorum::End } else { WithoutQuorum::Wait };
+        if let Some(reason) = head.endings.since(&before.endings, without_quorum) {
+            let why =
+                if reason == EndReason::Stopping { EtcdError::stopped() } else { EtcdError::no_leader() };
             let error = why.for_watches(self.call.needs_leader);
-            self.ending = Some(Ending { error, has_last_round_begun: false });
+            self.ending = Some(StreamEnd { error, has_last_round_begun: false });
             return;
         }
         self.multiplex.wake_all();
@@ -244,16 +250,15 @@ impl Session {
             Ok(parse_create) => parse_create,
             Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
-        let registration =
-            match self.call.context.service.hub.register(self.call.context.trace.holder(), filter) {
-                Ok(registration) => registration,
-                Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
-                Err(full) => {
-                    let full = Error::from(full);
-                    self.call.context.service.count_rejection(&full.report());
-                    return Ok(self.canceled(NO_WATCH, &full.to_string()));
-                }
-            };
+        let registration = match self.watcher.register(filter) {
+            Ok(registration) => registration,
+            Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
+            Err(full) => {
+                let full = Error::from(full);
+                self.call.context.service.count_rejection(&full.report());
+                return Ok(self.canceled(NO_WATCH, &full.to_string()));
+            }
+        };
         let call = self.call.next_request();
         let newest = current_revision(&call, &span, start).await;
         call.finish("/etcdserverpb.Watch/Watch", newest.as_ref().err());
@@ -265,7 +270,7 @@ impl Session {
         let id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
         let after = create.start_revision.unsigned_abs().checked_sub(1).unwrap_or(newest);
         self.multiplex.add(id, registration.cursor(after));
-        let watch = Watch {
+        let watch = WatchSettings {
             span,
             with_prev: create.prev_kv,
             with_progress: create.progress_notify,
@@ -287,16 +292,15 @@ impl Session {
     /// Cancels the watches that the caller is no longer authorized for. Runs after reading newer changes, and before
     /// sending them.
     fn reauthorize(&mut self) -> Result<(), EtcdError> {
-        if self.call.context.caller.has_expired() {
-            // The client's token has expired. Make the client reconnect, because it may have a newer token by now.
-            return Err(EtcdError::stopped());
+        match self.watcher.reauthorize() {
+            Permissions::Unchanged => return Ok(()),
+            // Make the client reconnect, because it may have a newer token by now.
+            Permissions::Expired => return Err(EtcdError::stopped()),
+            Permissions::Changed => {}
         }
-        if self.call.context.caller.is_authorized_at(self.call.context.view().position().access) {
-            return Ok(());
-        }
-        self.call = Arc::new(self.call.next_request());
-        let is_rejected =
-            |watch: &Watch| self.call.context.caller.check(Permission::Read, (&watch.span).into()).is_err();
+        let is_rejected = |watch: &WatchSettings| {
+            self.watcher.caller().check(Permission::Read, (&watch.span).into()).is_err()
+        };
         let rejected: Vec<i64> =
             self.watches.iter().filter(|(_, watch)| is_rejected(watch)).map(|(id, _)| *id).collect();
         for id in rejected {
@@ -307,13 +311,11 @@ impl Session {
 
     /// Lets the watches that are behind read history on the blocking pool, starting with the watch `id`.
     async fn read_history(&mut self, id: i64) -> Result<(), EtcdError> {
-        let (mut multiplex, service) = (std::mem::take(&mut self.multiplex), &self.call.context.service);
-        let (hub, view) = (service.hub.clone(), service.view());
+        let mut multiplex = std::mem::take(&mut self.multiplex);
         let steps;
-        (steps, self.multiplex) = service
-            .read_for_watcher(self.call.context.trace.holder(), move || {
-                (multiplex.read_history(id, hub.ring(), &view), multiplex)
-            })
+        (steps, self.multiplex) = self
+            .watcher
+            .read_history(move |ring, view| (multiplex.read_history(id, ring, view), multiplex))
             .await
             // Any other error would make the client give up its watches instead of resuming them.
             .map_err(|_| EtcdError::stopped())?;
@@ -357,9 +359,9 @@ impl Session {
     /// Queues watch events as one response, or as fragments if the client accepts fragments.
     fn send_events(&mut self, id: i64, mut events: Vec<Arc<watch::Event>>) {
         let (Some(watch), Some(last)) = (self.watches.get(&id), events.last()) else { return };
-        self.call.context.service.metrics.watch_events.inc_by(events.len() as u64);
-        let (context, head) = (&self.call.context, self.response(id, last.revision));
-        let unread = context.service.track_events(context.trace.holder(), &events);
+        self.watcher.count_sent(&events);
+        let head = self.response(id, last.revision);
+        let unread = self.watcher.track_events(&events);
         let (mut start, mut bytes) = (0, 0);
         for (at, event) in events.iter().enumerate().filter(|_| watch.with_fragments) {
             let more = reply::encoded_len(event, watch.with_prev);

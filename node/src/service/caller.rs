@@ -29,6 +29,7 @@ pub(crate) const FIRST_ENTRIES: u64 = 3;
 const LISTED_MAX: usize = 5;
 
 /// The sender of a request, with its permissions.
+#[derive(Clone)]
 pub(crate) struct Caller {
     /// The authenticated identity, or `None` for an anonymous caller.
     principal: Option<Box<Principal>>,
@@ -163,7 +164,7 @@ impl Caller {
     }
 
     /// Returns whether the caller's permissions reflect the roles and tokens as of the log entry `access`.
-    pub(crate) fn is_authorized_at(&self, access: u64) -> bool {
+    pub(super) fn is_authorized_at(&self, access: u64) -> bool {
         self.authorized_at == access
     }
 

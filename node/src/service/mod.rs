@@ -32,7 +32,7 @@ mod state;
 mod store_size;
 mod stream_meter;
 mod telemetry;
-mod watch_backlog;
+mod watch;
 mod write;
 
 pub use auth::local_access::LocalAccess;
@@ -62,4 +62,5 @@ pub(crate) use state::BackupReport;
 pub(crate) use stream_meter::StreamMeter;
 pub(crate) use telemetry::trace::{RequestSummary, RequestTrace, SERVER_TIMING};
 pub(crate) use telemetry::traffic::keys_of_etcd_txn;
+pub(crate) use watch::{Ending, Permissions, Update, Watch, WatchOptions, Watcher};
 pub(crate) use write::{WriteOptions, WriteResult};

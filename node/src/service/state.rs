@@ -141,7 +141,7 @@ pub struct ServiceParts {
 /// The state that all requests share, whichever API they use.
 pub struct Service {
     pub(crate) handle: Handle,
-    pub(crate) hub: Hub,
+    pub(super) hub: Hub,
     reader: Arc<ArcSwap<Reader>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) limits: Limits,
@@ -253,7 +253,7 @@ impl Service {
     }
 
     /// Returns the index of the last log entry that changed roles or tokens.
-    pub(crate) fn access_changed_at(&self) -> u64 {
+    pub(super) fn access_changed_at(&self) -> u64 {
         self.reader.load().access_changed_at()
     }
 
@@ -365,6 +365,11 @@ impl Service {
     /// Returns whether the node is shutting down.
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Returns a future that resolves once the node has begun to stop.
+    pub(crate) fn stopping(&self) -> impl Future<Output = ()> + use<> {
+        self.hub.closed()
     }
 
     /// Starts shutdown: ends all watches and wakes the requests that wait for a lock. Idempotent.

@@ -4,8 +4,9 @@
 //! watchers. Once a quorum confirms it, the store has everything that was committed before, which proves that the
 //! watchers have missed nothing. If the confirmation fails, this node has lost contact with the cluster. The hub then
 //! cancels all watches, so that their clients resume on other nodes. It keeps following the store, so a watcher may
-//! ignore that cancellation (see [`Head::failures`]) and continue without a gap when the quorum returns.
+//! ignore that cancellation (see [`WithoutQuorum`]) and continue without a gap when the quorum returns.
 
+use super::endings::{EndReason, Endings, WithoutQuorum};
 use crate::fair::{Budget, Claim, Holder};
 use crate::metrics::Metrics;
 use crate::shell::Handle;
@@ -35,10 +36,6 @@ const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
 /// millisecond resolution.
 const PACE_LEAST: Duration = Duration::from_millis(1);
 
-/// The reason given to watchers when the watch hub is closed.
-pub const STOPPING: &str = "the node is stopping";
-const DAMAGED: &str = "this node's store is damaged";
-
 /// The configuration of the watch hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HubConfig {
@@ -60,12 +57,8 @@ pub struct Head {
     /// The store's revision when a ReadIndex last confirmed progress. A watcher that has reached this revision has seen
     /// every change committed at that time.
     pub proven: u64,
-    /// Number of times that the watch hub has cancelled all watches.
-    pub endings: u64,
-    /// Number of those cancellations that no watch can outlast, because their cause is not a missing quorum.
-    pub failures: u64,
-    /// The reason for the most recent cancellation of all watches.
-    pub why: &'static str,
+    /// The cancellations of all watches so far.
+    pub endings: Endings,
 }
 
 /// The registry of a node's watchers, and the source of their events. Clones share the same state.
@@ -202,8 +195,8 @@ pub struct Registration {
     filter: Filter,
     interest: Interest,
     head: watch::Receiver<Head>,
-    /// The number of times that all watches had been cancelled ([`Head::endings`]) when this watcher registered.
-    endings: u64,
+    /// The cancellations from before this watcher registered.
+    endings: Endings,
 }
 
 impl Registration {
@@ -218,8 +211,8 @@ impl Registration {
     }
 
     /// Returns the reason why the watch hub has cancelled this watch, or `None` if the watch is still active.
-    pub fn ended(&self, head: &Head) -> Option<&'static str> {
-        (head.endings > self.endings).then_some(head.why)
+    pub fn ended(&self, head: &Head, without_quorum: WithoutQuorum) -> Option<EndReason> {
+        head.endings.since(&self.endings, without_quorum)
     }
 
     /// Returns a future that resolves on the next change to the watched keys. To avoid a lost wake-up, call this before
@@ -283,7 +276,7 @@ impl Shared {
                 self.end_all(why);
             }
         }
-        self.end_all(STOPPING);
+        self.end_all(EndReason::Stopping);
     }
 
     /// Delivers changes to the watchers until none is left or the watch hub is closed. On an error, the caller cancels
@@ -293,7 +286,7 @@ impl Shared {
         feed: &mut Feed,
         handle: &Handle,
         closed: &mut watch::Receiver<bool>,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), EndReason> {
         let listener = self.published.listen();
         feed.restart(&self.view(), &self.interests);
         self.head.send_modify(|head| head.newest = feed.head());
@@ -311,7 +304,7 @@ impl Shared {
                 // A damaged store gets no new changes, so its watchers must move to another node.
                 let is_damaged = self.view().damage().is_some();
                 if is_damaged && !was_damaged {
-                    self.end_all(DAMAGED);
+                    self.end_all(EndReason::Damaged);
                 }
                 was_damaged = is_damaged;
                 let woken = self.follow(feed)?;
@@ -350,7 +343,7 @@ impl Shared {
 
     /// Copies the store's newly published changes into the ring buffer, and wakes the watchers that match them.
     /// Returns the largest number of watchers that one batch woke.
-    fn follow(&self, feed: &mut Feed) -> Result<usize, &'static str> {
+    fn follow(&self, feed: &mut Feed) -> Result<usize, EndReason> {
         // Take the store's view before reading which keys are watched. A watcher that registers later starts after this
         // view, unless it asks for history, so it cannot miss a change that is skipped as unwatched.
         let view = self.view();
@@ -369,7 +362,7 @@ impl Shared {
                     | HistoryError::Future { .. }),
                 ) => {
                     tracing::error!(%error, "cannot read the store for watchers");
-                    return Err("cannot read the store");
+                    return Err(EndReason::Unreadable);
                 }
             };
             let newest = feed.head();
@@ -388,7 +381,7 @@ impl Shared {
 
     /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if no watch can
     /// continue.
-    fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), &'static str> {
+    fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), EndReason> {
         match proven {
             Ok(()) => {
                 self.follow(feed)?;
@@ -402,35 +395,21 @@ impl Shared {
             // interval.
             Err(ReadError::Unavailable(Unavailable::Overloaded { .. })) => Ok(()),
             Err(ReadError::Unavailable(Unavailable::NoLeader)) => {
-                self.report_no_quorum("this node has no leader");
+                self.end_all(EndReason::NoLeader);
                 Ok(())
             }
             Err(ReadError::NotConfirmed) => {
-                self.report_no_quorum("this node has lost contact with the cluster");
+                self.end_all(EndReason::NoContact);
                 Ok(())
             }
-            Err(ReadError::Unavailable(Unavailable::Stopping)) => Err(STOPPING),
-            Err(ReadError::Unavailable(Unavailable::Damaged)) => Err(DAMAGED),
-            Err(ReadError::Unavailable(Unavailable::Removed { .. })) => {
-                Err("this node was removed from the cluster")
-            }
+            Err(ReadError::Unavailable(Unavailable::Stopping)) => Err(EndReason::Stopping),
+            Err(ReadError::Unavailable(Unavailable::Damaged)) => Err(EndReason::Damaged),
+            Err(ReadError::Unavailable(Unavailable::Removed { .. })) => Err(EndReason::Removed),
         }
     }
 
-    /// Cancels the watches, except those that wait for the quorum to return.
-    fn report_no_quorum(&self, why: &'static str) {
-        self.head.send_modify(|head| {
-            head.endings += 1;
-            head.why = why;
-        });
-    }
-
-    fn end_all(&self, why: &'static str) {
-        self.head.send_modify(|head| {
-            head.failures += 1;
-            head.endings += 1;
-            head.why = why;
-        });
+    fn end_all(&self, reason: EndReason) {
+        self.head.send_modify(|head| head.endings.add(reason));
     }
 }
 

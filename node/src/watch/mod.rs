@@ -7,6 +7,7 @@
 //!
 //! While there are no watchers, the only cost for a write is one atomic load.
 
+mod endings;
 pub mod hub;
 pub mod news;
 
@@ -14,5 +15,6 @@ pub use balsa_watch::{
     Cursor, Event, EventKind, Feed, FeedResult, Filter, Interest, Interests, Keys, Multiplex, Next, Revision,
     Ring, Step,
 };
+pub use endings::{EndReason, Endings, WithoutQuorum};
 pub use hub::{Head, Hub, HubConfig, RegisterError, Registration};
 pub use news::ChangedWatches;

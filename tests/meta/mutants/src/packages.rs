@@ -62,7 +62,9 @@ pub(crate) const PACKAGES: &[Package] = &[
             ("node/src/etcd/watch.rs", &["reauthorize"]),
             ("node/src/http/leases.rs", &["get"]),
             ("node/src/http/locks.rs", &["get"]),
-            ("node/src/http/watch.rs", &["is_still_authorized", "span"]),
+            ("node/src/http/watch.rs", &["interval"]),
+            ("node/src/service/watch.rs", &["next"]),
+            ("node/src/service/watch/watcher.rs", &["reauthorize"]),
             (
                 "node/src/service/caller.rs",
                 &[

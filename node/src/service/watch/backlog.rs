@@ -3,10 +3,10 @@
 //! Watchers share their events, so the limit is reached only if many of them stall at different large revisions. No more history
 //! is read then, and watchers that have stopped reading are disconnected. They can resume from their last event.
 
-use super::error::Error;
-use super::limits::unread::UnreadGuard;
-use super::state::Service;
 use crate::fair::Holder;
+use crate::service::error::Error;
+use crate::service::limits::unread::UnreadGuard;
+use crate::service::state::Service;
 use crate::watch::Event;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 impl Service {
     /// Starts the timeout for sending events to a watcher, unless they are small.
-    pub(crate) fn track_events<'a>(
+    pub(super) fn track_events<'a>(
         &self,
         holder: Holder,
         events: impl IntoIterator<Item = &'a Arc<Event>>,
@@ -34,7 +34,7 @@ impl Service {
 
     /// Reads history for a watcher on the blocking pool. The wait for a permit has no deadline. The wait for memory has one,
     /// because the waiting watchers may hold that memory themselves.
-    pub(crate) async fn read_for_watcher<T: Send + 'static>(
+    pub(super) async fn read_for_watcher<T: Send + 'static>(
         &self,
         holder: Holder,
         read: impl FnOnce() -> T + Send + 'static,
