@@ -5,8 +5,6 @@ set positional-arguments
 [private]
 default:
     @{{ just_executable() }} --list --unsorted
-    @echo "Acceptance tests:"
-    @find tests/acceptance -maxdepth 1 -type f -exec basename {} \; | sort | xargs | fold -s -w 100 | sed 's/^/    /'
 
 # Run a three-node cluster on this machine
 [group('develop')]
@@ -50,10 +48,10 @@ reference:
 chart:
     python3 charts/readme.py
 
-# Run an acceptance test; most take --quick
+# Run an acceptance suite, or list them; most take --quick
 [group('verify')]
-acceptance name *args:
-    shift && "tests/acceptance/scripts/{{ name }}" "$@"
+acceptance *args:
+    tests/run "$@"
 
 # Simulate clusters under faults, for example with --hours 20
 [group('verify')]
@@ -63,7 +61,7 @@ simulate *args:
 # Run the property tests with fresh seeds
 [group('verify')]
 properties minutes="30":
-    tests/acceptance/scripts/properties "$1"
+    tests/meta/properties "$1"
 
 # Check that balsa-client and balsa-wire are compatible with the releases
 [group('verify')]

@@ -18,7 +18,7 @@ class GateTest(unittest.TestCase):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()), "repository")
         shutil.copytree(HERE, self.root / ".ci")
         self.shell(
-            "mkdir -p target tests/acceptance && echo target >.gitignore && git init -q && git add . && "
+            "mkdir -p target && echo target >.gitignore && git init -q && git add . && "
             "git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit -qm test"
         ).check_returncode()
 
@@ -111,15 +111,8 @@ class GateTest(unittest.TestCase):
         self.assertEqual(self.gate("a1 misspelled"), (2, ""))
         self.assertEqual(self.gate("b --exclude b"), (2, ""))
 
-    def test_an_acceptance_test_must_be_in_the_table(self):
-        self.define(a="true")
-        self.shell("install /dev/null tests/acceptance/scripts/forgotten")
-        self.assertEqual(self.gate(), (2, ""))
-        self.assertIn("forgotten", self.output)
-
-    def test_the_real_table_names_only_existing_tests_and_needs(self):
-        for name, row in tomllib.loads((HERE / "suites.toml").read_text()).items():
-            self.assertTrue("run" in row or (HERE / "../tests/acceptance" / name).is_file(), name)
+    def test_the_real_table_names_only_existing_needs(self):
+        for row in tomllib.loads((HERE / "suites.toml").read_text()).values():
             for need in row.get("needs", []):
                 self.assertIn(f"\nneed_{need}()", (HERE / "provide").read_text())
 

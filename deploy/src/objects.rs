@@ -1,6 +1,6 @@
 //! The Kubernetes objects of an installation, built from a [`ClusterSpec`] for the operator and the `render` command.
 //!
-//! They equal the chart's objects, which `tests/acceptance/scripts/k8s-operator` checks. The chart's templates give the reasons
+//! They equal the chart's objects, which `tests/run k8s-operator` checks. The chart's templates give the reasons
 //! for the individual fields.
 
 pub(crate) mod compare;

@@ -1,4 +1,4 @@
-//! Scheduled backups to a directory, and the restore at bootstrap. `tests/acceptance/scripts/backup-objects` covers S3.
+//! Scheduled backups to a directory, and the restore at bootstrap. `tests/run backup-objects` covers S3.
 
 use balsa_backup::{Backup, Destination, Location, new_key};
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};

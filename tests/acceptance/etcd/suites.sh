@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# How each suite of tests/acceptance/scripts/etcd-suites is fetched, built and run. Each function runs in a shell of its own, which ends at the
+# How each suite of tests/run etcd-suites is fetched, built and run. Each function runs in a shell of its own, which ends at the
 # first error, and prints a line for each test. `here` is this folder, `work` takes all that is downloaded or built, and ETCD starts a node.
 
 suite_common() { etcd_tests common .; }

@@ -1,4 +1,4 @@
-//! The `membership` test: repeatedly grows a cluster from one node to five and shrinks it again under load.
+//! Repeatedly grows a cluster from one node to five and shrinks it again under load.
 //!
 //! Each round grows 1→3→5, wipes one member's disk, replaces another member with a new node in its slot (after which
 //! the old node returns), and shrinks 5→3→1, removing the leader along the way. From the second round on, joining nodes

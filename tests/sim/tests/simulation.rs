@@ -1,5 +1,5 @@
 //! Short simulated runs under faults. They check that no guarantee is violated, that the same seed gives the same
-//! trace, and that the expected coverage points are reached. `tests/acceptance/scripts/simulate` runs whole hours.
+//! trace, and that the expected coverage points are reached. `tests/run simulate` runs whole hours.
 
 use balsa_sim::world::status_check::{LastingFault, Scenario, check_status};
 use balsa_sim::{Options, Report, SECOND, faults, run_hour};

@@ -28,20 +28,42 @@ const WRITERS: usize = 16;
 /// The pause after the initial load, which lets compaction finish and the disk become idle.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
+/// The arguments of `backup`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of keys [default: 1000000, quick: 50000]
+    #[arg(long)]
+    keys: Option<u64>,
+    /// The number of put latency measurements, both with and without a running backup.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+}
+
 /// Options of the `backup` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// The number of keys to load before taking backups.
-    pub keys: u64,
+    keys: u64,
     /// How many times to measure puts with and without a backup.
-    pub rounds: usize,
+    rounds: usize,
     /// The minimum duration of each measurement of put latency. With few keys, several backups run back to back to fill
     /// that time.
-    pub span: Duration,
+    span: Duration,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            keys: arguments.keys.unwrap_or(if quick { 50_000 } else { 1_000_000 }),
+            rounds: arguments.rounds,
+            span: Duration::from_secs(if quick { 3 } else { 5 }),
+        }
+    }
 }
 
 /// Runs the `backup` test, and returns the verdict on backup duration and put latency.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let cluster = Cluster::start(NODES, &[]).await?;
     let folder = tempfile::Builder::new().prefix("backup-").tempdir_in(balsa_harness::binary::scratch()?);

@@ -13,13 +13,27 @@ use balsa_wire::kv::Item;
 use balsa_wire::problem::{self, Code};
 use std::time::Duration;
 
+/// The arguments of `bad-input`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of idle connections to hold open at once.
+    #[arg(long, default_value_t = 10_000)]
+    connections: usize,
+}
+
 /// Options of the `bad-input` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// How many times to send each bad request.
-    pub rounds: u64,
+    rounds: u64,
     /// The number of idle connections held open at once.
-    pub connections: usize,
+    connections: usize,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options { rounds: if quick { 10 } else { 100 }, connections: arguments.connections }
+    }
 }
 
 /// The node's default size limits, as stated in the API documentation.
@@ -47,7 +61,8 @@ struct Case {
 }
 
 /// Runs the `bad-input` test on a new three-node cluster, and returns a summary of the checks.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     connections::raise_file_limit(options.connections as u64 + 1_000)?;
     let mut cluster = Cluster::start(3, &[]).await?;
     let outcome = all(&mut cluster, options).await;

@@ -13,17 +13,35 @@ use balsa_harness::binary;
 use balsa_harness::cluster::Cluster;
 use balsa_harness::disk;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
+/// The arguments of `bench-ratio`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of rounds [default: 5, quick: 1; with --before: 7 and 3]
+    #[arg(long)]
+    rounds: Option<u32>,
+    /// Compare only with this balsa-node binary of another build. Puts may be at most 3% slower, and gets 5%.
+    #[arg(long, value_name = "FILE")]
+    before: Option<PathBuf>,
+}
+
 /// Options of the `bench-ratio` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// Whether to use shorter loads, make etcd optional, and fail only on errors and elections.
-    pub quick: bool,
+    quick: bool,
     /// How many times to repeat the whole set of benchmarks.
-    pub rounds: u32,
+    rounds: u32,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options { quick, rounds: arguments.rounds.unwrap_or(if quick { 1 } else { 5 }) }
+    }
 }
 
 /// The exit code if the machine was too slow or too busy for a verdict.
@@ -40,7 +58,12 @@ const BASELINE_MIN: f64 = 60_000.0;
 const SYNC_TIME: Duration = Duration::from_millis(500);
 
 /// Runs the `bench-ratio` test and prints its verdict.
-pub(crate) fn run(options: &Options) -> ExitCode {
+pub(crate) fn run(arguments: &Arguments, quick: bool) -> ExitCode {
+    if let Some(before) = &arguments.before {
+        let pairs = arguments.rounds.unwrap_or(if quick { 3 } else { 7 });
+        return conclude("bench-ratio", super::bench_pairs::run(before.clone(), pairs));
+    }
+    let options = &Options::new(arguments, quick);
     match measure(options) {
         Err(failure) => conclude("bench-ratio", Err::<String, _>(failure)),
         Ok((report, sync)) => {

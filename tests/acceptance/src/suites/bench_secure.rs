@@ -32,19 +32,38 @@ const GAP_MORE_MAX: Duration = Duration::from_millis(50);
 /// The time slice of each load generator. A cycle of four slices divides a second evenly.
 const TURN: Duration = Duration::from_millis(125);
 
+/// The arguments of `bench-secure`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of rounds [default: 16, quick: 1]
+    #[arg(long)]
+    rounds: Option<u32>,
+}
+
 /// Options of the `bench-secure` test.
 #[derive(Clone, Debug)]
-pub(crate) struct Options {
+struct Options {
     /// The number of measurement rounds.
-    pub rounds: u32,
+    rounds: u32,
     /// The duration of each load, including the time in which it is paused. Must be whole seconds.
-    pub span: Duration,
+    span: Duration,
     /// The number of times that each cluster's leader is killed.
-    pub strikes: u32,
+    strikes: u32,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            rounds: arguments.rounds.unwrap_or(if quick { 1 } else { 16 }),
+            span: Duration::from_secs(8),
+            strikes: if quick { 2 } else { 10 },
+        }
+    }
 }
 
 /// Runs the `bench-secure` test, and returns the verdict on the overhead of authentication and TLS.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let files = KeyFiles::new()?;
     let key = files.key();

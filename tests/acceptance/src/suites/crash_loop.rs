@@ -15,15 +15,39 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
+/// The arguments of `crash-loop`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of kills [default: 100, quick: 10]
+    #[arg(long)]
+    kills: Option<u64>,
+    /// Writes per second.
+    #[arg(long, default_value_t = 200)]
+    per_second: u64,
+    /// The seed that determines which node is killed, and when.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Options of the `crash-loop` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// How many times to kill a node.
-    pub kills: u64,
+    kills: u64,
     /// Writes per second.
-    pub per_second: u64,
+    per_second: u64,
     /// The seed that determines which node is killed, and when.
-    pub seed: u64,
+    seed: u64,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            kills: arguments.kills.unwrap_or(if quick { 10 } else { 100 }),
+            per_second: arguments.per_second,
+            seed: arguments.seed,
+        }
+    }
 }
 
 const NODES: usize = 3;
@@ -45,7 +69,8 @@ const UP_MS_MAX: u64 = 800;
 const READERS: usize = 8;
 
 /// Runs the `crash-loop` test on a new cluster, and returns a summary of the run.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     let mut cluster = Cluster::start(NODES, &SMALL.concat()).await?;
     println!(
         "seed {}: {NODES} nodes, {} writes per second, {} kills",

@@ -74,8 +74,17 @@ impl Scale {
     };
 }
 
+/// The arguments of `disk-growth`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Run only the workload with this data shape.
+    #[arg(long)]
+    shape: Option<Shape>,
+}
+
 /// Runs the `disk-growth` test for one data shape (number and size of values) or for all, and returns a summary.
-pub(crate) async fn run(scale: &Scale, only: Option<Shape>) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let (scale, only) = (if quick { &Scale::QUICK } else { &Scale::FULL }, arguments.shape);
     disk::require_real()?;
     let mut figures = Vec::new();
     for &shape in Shape::value_variants().iter().filter(|shape| only.is_none_or(|only| only == **shape)) {

@@ -54,8 +54,18 @@ struct Figures {
     cost_us: f64,
 }
 
+/// The arguments of `etcd-bench`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of paired runs [default: 7, quick: 1]
+    #[arg(long)]
+    rounds: Option<usize>,
+}
+
 /// Runs the `etcd-bench` test. `scale` is the length of each benchmark run as a percentage of the full length.
-pub(crate) async fn run(rounds: usize, scale: u64) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let rounds = arguments.rounds.unwrap_or(if quick { 1 } else { 7 });
+    let scale: u64 = if quick { 50 } else { 100 };
     disk::require_real()?;
     let missing = || {
         Failure(

@@ -30,17 +30,38 @@ const NESTED_KEY: &[u8] = b"n";
 /// A sentinel key, written as the last change before watch events are compared.
 const MARK: &[u8] = b"mark";
 
+/// The arguments of `etcd-same`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of calls [default: 100000, quick: 10000]
+    #[arg(long)]
+    calls: Option<u64>,
+    /// The seed for generating the random etcd API calls.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Options of the `etcd-same` test.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options {
+struct Options {
     /// The number of calls to send.
-    pub calls: u64,
+    calls: u64,
     /// The seed for generating the calls.
-    pub seed: u64,
+    seed: u64,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            calls: arguments.calls.unwrap_or(if quick { 10_000 } else { 100_000 }),
+            seed: arguments.seed,
+        }
+    }
 }
 
 /// Runs the `etcd-same` test, and returns a summary.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     let binary = etcd::find().ok_or_else(|| {
         Failure("no etcd to compare with: put it on the PATH, or set BALSA_ETCD to its binary".to_owned())
     })?;

@@ -11,15 +11,6 @@ use balsa_harness::failure::{Context, Outcome};
 use balsa_harness::leader_stop::{LeaderStopper, StopMethod, ensure_no_failures, plan};
 use std::time::Duration;
 
-/// Options of the `failover` and `handover` tests.
-#[derive(Debug, Clone)]
-pub(crate) struct Options {
-    /// How the leader is stopped.
-    pub how: StopMethod,
-    /// The number of times to stop the leader.
-    pub strikes: u32,
-}
-
 const NODES: usize = 3;
 /// The limits for the write outage after SIGKILL: for the median, and for each single failover.
 const KILL_GAP_MEDIAN_MAX: Duration = Duration::from_millis(400);
@@ -27,12 +18,20 @@ const KILL_GAP_MAX: Duration = Duration::from_millis(1_500);
 /// The limit for the write outage after SIGTERM.
 const TERMINATE_GAP_MAX: Duration = Duration::from_millis(100);
 
+/// The arguments of `failover` and `handover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of times to stop the leader [default: 20, quick: 5]
+    #[arg(long, visible_alias = "kills")]
+    stops: Option<u32>,
+}
+
 /// Runs the `failover` or `handover` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(how: StopMethod, arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &[]).await?;
-    let plan = Plan { strikes: options.strikes, ..plan(&cluster) };
-    let outcome = strike_and_evaluate(&mut cluster, &plan, options.how).await;
+    let plan = Plan { strikes: arguments.stops.unwrap_or(if quick { 5 } else { 20 }), ..plan(&cluster) };
+    let outcome = strike_and_evaluate(&mut cluster, &plan, how).await;
     cluster.explain(outcome)
 }
 

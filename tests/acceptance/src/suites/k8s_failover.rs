@@ -10,13 +10,33 @@ use balsa_wire::cluster::ClusterAnswer;
 use rustix::process::Signal;
 use std::time::{Duration, SystemTime};
 
+/// The arguments of `k8s-failover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of kills [default: 10, quick: 2]
+    #[arg(long)]
+    kills: Option<u32>,
+    /// The number of Pod deletions [default: 10, quick: 2]
+    #[arg(long)]
+    deletions: Option<u32>,
+}
+
 /// Options of the `k8s-failover` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// How many times to kill the leader's process.
-    pub kills: u32,
+    kills: u32,
     /// The number of times to force-delete the leader's Pod.
-    pub deletions: u32,
+    deletions: u32,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            kills: arguments.kills.unwrap_or(if quick { 2 } else { 10 }),
+            deletions: arguments.deletions.unwrap_or(if quick { 2 } else { 10 }),
+        }
+    }
 }
 
 /// The limit for the median write outage after SIGKILL.
@@ -30,7 +50,8 @@ const CALM_WRITES: u64 = 200;
 const MEMBERS: u32 = 3;
 
 /// Runs the `k8s-failover` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     Namespace::with("balsa-failover", async |namespace| strike_and_evaluate(namespace, options).await).await
 }
 

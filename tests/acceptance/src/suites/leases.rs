@@ -43,19 +43,38 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The arguments of `leases`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of leases [default: 1000000, quick: three rounds of 40000]
+    #[arg(long)]
+    leases: Option<u64>,
+}
+
 /// Options of the `leases` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// The number of leases that expire at once.
-    pub leases: u64,
+    leases: u64,
     /// The approximate time for which the baseline put latency is measured before the leases expire.
-    pub calm: Duration,
+    calm: Duration,
     /// The number of mass expiries of leases to measure. The verdict uses the median one.
-    pub rounds: usize,
+    rounds: usize,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            leases: arguments.leases.unwrap_or(if quick { 40_000 } else { 1_000_000 }),
+            calm: Duration::from_secs(if quick { 4 } else { 15 }),
+            rounds: if quick { 3 } else { 1 },
+        }
+    }
 }
 
 /// Runs the `leases` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let cluster = Cluster::start(NODES, &[]).await?;
     let outcome = run_on(&cluster, options).await;

@@ -23,15 +23,22 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Options of the `locks` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// The number of lock releases to measure.
-    pub handovers: usize,
+    handovers: usize,
     /// The number of lock holders that die without releasing the lock.
-    pub deaths: usize,
+    deaths: usize,
+}
+
+impl Options {
+    fn new(quick: bool) -> Options {
+        Options { handovers: if quick { 30 } else { 200 }, deaths: if quick { 2 } else { 9 } }
+    }
 }
 
 /// Runs the `locks` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(quick);
     disk::require_real()?;
     let cluster = Cluster::start(NODES, &[]).await?;
     let outcome = run_on(&cluster, options).await;

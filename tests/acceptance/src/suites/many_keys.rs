@@ -42,8 +42,17 @@ const FILLED_KEYS: u64 = 500_000;
 /// How often the data directories are measured under load.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The arguments of `million-keys`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MillionArguments {
+    /// The number of keys [default: 1000000, quick: 50000]
+    #[arg(long)]
+    keys: Option<u64>,
+}
+
 /// Runs the `million-keys` test with this number of keys, and returns its measurements.
-pub(crate) async fn million(keys: u64) -> Outcome<Verdict> {
+pub(crate) async fn million(arguments: &MillionArguments, quick: bool) -> Outcome<Verdict> {
+    let keys = arguments.keys.unwrap_or(if quick { 50_000 } else { 1_000_000 });
     let mut cluster = start().await?;
     let outcome = million_on(&mut cluster, keys).await;
     cluster.explain(outcome)
@@ -86,9 +95,19 @@ async fn million_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
     Ok(Verdict::of(figures, late(back)))
 }
 
+/// The arguments of `ten-million-keys`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TenMillionArguments {
+    /// The number of keys [default: 10000000, quick: 200000]
+    #[arg(long)]
+    keys: Option<u64>,
+}
+
 /// Runs the `ten-million-keys` test with this number of keys, and returns its measurements. `burst` is the duration of
 /// each run of the baseline workload with few keys.
-pub(crate) async fn ten_million(keys: u64, burst: Duration) -> Outcome<Verdict> {
+pub(crate) async fn ten_million(arguments: &TenMillionArguments, quick: bool) -> Outcome<Verdict> {
+    let keys = arguments.keys.unwrap_or(if quick { 200_000 } else { 10_000_000 });
+    let burst = Duration::from_secs(if quick { 1 } else { 5 });
     let few = start().await?;
     let mut many = start().await?;
     let outcome = ten_million_on(&few, &mut many, keys, burst).await;

@@ -36,6 +36,7 @@ pub(crate) mod kubernetes_load;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod many_keys;
+pub(crate) mod membership;
 pub(crate) mod nemesis;
 pub(crate) mod noisy_client;
 pub(crate) mod openapi;

@@ -22,25 +22,72 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+/// The arguments of `nemesis`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The duration in minutes.
+    #[arg(long)]
+    minutes: Option<u64>,
+    /// The seed, which determines the faults and their order.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The kinds of faults, separated by commas [default: all]
+    #[arg(long, value_delimiter = ',', value_parser = parse_fault_kind)]
+    only: Vec<Kind>,
+    /// Fail unless every kind of fault occurs [default: from 30 minutes on]
+    #[arg(long)]
+    every_kind: bool,
+    /// Operations per second over all clients.
+    #[arg(long, default_value_t = 2_000)]
+    per_second: u32,
+    /// The number of clients.
+    #[arg(long, default_value_t = 50)]
+    clients: usize,
+    /// Keep the histories even if they pass the checks.
+    #[arg(long)]
+    keep: bool,
+}
+
 /// Options of the `nemesis` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// The duration of the run. No new fault starts after it.
-    pub duration: Duration,
+    duration: Duration,
     /// The shortest and longest time that a fault lasts, in milliseconds.
-    pub hold_ms: (u64, u64),
+    hold_ms: (u64, u64),
     /// The seed for all random choices.
-    pub seed: u64,
+    seed: u64,
     /// The kinds of faults to use.
-    pub kinds: Vec<Kind>,
+    kinds: Vec<Kind>,
     /// The number of clients and their request rate.
-    pub rate: Rate,
+    rate: Rate,
     /// Whether to save the operation histories even if they pass all checks.
-    pub keep: bool,
+    keep: bool,
     /// The minimum number of operations that the run must check.
-    pub operations_least: u64,
+    operations_least: u64,
     /// Whether the run must inject each kind of fault at least once.
-    pub every_kind: bool,
+    every_kind: bool,
+}
+
+fn parse_fault_kind(name: &str) -> Result<Kind, String> {
+    let all: Vec<&str> = Kind::ALL.iter().map(|kind| kind.name()).collect();
+    Kind::named(name).ok_or_else(|| format!("the kinds are {}", all.join(", ")))
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        let minutes = arguments.minutes.unwrap_or(if quick { 1 } else { MINUTES });
+        Options {
+            duration: Duration::from_secs(minutes * 60),
+            hold_ms: if quick { (200, 1_000) } else { (1_000, 6_000) },
+            seed: arguments.seed,
+            kinds: if arguments.only.is_empty() { Kind::ALL.to_vec() } else { arguments.only.clone() },
+            rate: Rate { clients: arguments.clients, per_second: arguments.per_second },
+            keep: arguments.keep,
+            operations_least: if minutes < MINUTES { 0 } else { OPERATIONS },
+            every_kind: arguments.every_kind || minutes >= MINUTES,
+        }
+    }
 }
 
 /// The duration of the full test, in minutes.
@@ -77,7 +124,8 @@ struct Settings {
 }
 
 /// Runs the `nemesis` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let folder = binary::scratch()?.join("nemesis");
     std::fs::create_dir_all(&folder).context(format!("make {}", folder.display()))?;

@@ -29,15 +29,30 @@ const REJECTION_P99_MAX: Duration = Duration::from_millis(50);
 /// How long the overload runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(2);
 
+/// The arguments of `overload`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The duration of each load in seconds [default: 20, quick: 5]
+    #[arg(long)]
+    seconds: Option<u64>,
+}
+
 /// Options of the `overload` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// How long throughput is measured for each load.
-    pub span: Duration,
+    span: Duration,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options { span: Duration::from_secs(arguments.seconds.unwrap_or(if quick { 5 } else { 20 })) }
+    }
 }
 
 /// Runs the `overload` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &[]).await?;
     let outcome = run_on(&mut cluster, options).await;

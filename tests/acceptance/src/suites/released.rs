@@ -23,15 +23,6 @@ use upgrade::Security;
 /// The only release without cluster keys, roles and etcd's API.
 const FIRST_RELEASE: &str = "aa0670a";
 
-/// Options of the `released` test.
-#[derive(Debug, Clone)]
-pub(crate) struct Options {
-    /// Run only one upgrade and rollback for each release.
-    pub quick: bool,
-    /// The only part of the compatibility test to run, or `None` for all parts.
-    pub only: Option<Part>,
-}
-
 /// A part of the backward compatibility test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Part {
@@ -45,21 +36,34 @@ pub(crate) enum Part {
     Upgrade,
 }
 
+/// The arguments of `released`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Run only this part of the compatibility test.
+    only: Option<Part>,
+    /// Do not test; record this build's output as the transcripts in tests/released/COMMIT.
+    #[arg(long, value_name = "COMMIT")]
+    record: Option<String>,
+}
+
 /// Runs the `released` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    if let Some(release) = &arguments.record {
+        return Ok(format!("{} commands recorded", transcripts::record(&folder().join(release)).await?));
+    }
     let folder = folder();
     let mut corrections = Corrections::open(&folder)?;
     let (mut all_figures, mut wrong) = (Vec::new(), 0);
     for release in releases(&folder)? {
         let commit = release.file_name().unwrap_or_default().to_string_lossy();
         for part in
-            Part::value_variants().iter().filter(|part| options.only.is_none_or(|only| only == **part))
+            Part::value_variants().iter().filter(|part| arguments.only.is_none_or(|only| only == **part))
         {
             let (figures, differences) = match part {
                 Part::Descriptions => descriptions(&release)?,
                 Part::Commands => transcripts::play(&release, &mut corrections).await?,
                 Part::Data => data::open(&release).await?,
-                Part::Upgrade => (upgrade(&commit, options.quick).await?, Vec::new()),
+                Part::Upgrade => (upgrade(&commit, quick).await?, Vec::new()),
             };
             let figures = format!("{commit}: {figures}");
             println!("{figures}");
@@ -69,7 +73,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<String> {
             all_figures.push(figures);
         }
     }
-    if options.only.is_none() {
+    if arguments.only.is_none() {
         let unneeded = corrections.unneeded();
         unneeded.iter().for_each(|entry| println!("corrections.txt: nothing needs this any more: {entry}"));
         wrong += unneeded.len();
@@ -78,12 +82,6 @@ pub(crate) async fn run(options: &Options) -> Outcome<String> {
         format!("{wrong} differences that tests/released/corrections.txt does not explain")
     })?;
     Ok(all_figures.join("; "))
-}
-
-/// Records the output of this build's binaries as the transcripts of a release.
-pub(crate) async fn record(release: &str) -> Outcome<String> {
-    let commands = transcripts::record(&folder().join(release)).await?;
-    Ok(format!("{commands} commands recorded"))
 }
 
 fn folder() -> PathBuf {

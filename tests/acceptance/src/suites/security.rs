@@ -1,5 +1,5 @@
 //! The `security` test: the security scenarios that need real processes, load, clock changes or a network. The script
-//! `tests/acceptance/scripts/security` runs them together with the other security tests.
+//! `tests/run security` runs them together with the other security tests.
 
 use balsa_client::WatchEvent;
 use balsa_client::bench::median;
@@ -58,8 +58,16 @@ const LATE_MS_MAX: f64 = 20.0;
 const HALF_HELLO: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xFC, 3, 3, 7, 7, 7, 7];
 const WATCHER_BYTES_MAX: u64 = 32 << 10;
 
+/// The arguments of `security`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The test to run.
+    row: Row,
+}
+
 /// Runs one security scenario, and returns its measurements.
-pub(crate) async fn run(row: Row, quick: bool) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let row = arguments.row;
     disk::require_real()?;
     match row {
         Row::NewKeys => new_keys().await,

@@ -11,15 +11,36 @@ use balsa_harness::failure::{Outcome, ensure};
 use balsa_harness::load::{Load, Stats, Workload};
 use std::time::Duration;
 
+/// The arguments of `slow-follower`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of rounds [default: 5, quick: 2]
+    #[arg(long)]
+    rounds: Option<u32>,
+    /// The number of clients, each with one request in flight.
+    #[arg(long, default_value_t = 16)]
+    clients: usize,
+}
+
 /// Options of the `slow-follower` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// The number of rounds, each of which measures throughput with healthy nodes, a dead follower and a slow follower.
-    pub rounds: u32,
+    rounds: u32,
     /// How long throughput is measured in each phase (healthy, dead follower, slow follower).
-    pub span: Duration,
+    span: Duration,
     /// The number of clients.
-    pub clients: usize,
+    clients: usize,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            rounds: arguments.rounds.unwrap_or(if quick { 2 } else { 5 }),
+            span: Duration::from_secs(if quick { 3 } else { 8 }),
+            clients: arguments.clients,
+        }
+    }
 }
 
 const NODES: usize = 3;
@@ -46,7 +67,8 @@ struct Round {
 }
 
 /// Runs the `slow-follower` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let mut cluster = Cluster::start_on(Disks::Faulty, NODES, &[]).await?;
     let outcome = measure_and_evaluate(&mut cluster, options).await;

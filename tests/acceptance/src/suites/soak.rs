@@ -15,15 +15,36 @@ use balsa_harness::load::{Load, VALUE_BYTES, Workload};
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
+/// The arguments of `soak`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The duration after the warm-up, in seconds [default: 1200, quick: 45]
+    #[arg(long)]
+    duration: Option<u64>,
+    /// The number of clients, each with one request in flight.
+    #[arg(long, default_value_t = 8)]
+    clients: usize,
+}
+
 /// Options of the `soak` test.
 #[derive(Debug, Clone)]
-pub(crate) struct Options {
+struct Options {
     /// How long to overwrite keys after the warm-up.
-    pub duration: Duration,
+    duration: Duration,
     /// The number of clients.
-    pub clients: usize,
+    clients: usize,
     /// Whether to use small retention limits, so that a node's disk and memory usage level off within a minute.
-    pub small: bool,
+    small: bool,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            duration: Duration::from_secs(arguments.duration.unwrap_or(if quick { 45 } else { 1_200 })),
+            clients: arguments.clients,
+            small: quick,
+        }
+    }
 }
 
 const NODES: usize = 3;
@@ -67,7 +88,8 @@ const WATCHED: [&str; 3] = ["log", "store", "memory"];
 type Sample = [[u64; 3]; NODES];
 
 /// Runs the `soak` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let settings: &[&str] = if options.small { &SMALL } else { &[] };
     let mut cluster = Cluster::start(NODES, settings).await?;

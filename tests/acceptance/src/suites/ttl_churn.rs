@@ -31,8 +31,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request, and for memory to settle.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The arguments of `ttl-churn`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of keys in each of three rounds [default: 1000000, quick: 100000]
+    #[arg(long)]
+    keys: Option<u64>,
+}
+
 /// Runs the `ttl-churn` test with `keys` expiring keys per round, and returns its measurements.
-pub(crate) async fn run(keys: u64) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let keys = arguments.keys.unwrap_or(if quick { 100_000 } else { 1_000_000 });
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &soak::SMALL).await?;
     let outcome = run_on(&mut cluster, keys).await;

@@ -16,9 +16,18 @@ const AREA_TIME: Duration = Duration::from_secs(120);
 /// Shell helper functions that are defined before each transcript runs.
 const PRELUDE: &str = include_str!("user_input/prelude.sh");
 
+/// The arguments of `user-input` and `cli-output`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Run only the transcript files with this text in their name.
+    #[arg(default_value = "")]
+    only: String,
+}
+
 /// Runs the transcripts in `tests/acceptance/user-input` or `tests/acceptance/cli-output` that have `only` in their name, and returns a
 /// summary.
-pub(crate) async fn run(folder: &str, only: &str) -> Outcome<String> {
+pub(crate) async fn run(folder: &str, arguments: &Arguments) -> Outcome<String> {
+    let only = arguments.only.as_str();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut areas = Vec::new();
     for entry in std::fs::read_dir(&folder).context(format!("read {}", folder.display()))? {

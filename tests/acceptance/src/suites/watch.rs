@@ -31,20 +31,39 @@ const DIALLED_AT_ONCE: usize = 64;
 const BUCKETS: usize = 1_000_000;
 const BUCKET: Duration = Duration::from_micros(10);
 
+/// The arguments of `watch`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The number of watchers on one node [default: 10000, quick: 2000]
+    #[arg(long)]
+    watchers: Option<usize>,
+}
+
 /// Options of the `watch` test.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options {
+struct Options {
     /// The number of watchers in the test's largest measurement. A smaller measurement uses a tenth of this number.
-    pub watchers: usize,
+    watchers: usize,
     /// The duration of each measurement of watch latency.
-    pub time: Duration,
+    time: Duration,
     /// Whether to enforce the latency limits for a single watcher. That latency is dominated by disk syncs, whose speed
     /// varies from hour to hour.
-    pub judges_alone: bool,
+    judges_alone: bool,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            watchers: arguments.watchers.unwrap_or(if quick { 2_000 } else { 10_000 }),
+            time: Duration::from_secs(if quick { 10 } else { 60 }),
+            judges_alone: !quick,
+        }
+    }
 }
 
 /// Runs the `watch` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let options = &Options::new(arguments, quick);
     raise_file_limit(options.watchers as u64 + 2_000)?;
     let mut cluster = Cluster::start(3, &[]).await?;
     let leader = cluster.wait_for_leader(&cluster.running()).await?;

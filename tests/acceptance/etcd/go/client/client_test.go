@@ -188,7 +188,7 @@ func TestSTMLosesNoUpdate(t *testing.T) {
 }
 
 func connect(t *testing.T) (ctx context.Context, client *etcd.Client, key string) {
-	require.NotEmpty(t, urls[0], "run this by tests/acceptance/scripts/etcd-suites")
+	require.NotEmpty(t, urls[0], "run this by tests/run etcd-suites")
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	t.Cleanup(cancel)
 	client = must(etcd.New(etcd.Config{Endpoints: urls}))

@@ -57,7 +57,7 @@ type history struct {
 }
 
 func TestHistories(t *testing.T) {
-	require.True(t, *program != "" && *folder != "", "run this by tests/acceptance/scripts/etcd-robust")
+	require.True(t, *program != "" && *folder != "", "run this by tests/run etcd-robust")
 	random := rand.New(rand.NewPCG(*seed, 0))
 	// Every fault comes once before any comes again.
 	var plan []fault

@@ -22,9 +22,9 @@ use balsa_harness::seaweed::Seaweed;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-/// Options of the `backup-objects` test.
+/// The arguments of the `backup-objects` test.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Options {
+pub(crate) struct Arguments {
     /// Run only this part of the test.
     only: Option<Part>,
     /// The size of the data under load, in MB [default: 200, quick: 20]
@@ -90,12 +90,12 @@ struct Report {
 }
 
 /// Runs the `backup-objects` test.
-pub(crate) async fn run(options: &Options, quick: bool) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut scale = if quick { Scale::QUICK } else { Scale::FULL };
-    scale.megabytes = options.megabytes.unwrap_or(scale.megabytes);
-    scale.large_megabytes = options.large_megabytes.unwrap_or(scale.large_megabytes);
-    let is_selected = |part| options.only.is_none_or(|only| only == part);
+    scale.megabytes = arguments.megabytes.unwrap_or(scale.megabytes);
+    scale.large_megabytes = arguments.large_megabytes.unwrap_or(scale.large_megabytes);
+    let is_selected = |part| arguments.only.is_none_or(|only| only == part);
 
     let mut store = Seaweed::start(Ipv4Addr::LOCALHOST).await?;
     let mut report = Report::default();

@@ -39,13 +39,27 @@ const FAULT_TIME: Duration = holders::TTL.saturating_mul(2);
 /// The time within which the cluster must be healthy after the faults, which includes the rest of a slow snapshot.
 const RECOVERY: Duration = Duration::from_secs(120);
 
+/// The arguments of `degraded`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The seed that chooses the pairs and the faulty nodes
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// The options of the `degraded` test.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options {
+struct Options {
     /// The seed that chooses the pairs, the faulty nodes and the threading mode.
-    pub seed: u64,
+    seed: u64,
     /// Whether to run only enough pairs to include every fault, instead of all pairs.
-    pub quick: bool,
+    quick: bool,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options { seed: arguments.seed, quick }
+    }
 }
 
 struct Figures {
@@ -55,7 +69,8 @@ struct Figures {
 }
 
 /// Runs the `degraded` test, and returns its figures.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     let mut random = Random::new(options.seed);
     let mut faults = Fault::ALL.to_vec();
     faults.sort_by_cached_key(|_| random.draw());

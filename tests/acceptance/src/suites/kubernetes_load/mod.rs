@@ -33,9 +33,9 @@ const MEMBERS: usize = 3;
 /// etcd's default quota of 2 GiB is too small for the store and its history. 8 GiB is the largest recommended quota.
 const ETCD_ARGUMENTS: [&str; 2] = ["--quota-backend-bytes", "8589934592"];
 
-/// Options of the `kubernetes-load` test.
+/// The arguments of the `kubernetes-load` test.
 #[derive(Args, Debug)]
-pub(crate) struct Options {
+pub(crate) struct Arguments {
     /// The number of Kubernetes nodes, which determines the write rate [default: 5000, quick: 1000]
     #[arg(long, value_parser = value_parser!(u64).range(200..))]
     nodes: Option<u64>,
@@ -73,13 +73,13 @@ enum System {
 }
 
 /// Runs the `kubernetes-load` test.
-pub(crate) async fn run(options: &Options, quick: bool) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
     let workload = Workload {
-        nodes: options.nodes.unwrap_or(if quick { 1_000 } else { 5_000 }),
-        pods_per_node: options.pods_per_node.unwrap_or(if quick { 2 } else { 30 }),
-        overwrites: options.overwrites,
-        duration: Duration::from_secs(options.seconds.unwrap_or(if quick { 15 } else { 300 })),
-        seed: options.seed,
+        nodes: arguments.nodes.unwrap_or(if quick { 1_000 } else { 5_000 }),
+        pods_per_node: arguments.pods_per_node.unwrap_or(if quick { 2 } else { 30 }),
+        overwrites: arguments.overwrites,
+        duration: Duration::from_secs(arguments.seconds.unwrap_or(if quick { 15 } else { 300 })),
+        seed: arguments.seed,
     };
     println!(
         "{} Kubernetes nodes and {} pods, {} s with a compaction every {} s, seed {}",
@@ -90,11 +90,11 @@ pub(crate) async fn run(options: &Options, quick: bool) -> Outcome<Verdict> {
         workload.seed
     );
     let mut results = Vec::new();
-    if options.endpoints.is_empty() {
+    if arguments.endpoints.is_empty() {
         disk::require_real()?;
         // Look for etcd first, so that a missing binary is reported before Balsa's long run.
-        let etcd = (options.only != Some(System::Balsa)).then(find_etcd).transpose()?;
-        if options.only != Some(System::Etcd) {
+        let etcd = (arguments.only != Some(System::Balsa)).then(find_etcd).transpose()?;
+        if arguments.only != Some(System::Etcd) {
             results.push(measure_balsa(workload).await?);
         }
         if let Some(binary) = etcd {
@@ -103,9 +103,9 @@ pub(crate) async fn run(options: &Options, quick: bool) -> Outcome<Verdict> {
     } else {
         let servers = Servers {
             name: "endpoints",
-            endpoints: options.endpoints.clone(),
-            pids: options.pid.clone(),
-            data: options.data.clone(),
+            endpoints: arguments.endpoints.clone(),
+            pids: arguments.pid.clone(),
+            data: arguments.data.clone(),
         };
         results.push(measure::run(&servers, workload).await?);
     }

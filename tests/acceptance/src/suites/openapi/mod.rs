@@ -15,19 +15,38 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 
+/// The arguments of `openapi`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The seed for the generated requests.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Options of the `openapi` test.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Options {
+struct Options {
     /// The maximum number of requests of each kind that schemathesis generates per API operation.
-    pub examples: u32,
+    examples: u32,
     /// The time after which schemathesis starts no new requests.
-    pub time: Duration,
+    time: Duration,
     /// The seed of the generated requests.
-    pub seed: u64,
+    seed: u64,
+}
+
+impl Options {
+    fn new(arguments: &Arguments, quick: bool) -> Options {
+        Options {
+            examples: if quick { 10 } else { 100 },
+            time: Duration::from_secs(if quick { 25 } else { 300 }),
+            seed: arguments.seed,
+        }
+    }
 }
 
 /// Runs the `openapi` test, and returns its measurements.
-pub(crate) async fn run(options: &Options) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let options = &Options::new(arguments, quick);
     let program = program();
     // Use a short request timeout, because some generated requests wait for a condition that never occurs.
     let files = KeyFiles::new()?;

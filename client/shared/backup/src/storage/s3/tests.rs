@@ -1,4 +1,4 @@
-//! Tests against a scripted HTTP server. `tests/acceptance/scripts/backup-objects` uses a real store.
+//! Tests against a scripted HTTP server. `tests/run backup-objects` uses a real store.
 
 use super::*;
 use std::io::{BufRead, BufReader};
