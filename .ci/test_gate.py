@@ -111,6 +111,10 @@ class GateTest(unittest.TestCase):
         self.assertEqual(self.gate("a1 misspelled"), (2, ""))
         self.assertEqual(self.gate("b --exclude b"), (2, ""))
 
+    def test_a_verdict_of_fail_counts_despite_the_exit_code(self):
+        self.define(a="echo a: FAIL forgot to exit")
+        self.assertEqual(self.gate()[0], 1)
+
     def test_the_real_table_names_only_existing_needs(self):
         for row in tomllib.loads((HERE / "suites.toml").read_text()).values():
             for need in row.get("needs", []):
