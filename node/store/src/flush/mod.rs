@@ -95,8 +95,7 @@ impl FlushJob {
     /// Checks for free space before the flush writes, so that a failing flush does not take the last free space from
     /// the log.
     fn check_free_space(&self) -> Result<(), RowStoreError> {
-        // An unavailable volume is treated like a full one, so that the flush waits for it.
-        let free = self.row_store.free_bytes().unwrap_or(0);
+        let free = self.row_store.free_bytes()?;
         // Small values are written twice: with their keys and in history.
         let needed = 2 * self.frozen.bytes as u64 + FLUSH_HEADROOM_BYTES;
         if free >= needed {

@@ -32,7 +32,7 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::ops::{Bound, Range};
 use std::path::Path;
 use std::sync::Arc;
@@ -292,10 +292,14 @@ impl Replacement for DiskReplacement {
     }
 }
 
-/// Returns the free space on the disk of a directory, in bytes.
+/// Returns the free space on the disk of a directory, in bytes. An unavailable volume counts as full, so that flushes and
+/// compaction wait for it.
 fn free_bytes(directory: &Path) -> Result<u64, RowStoreError> {
-    let stat = rustix::fs::statvfs(directory).map_err(io::Error::from);
-    let stat = stat.map_err(failed("determine the free disk space"))?;
+    let stat = rustix::fs::statvfs(directory).map_err(|error| RowStoreError {
+        call: "determine the free disk space",
+        message: error.to_string(),
+        kind: FailureKind::NoSpace,
+    })?;
     Ok(stat.f_bavail * stat.f_frsize)
 }
 

@@ -6,6 +6,7 @@ mod repair;
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;

@@ -156,3 +156,9 @@ fn a_file_that_is_missing_during_a_start_is_damage_that_can_pass() {
         assert_eq!(value(&*rows), 1);
     }
 }
+
+#[test]
+fn an_unavailable_volume_counts_as_full() {
+    let directory = tempfile::tempdir().unwrap();
+    assert!(free_bytes(&directory.path().join("unmounted")).unwrap_err().is_disk_full());
+}
