@@ -1,6 +1,7 @@
 # Balsa's image, which contains only static binaries. Build it in the repository's root:
 #   docker build -f deploy/Dockerfile -t balsa:0.4.0 .
-# deploy/build-image builds the same image without Docker.
+# Add `--build-arg PROFILE=quick` for a much quicker build with less optimization.
+# On Linux, deploy/build-image builds the same image without Docker.
 
 # The workspace without its code: the manifests, and an empty crate root for each target. It changes only with the manifests, so
 # the layer with the compiled dependencies is reused. Unlike a cache mount, this works without BuildKit.
@@ -15,13 +16,14 @@ RUN mkdir /skeleton \
  && find /skeleton -exec touch -d @0 {} +
 
 FROM rust:1.95-bookworm AS build
+ARG PROFILE=optimized
 ENV CARGO_TARGET_DIR=/target
 WORKDIR /src
 COPY --from=skeleton /skeleton/ ./
-RUN deploy/build-static /placeholders
+RUN deploy/build-static --profile "$PROFILE" /placeholders
 COPY . .
 # Cargo compares modification times, and the copied sources may be older than the compiled placeholders.
-RUN find . -name '*.rs' -exec touch {} + && deploy/build-static /out
+RUN find . -name '*.rs' -exec touch {} + && deploy/build-static --profile "$PROFILE" /out
 
 FROM scratch
 LABEL org.opencontainers.image.title="balsa" \

@@ -17,6 +17,8 @@ defaults:
 
 env:
   REGISTRY: ${{ vars.REGISTRY }}
+  # GitHub's container registry accepts the workflow's own token, which no other registry may get.
+  IS_GITHUB: ${{ startsWith(vars.REGISTRY, 'ghcr.') }}
 
 jobs:
   check:
@@ -25,7 +27,7 @@ jobs:
     outputs:
       version: ${{ steps.version.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Check the registry settings
         env:
           HAS_CREDENTIALS: ${{ secrets.REGISTRY_USERNAME != '' && secrets.REGISTRY_PASSWORD != '' }}
@@ -35,7 +37,9 @@ jobs:
           # Docker sends a name whose first component has no dot or port to its default registry.
           [[ $REGISTRY =~ ^[a-z0-9-]+([.:][a-z0-9-]+)+(/[a-z0-9._-]+)*$ ]] ||
             fail "REGISTRY is '$REGISTRY'. Set it to HOST/NAMESPACE in lower case, without a scheme or a trailing slash"
-          [ "$HAS_CREDENTIALS" = true ] || fail "Set the repository secrets REGISTRY_USERNAME and REGISTRY_PASSWORD"
+          [[ $REGISTRY == */* ]] || fail "REGISTRY is '$REGISTRY'. Add your account or namespace, as in HOST/NAMESPACE"
+          [ "$IS_GITHUB" = true ] || [ "$HAS_CREDENTIALS" = true ] ||
+            fail "Set the repository secrets REGISTRY_USERNAME and REGISTRY_PASSWORD. Only GitHub's registry needs none"
       - name: Check that the tag matches the versions
         id: version
         run: |
@@ -71,7 +75,7 @@ jobs:
       VERSION: ${{ needs.check.outputs.version }}
       ARCH: ${{ matrix.arch }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: deploy/build-static target/static
       - name: Package, with charts and manifests that name the published image
@@ -93,7 +97,7 @@ jobs:
         run: |
           docker load --input "dist/balsa-$VERSION-image-$ARCH.tar"
           docker run --rm --pull never "balsa:$VERSION" --help
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist-${{ matrix.arch }}
           path: dist
@@ -105,12 +109,13 @@ jobs:
     timeout-minutes: 20
     permissions:
       contents: write # creates the release
+      packages: write # pushes to GitHub's registry
     env:
       VERSION: ${{ needs.check.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: azure/setup-helm@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: azure/setup-helm@v5
+      - uses: actions/download-artifact@v8
         with:
           pattern: dist-*
           path: dist
@@ -119,8 +124,8 @@ jobs:
         working-directory: dist
       - name: Log in to the registry
         env:
-          REGISTRY_USERNAME: ${{ secrets.REGISTRY_USERNAME }}
-          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+          REGISTRY_USERNAME: ${{ env.IS_GITHUB == 'true' && github.actor || secrets.REGISTRY_USERNAME }}
+          REGISTRY_PASSWORD: ${{ env.IS_GITHUB == 'true' && github.token || secrets.REGISTRY_PASSWORD }}
         run: |
           docker login "${REGISTRY%%/*}" --username "$REGISTRY_USERNAME" --password-stdin <<<"$REGISTRY_PASSWORD"
           helm registry login "${REGISTRY%%/*}" --username "$REGISTRY_USERNAME" --password-stdin <<<"$REGISTRY_PASSWORD"
@@ -135,7 +140,12 @@ jobs:
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
       - name: Push the charts
         # The chart balsa has the same name and tag as the image, so charts need a path of their own.
-        run: for chart in dist/*.tgz; do helm push "$chart" "oci://$REGISTRY/charts"; done
+        run: |
+          if [[ ${REGISTRY%%/*} =~ (^|\.)docker\.[a-z]+$ ]]; then
+            echo "::notice::Docker Hub has no nested paths, so the charts are only attached to the release."
+          else
+            for chart in dist/*.tgz; do helm push "$chart" "oci://$REGISTRY/charts"; done
+          fi
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}
@@ -144,3 +154,15 @@ jobs:
           options=(--verify-tag --title "Balsa $VERSION" --notes-file notes.md)
           [[ $VERSION != *-* ]] || options+=(--prerelease)
           gh release create "$GITHUB_REF_NAME" "${options[@]}" dist/*
+      - name: Check that anyone can pull the packages
+        run: |
+          docker logout "${REGISTRY%%/*}"
+          packages=(balsa)
+          [ "$IS_GITHUB" != true ] || packages+=(charts/balsa charts/balsa-operator)
+          for package in "${packages[@]}"; do
+            docker buildx imagetools inspect --raw "$REGISTRY/$package:$VERSION" >/dev/null && continue
+            advice="Change its visibility in the registry"
+            [ "$IS_GITHUB" != true ] ||
+              advice="On the repository's page, click Packages > $package > Package settings > Change visibility > Public"
+            echo "::warning::Pulling $REGISTRY/$package needs a login. $advice."
+          done
