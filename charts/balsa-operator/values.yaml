@@ -5,6 +5,7 @@ image:
   # Image tag or digest. Defaults to the chart's appVersion
   tag: ""
   pullPolicy: IfNotPresent
+# Image pull secrets, as `[{name: ...}]`. New clusters use those of the same names in their own namespace
 imagePullSecrets: []
 
 # Namespaces to manage, which must exist. Defaults to the release's namespace

@@ -28,6 +28,8 @@ imagePullSecrets: []
 nameOverride: ""
 # -- Overrides the full name of the chart's Kubernetes objects
 fullnameOverride: ""
+# -- Labels for the chart's Kubernetes objects, except Pods and volumes
+commonLabels: {}
 
 # -- Node settings, as listed by `balsa-node serve --help`, for example `election_timeout_ms: 1000`. The chart sets slots,
 # addresses and peers itself
@@ -54,6 +56,8 @@ service:
   port: 3000
   # -- Annotations for the client Service
   annotations: {}
+  # -- Labels for the client Service
+  labels: {}
 
 etcd:
   # -- Also serve the etcd v3 API, on port 2379 of the Pods and Services
@@ -80,7 +84,8 @@ security:
   tlsSecret: ""
   # -- Name of a ConfigMap whose `ca.crt` holds the CA certificates for client certificate authentication (mTLS) on the etcd API
   clientCA: ""
-  # -- RBAC roles by name, in the format of the HTTP API. The nodes keep these roles in sync with this value
+  # -- RBAC roles by name, in the format of the HTTP API. The nodes create and update these roles. A role that you
+  # remove here stays in effect until you run `balsa role delete`
   roles: {}
   # -- Grant admin access to anyone who can `kubectl port-forward` to a Pod. Kubernetes' built-in `edit` role allows
   # port-forwarding, as well as `exec`
@@ -135,6 +140,9 @@ networkPolicy:
 upgrade:
   # -- Validate the settings with the new image in a hook Pod before an upgrade restarts any node
   checkSettings: true
+  # -- Resources of that hook Pod, for a namespace whose LimitRange forbids the default: requests of 10m CPU and 32Mi, and limits
+  # of 500m and 128Mi
+  resources: {}
   # -- Allow an upgrade to restart a healthy member while another member is down, which can make writes unavailable. Set it back
   # to false afterwards
   allowDegraded: false

@@ -189,7 +189,12 @@ pub async fn run(args: Args) -> Outcome<()> {
 }
 
 async fn status(context: &Context, json: bool) -> Outcome<()> {
-    let report = diagnose(&context.observe().await?);
+    let mut observed = context.observe().await?;
+    if let Some(leader) = observed.leader() {
+        // The rest of the report does not need the permission to read roles.
+        observed.roles = context.roles(leader.slot).await.ok();
+    }
+    let report = diagnose(&observed);
     if json {
         let text = serde_json::to_string_pretty(&report).map_err(|error| Failure(error.to_string()))?;
         println!("{text}");

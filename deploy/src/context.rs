@@ -2,6 +2,7 @@
 //! Requests to the Balsa nodes are in `node_call.rs`.
 
 use crate::backup_settings::BackupSettings;
+use crate::objects::{NO_PRUNING, declared_roles};
 use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
 use crate::resource::BalsaCluster;
 use crate::{Failure, Outcome};
@@ -223,6 +224,8 @@ impl Context {
             pods: pods.iter().filter_map(|pod| self.read_pod(pod)).collect(),
             claims: claims.iter().filter_map(|claim| self.read_claim(set?, claim)).collect(),
             mark: mark.cluster,
+            same_selector: pods.iter().filter_map(|pod| self.other_owner(set?, pod)).collect(),
+            roles: None,
         };
         observed.pods.sort_by_key(|pod| pod.ordinal);
         observed.claims.sort_by_key(|claim| claim.ordinal);
@@ -259,14 +262,21 @@ impl Context {
         name.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
     }
 
+    /// Returns the StatefulSet that `pod` belongs to, if that is not `set` although `set` selects the Pod.
+    fn other_owner(&self, set: &StatefulSet, pod: &core::Pod) -> Option<String> {
+        let selector = set.spec.as_ref()?.selector.match_labels.as_ref()?;
+        let is_selected = selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value));
+        owner_of(pod).filter(|owner| is_selected && *owner != self.name).map(str::to_owned)
+    }
+
     fn read_pod(&self, pod: &core::Pod) -> Option<Pod> {
-        let owner =
-            pod.metadata.owner_references.iter().flatten().find(|owner| owner.kind == "StatefulSet")?;
-        let ordinal = self.ordinal(pod.metadata.name.as_deref()?).filter(|_| owner.name == self.name)?;
+        let owner = owner_of(pod)?;
+        let ordinal = self.ordinal(pod.metadata.name.as_deref()?).filter(|_| owner == self.name)?;
         let status = pod.status.clone().unwrap_or_default();
         let container =
             status.container_statuses.iter().flatten().find(|container| container.name == CONTAINER);
-        let ready = |condition: &core::PodCondition| condition.type_ == "Ready" && condition.status == "True";
+        let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
+        let since = ready.and_then(|ready| ready.last_transition_time.clone()).or(pod.creation_timestamp());
         let spec = pod.spec.as_ref();
         let image =
             spec.and_then(|spec| spec.containers.iter().find(|container| container.name == CONTAINER));
@@ -275,7 +285,8 @@ impl Context {
             uid: pod.uid().unwrap_or_default(),
             revision: label(&pod.metadata.labels, "controller-revision-hash"),
             image: image.and_then(|container| container.image.clone()).unwrap_or_default(),
-            ready: status.conditions.iter().flatten().any(ready),
+            ready: ready.is_some_and(|ready| ready.status == "True"),
+            since: since.map(|time| time.0).unwrap_or_default(),
             being_deleted: pod.metadata.deletion_timestamp.is_some(),
             problem: problem(pod),
             restarts: container.map_or(0, |container| u32::try_from(container.restart_count).unwrap_or(0)),
@@ -298,12 +309,16 @@ impl Context {
         })?;
         let status = claim.status.as_ref();
         let capacity = status.and_then(|status| status.capacity.as_ref()?.get("storage"));
+        let phase = status.and_then(|status| status.phase.as_deref());
+        let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone());
         Some(Claim {
             name: name.to_owned(),
             ordinal,
-            bound: status.and_then(|status| status.phase.as_deref()) == Some("Bound"),
+            bound: phase == Some("Bound"),
             capacity: capacity.map(|capacity| capacity.0.clone()),
             requested: requested_size(claim),
+            pending_class: class.filter(|_| phase == Some("Pending")),
+            is_protected: NO_PRUNING.iter().all(|(key, _)| claim.annotations().contains_key(*key)),
         })
     }
 
@@ -447,15 +462,19 @@ fn label(labels: &Option<std::collections::BTreeMap<String, String>>, name: &str
     labels.as_ref().and_then(|labels| labels.get(name)).cloned().unwrap_or_default()
 }
 
+fn owner_of(pod: &core::Pod) -> Option<&str> {
+    pod.owner_references().iter().find(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str())
+}
+
 fn read_set(set: &StatefulSet) -> Set {
     let spec = set.spec.clone().unwrap_or_default();
+    let declared_roles = declared_roles(&spec.template);
     let status = set.status.clone().unwrap_or_default();
     let pod = spec.template.spec.unwrap_or_default();
     let container = pod.containers.into_iter().find(|container| container.name == CONTAINER);
     let rolling = spec.update_strategy.and_then(|strategy| strategy.rolling_update);
     let retention = spec.persistent_volume_claim_retention_policy.and_then(|policy| policy.when_scaled);
     let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
-    let restricts_anonymous = container.as_ref().is_some_and(declares_anonymous);
     let backups = container.as_ref().map(BackupSettings::read).unwrap_or_default();
     Set {
         replicas: number(spec.replicas).unwrap_or(1),
@@ -468,7 +487,7 @@ fn read_set(set: &StatefulSet) -> Set {
         available: number(status.available_replicas).unwrap_or(0),
         initial_size: number_in(set, INITIAL_SIZE),
         deletes_volumes: retention.as_deref() == Some("Delete"),
-        restricts_anonymous,
+        declared_roles,
         backups,
         volume_size: spec.volume_claim_templates.iter().flatten().find_map(requested_size),
         is_managed: set.owner_references().iter().any(|owner| owner.kind == BalsaCluster::kind(&())),
@@ -478,13 +497,6 @@ fn read_set(set: &StatefulSet) -> Set {
 
 fn requested_size(claim: &PersistentVolumeClaim) -> Option<String> {
     Some(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.clone())
-}
-
-/// Returns whether a container's `BALSA_ROLES` declares the role `anonymous`.
-fn declares_anonymous(container: &core::Container) -> bool {
-    let roles = container.env.iter().flatten().find(|variable| variable.name == "BALSA_ROLES");
-    let roles = roles.and_then(|roles| serde_json::from_str::<serde_json::Value>(roles.value.as_ref()?).ok());
-    roles.is_some_and(|roles| roles.get("anonymous").is_some())
 }
 
 fn number_in(set: &StatefulSet, annotation: &str) -> Option<u32> {
@@ -539,7 +551,9 @@ fn fatal_error(log: &str) -> Option<String> {
     }
     let error =
         |line: &&str| Some(line.strip_prefix("balsa-node: ").or(line.strip_prefix("error: "))?.to_owned());
-    lines.iter().rev().find_map(error).or_else(|| lines.last().map(|line| (*line).to_owned()))
+    let error = lines.iter().rev().find_map(error).or_else(|| lines.last().map(|line| (*line).to_owned()))?;
+    let tip = lines.iter().find_map(|line| line.trim().strip_prefix("tip: "));
+    Some(tip.map_or_else(|| error.clone(), |tip| format!("{error}; {tip}")))
 }
 
 #[cfg(test)]
@@ -560,6 +574,10 @@ mod tests {
             (
                 "thread 'a' panicked at a.rs:1:1:\nboom\nnote: run with",
                 "thread 'a' panicked at a.rs:1:1: boom",
+            ),
+            (
+                "error: unexpected '--a'\n\n  tip: similar: '--b'\n\nUsage: x\n",
+                "unexpected '--a'; similar: '--b'",
             ),
             ("exec /balsa-node: exec format error\n", "exec /balsa-node: exec format error"),
         ] {

@@ -7,7 +7,7 @@
 
 use crate::context::{Context, failed};
 use crate::{Failure, Outcome};
-use balsa_wire::access::Security;
+use balsa_wire::access::{RoleState, Roles, Security};
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, TransferLeadership};
 use balsa_wire::secrets;
@@ -82,6 +82,19 @@ impl Context {
     async fn get_cluster<T: DeserializeOwned>(&self, ordinal: u32) -> Outcome<T> {
         let text = self.call(ordinal, Method::GET, "v1/cluster", Vec::new()).await?;
         serde_json::from_slice(&text).map_err(|error| failed("parse a node's response", &error))
+    }
+
+    /// Fetches the cluster's RBAC roles from the node at `ordinal`.
+    pub(crate) async fn roles(&self, ordinal: u32) -> Outcome<Vec<RoleState>> {
+        let text = self.call(ordinal, Method::GET, "v1/roles", Vec::new()).await?;
+        let list: Roles =
+            serde_json::from_slice(&text).map_err(|error| failed("parse a node's response", &error))?;
+        Ok(list.roles)
+    }
+
+    /// Deletes an RBAC role through the node at `ordinal`. `name` comes from [`roles`](Self::roles).
+    pub(crate) async fn delete_role(&self, ordinal: u32, name: &str) -> Outcome<()> {
+        self.call(ordinal, Method::DELETE, &format!("v1/roles/{name}"), Vec::new()).await.map(drop)
     }
 
     /// Requests a leadership transfer to the member with ID `to`, through the node at `ordinal`.

@@ -1,13 +1,14 @@
 //! The Kubernetes objects of an installation, built from a [`ClusterSpec`] for the operator and the `render` command.
 //!
-//! They equal the chart's objects, which `tests/run k8s-operator` checks. The chart's templates give the reasons
+//! They equal the chart's objects, which a unit test and `tests/run k8s-operator` check. The chart's templates give the reasons
 //! for the individual fields.
 
 pub(crate) mod compare;
 mod failover;
+mod monitoring;
 mod pod;
 
-pub(crate) use pod::split_image;
+pub(crate) use pod::{declared_roles, setting_variable, split_image};
 
 use crate::resource::ClusterSpec;
 use crate::{Failure, Outcome};
@@ -28,6 +29,12 @@ pub(crate) const INSTANCE: &str = "app.kubernetes.io/instance";
 /// The label that names the tool that created an object.
 pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
+/// The annotations that keep Argo CD and Flux from deleting an object that is not in Git, or no longer is.
+pub(crate) const NO_PRUNING: [(&str, &str); 2] = [
+    ("argocd.argoproj.io/sync-options", "Delete=false,Prune=false"),
+    ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+];
+
 /// Everything that determines an installation's objects.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Installation<'a> {
@@ -39,6 +46,8 @@ pub(crate) struct Installation<'a> {
     pub(crate) initial_size: u32,
     /// The default image name and tag.
     pub(crate) default_image: &'a str,
+    /// The names of the image pull secrets for the default image.
+    pub(crate) pull_secrets: &'a [String],
     /// The value of the [`MANAGED_BY`] label.
     pub(crate) manager: &'a str,
 }
@@ -70,9 +79,7 @@ impl Installation<'_> {
         if self.spec.network_policy.enabled {
             objects.push(erase(&self.network_policy()?));
         }
-        if self.spec.metrics.service_monitor.enabled {
-            objects.push(self.service_monitor());
-        }
+        objects.extend(self.monitoring());
         if self.spec.failover_test.enabled {
             objects.extend(self.failover_test(template));
         }
@@ -137,9 +144,13 @@ impl Installation<'_> {
             },
         }));
         headless.labels_mut().insert("balsa.kv/scrape".into(), "true".into());
-        let ports: Value = self.client_ports().map(port).collect();
-        let spec = json!({"type": "ClusterIP", "selector": self.labels("node"), "ports": ports});
-        [headless, typed(json!({"metadata": self.metadata(""), "spec": spec}))]
+        let settings = &self.spec.service;
+        let mut ports: Value = self.client_ports().map(port).collect();
+        ports[0]["port"] = json!(settings.port);
+        let mut metadata = self.labelled("", &settings.labels);
+        metadata.annotations = (!settings.annotations.is_empty()).then(|| settings.annotations.clone());
+        let spec = json!({"type": settings.type_, "selector": self.labels("node"), "ports": ports});
+        [headless, typed(json!({"metadata": metadata, "spec": spec}))]
     }
 
     fn disruption_budget(&self) -> PodDisruptionBudget {
@@ -175,25 +186,6 @@ impl Installation<'_> {
         })))
     }
 
-    fn service_monitor(&self) -> DynamicObject {
-        let settings = &self.spec.metrics.service_monitor;
-        let interval = given(&settings.interval).unwrap_or("15s");
-        let mut metadata = self.metadata("");
-        metadata.labels.get_or_insert_default().extend(settings.labels.clone());
-        typed(json!({
-            "apiVersion": "monitoring.coreos.com/v1",
-            "kind": "ServiceMonitor",
-            "metadata": metadata,
-            "spec": {
-                "selector": {
-                    "matchLabels": self.labels("node"),
-                    "matchExpressions": [{"key": "balsa.kv/scrape", "operator": "In", "values": ["true"]}],
-                },
-                "endpoints": [{"port": "client", "path": "/metrics", "interval": interval}],
-            },
-        }))
-    }
-
     /// Returns the labels that select the Pods of one component.
     pub(crate) fn labels(&self, component: &str) -> BTreeMap<String, String> {
         let labels = [("name", "balsa"), ("instance", self.name), ("component", component)];
@@ -201,7 +193,14 @@ impl Installation<'_> {
     }
 
     fn metadata(&self, suffix: &str) -> ObjectMeta {
-        let mut labels = self.labels("node");
+        self.labelled(suffix, &BTreeMap::new())
+    }
+
+    /// Returns metadata with additional labels, which cannot replace the standard ones.
+    fn labelled(&self, suffix: &str, more: &BTreeMap<String, String>) -> ObjectMeta {
+        let mut labels = self.spec.common_labels.clone();
+        labels.extend(more.clone());
+        labels.extend(self.labels("node"));
         labels.insert("app.kubernetes.io/version".into(), env!("CARGO_PKG_VERSION").into());
         labels.insert(MANAGED_BY.into(), self.manager.into());
         ObjectMeta {
@@ -268,3 +267,6 @@ fn parse<K: Serialize + DeserializeOwned>(field: &str, value: &Value) -> Outcome
         None => Ok(parsed),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,12 @@
 //! A snapshot of an installation as plain data, combining the Kubernetes objects with each node's view of the cluster.
 
 use crate::backup_settings::BackupSettings;
+use balsa_wire::access::RoleState;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
 use balsa_wire::verdict::{Diagnostics, Finding, Place, Verdict, assess};
+use k8s_openapi::jiff::Timestamp;
+use std::collections::BTreeSet;
 
 /// A snapshot of one Balsa installation on Kubernetes.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -20,6 +23,10 @@ pub struct Observed {
     pub claims: Vec<Claim>,
     /// The ID of the cluster that was bootstrapped in this installation, according to the bootstrap ConfigMap.
     pub mark: Option<String>,
+    /// The other StatefulSets whose Pods have this installation's labels, and so receive requests through its Services.
+    pub same_selector: BTreeSet<String>,
+    /// The cluster's RBAC roles, or `None` if they were not requested or could not be read.
+    pub roles: Option<Vec<RoleState>>,
 }
 
 /// The bootstrap mark: a record in the installation's ConfigMap of the cluster that belongs to it. It stops nodes with
@@ -83,8 +90,8 @@ pub struct Set {
     pub initial_size: Option<u32>,
     /// Whether the retention policy deletes a Pod's volume when the StatefulSet is scaled down.
     pub deletes_volumes: bool,
-    /// Whether the Pod template declares the role `anonymous`, as the chart does to require authentication.
-    pub restricts_anonymous: bool,
+    /// The RBAC roles that the Pod template declares. The chart declares `anonymous` to require authentication.
+    pub declared_roles: BTreeSet<String>,
     /// The Pod template's access to backups.
     pub backups: BackupSettings,
     /// The size in the volume claim template, as a Kubernetes quantity.
@@ -108,6 +115,8 @@ pub struct Pod {
     pub image: String,
     /// Whether the Pod's `Ready` condition is true.
     pub ready: bool,
+    /// The time at which the Pod was created, or last became ready or unready.
+    pub since: Timestamp,
     /// Whether the Pod is terminating.
     pub being_deleted: bool,
     /// The reason why the Pod is not running, as reported by Kubernetes.
@@ -161,6 +170,10 @@ pub struct Claim {
     pub capacity: Option<String>,
     /// The requested size, which exceeds the capacity while the volume is being expanded.
     pub requested: Option<String>,
+    /// The storage class of a claim that has never had a volume.
+    pub pending_class: Option<String>,
+    /// Whether the claim has the annotations that keep GitOps tools from deleting it.
+    pub is_protected: bool,
 }
 
 impl Observed {

@@ -5,6 +5,7 @@
 //!
 //! - A new Pod template takes effect only after the settings check. Until then, all objects follow the *accepted*
 //!   configuration, which is stored in the resource's status.
+//! - A template that passes the check can still fail to run. The operator then returns to the previous one.
 //! - The StatefulSet's update strategy is `OnDelete`, so only the operator restarts Pods, in the order of
 //!   [`upgrade::next_restart`](crate::upgrade::next_restart).
 //! - A compare-and-swap of the status precedes all other writes, and records the Pod to restart. Two operators
@@ -16,7 +17,9 @@ mod accepted;
 mod candidate;
 mod check;
 mod plan;
+mod record;
 mod report;
+mod rollout;
 
 mod execute;
 mod metrics;
@@ -64,6 +67,9 @@ pub struct Args {
     /// Image for new clusters that do not name one. Existing clusters keep theirs
     #[arg(long, value_name = "IMAGE", default_value = concat!("balsa:", env!("CARGO_PKG_VERSION")))]
     pub default_image: String,
+    /// Comma-separated image pull secrets for new clusters. They must exist in the cluster's namespace
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    pub default_pull_secrets: Vec<String>,
     /// Address for /metrics and /livez
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080")]
     pub listen: SocketAddr,
@@ -71,7 +77,7 @@ pub struct Args {
 
 struct Operator {
     context: Context,
-    default_image: String,
+    defaults: snapshot::Defaults,
     metrics: Metrics,
 }
 
@@ -88,7 +94,8 @@ pub async fn run(context: Context, args: Args) -> Outcome<()> {
     let metrics = Metrics::new(controllers.iter().map(Controller::store).collect())
         .map_err(|error| failed("register the metrics", &error))?;
     let server = metrics.clone().serve(args.listen);
-    let operator = Arc::new(Operator { context, default_image: args.default_image, metrics });
+    let defaults = snapshot::Defaults { image: args.default_image, pull_secrets: args.default_pull_secrets };
+    let operator = Arc::new(Operator { context, defaults, metrics });
     let results = controllers.into_iter().map(|controller| {
         controller.run(reconcile, |_, _, _| Action::requeue(RETRY_INTERVAL), operator.clone()).boxed()
     });
@@ -129,7 +136,7 @@ async fn reconcile(cluster: Arc<BalsaCluster>, operator: Arc<Operator>) -> Outco
     let mut context = operator.context.clone();
     (context.namespace, context.name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let work = async {
-        let Some(snapshot) = snapshot::read(context.clone(), &operator.default_image).await? else {
+        let Some(snapshot) = snapshot::read(&mut context, &operator.defaults).await? else {
             return Ok(Action::await_change());
         };
         let state = execute::execute(&context, &snapshot, plan::plan(&snapshot)).await?;
@@ -140,5 +147,10 @@ async fn reconcile(cluster: Arc<BalsaCluster>, operator: Arc<Operator>) -> Outco
     };
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, work).await;
     let result = result.unwrap_or_else(|_| Err(Failure("the reconciliation timed out".into())));
-    result.inspect_err(|_| operator.metrics.errors.inc())
+    if let Err(failure) = &result {
+        operator.metrics.errors.inc();
+        // This fails too if the API server is down. The next attempt follows in either case.
+        let _ = tokio::time::timeout(RECONCILE_TIMEOUT, execute::report_failure(&context, failure)).await;
+    }
+    result
 }

@@ -72,6 +72,7 @@ pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<Strin
         spec: &spec,
         initial_size: args.size,
         default_image: &args.image,
+        pull_secrets: &[],
         manager: MANAGER,
     };
     let mut template = installation.pod_template()?;

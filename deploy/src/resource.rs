@@ -52,6 +52,10 @@ pub struct ClusterSpec {
     pub resources: Resources,
     /// The members' volumes.
     pub persistence: Persistence,
+    /// The client Service.
+    pub service: Service,
+    /// Labels for the cluster's objects, except Pods and volumes.
+    pub common_labels: BTreeMap<String, String>,
     /// The etcd v3 API, on port 2379.
     pub etcd: Etcd,
     /// Authentication and certificates.
@@ -60,7 +64,7 @@ pub struct ClusterSpec {
     pub backup: Backup,
     /// The backup that a new cluster starts with. It has no effect on an existing cluster.
     pub restore: Restore,
-    /// Metrics scraping.
+    /// Metrics scraping, alerts and the dashboard.
     pub metrics: Metrics,
     /// The nodes' ServiceAccount.
     pub service_account: ServiceAccount,
@@ -71,6 +75,9 @@ pub struct ClusterSpec {
     /// Time that a Pod must be ready before the next one is restarted, so that DNS caches drop its old address.
     #[schemars(range(min = 0, max = 3600), extend("format" = "int32"))]
     pub min_ready_seconds: u32,
+    /// Time that an updated Pod has to start. After that, the operator returns to the previous configuration.
+    #[schemars(range(min = 10, max = 86400), extend("format" = "int32"))]
+    pub progress_deadline_seconds: u32,
     /// A partial Pod template that is merged into the generated one. The node's container is named `balsa`.
     #[schemars(schema_with = "rules::any_object")]
     pub pod_template: Map<String, Value>,
@@ -85,6 +92,8 @@ impl Default for ClusterSpec {
             listen_host: "0.0.0.0".into(),
             resources: Resources::default(),
             persistence: Persistence::default(),
+            service: Service::default(),
+            common_labels: BTreeMap::new(),
             etcd: Etcd::default(),
             security: Security::default(),
             backup: Backup::default(),
@@ -94,6 +103,7 @@ impl Default for ClusterSpec {
             network_policy: NetworkPolicy::default(),
             failover_test: FailoverTest::default(),
             min_ready_seconds: 10,
+            progress_deadline_seconds: 180,
             pod_template: Map::new(),
         }
     }
@@ -146,6 +156,34 @@ pub struct Persistence {
 impl Default for Persistence {
     fn default() -> Persistence {
         Persistence { size: Quantity("8Gi".into()), storage_class: String::new() }
+    }
+}
+
+/// The client Service.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, PartialEq, Debug)]
+#[serde(default)]
+pub struct Service {
+    /// Type of the Service.
+    #[serde(rename = "type")]
+    #[schemars(extend("enum" = ["ClusterIP", "NodePort", "LoadBalancer"]))]
+    pub type_: String,
+    /// Port of the Service.
+    #[schemars(range(min = 1, max = 65535), extend("format" = "int32"))]
+    pub port: u16,
+    /// Annotations for the Service.
+    pub annotations: BTreeMap<String, String>,
+    /// Labels for the Service.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl Default for Service {
+    fn default() -> Service {
+        Service {
+            type_: "ClusterIP".into(),
+            port: 3000,
+            annotations: BTreeMap::new(),
+            labels: BTreeMap::new(),
+        }
     }
 }
 
@@ -241,12 +279,26 @@ pub struct Restore {
     pub allow_empty: bool,
 }
 
-/// Metrics scraping.
+/// Metrics scraping, alerts and the dashboard.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, PartialEq, Debug, Default)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Metrics {
     /// A ServiceMonitor for the Prometheus operator.
     pub service_monitor: ServiceMonitor,
+    /// A PrometheusRule with Balsa's alerts, for the Prometheus operator.
+    pub prometheus_rule: OptionalObject,
+    /// A ConfigMap with the dashboard, for Grafana's sidecar. It has the label `grafana_dashboard: "1"` by default.
+    pub dashboard: OptionalObject,
+}
+
+/// An object that another tool finds by its labels.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, PartialEq, Debug, Default)]
+#[serde(default)]
+pub struct OptionalObject {
+    /// Create the object.
+    pub enabled: bool,
+    /// Labels that match the selector of the tool that reads the object.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A ServiceMonitor for the Prometheus operator.
@@ -308,7 +360,7 @@ impl Default for FailoverTest {
 pub struct ClusterStatus {
     /// The generation of the resource that this status describes.
     pub observed_generation: Option<i64>,
-    /// The conditions `Ready`, `Available`, `Progressing` and `Degraded`.
+    /// The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Reconciling` and `Stalled`.
     #[serde(default)]
     #[schemars(schema_with = "rules::conditions")]
     pub conditions: Vec<Condition>,
@@ -334,12 +386,21 @@ pub struct ClusterStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kube::CustomResourceExt;
+    use crate::objects::{NO_PRUNING, typed};
+    use kube::{CustomResourceExt, ResourceExt};
+    use serde_json::json;
 
     #[test]
     fn the_reference_crd_is_current() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/balsa-operator/crds/balsaclusters.yaml");
-        let crd = serde_yaml::to_string(&BalsaCluster::crd()).unwrap();
+        let mut crd = BalsaCluster::crd();
+        // Deleting the CRD would stop every cluster.
+        crd.annotations_mut().extend(NO_PRUNING.map(|(key, value)| (key.into(), value.into())));
+        // kstatus takes a resource without a status for healthy.
+        let schema = crd.spec.versions[0].schema.as_mut().unwrap().open_api_v3_schema.as_mut().unwrap();
+        let status = schema.properties.as_mut().unwrap().get_mut("status").unwrap();
+        status.default = typed(json!({"observedGeneration": -1}));
+        let crd = serde_yaml::to_string(&crd).unwrap();
         let generated = format!("# Generated from deploy/src/resource.rs by `just reference`.\n{crd}");
         if std::env::var_os("BALSA_BLESS").is_some() {
             std::fs::write(path, &generated).unwrap();

@@ -31,6 +31,8 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
         bound: true,
         capacity: Some("8Gi".into()),
         requested: Some("8Gi".into()),
+        pending_class: None,
+        is_protected: true,
     });
     Observed {
         namespace: "default".into(),
@@ -47,6 +49,7 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
         pods: pods.collect(),
         claims: claims.collect(),
         mark: Some("c1".into()),
+        ..Observed::default()
     }
 }
 

@@ -5,7 +5,7 @@
 
 mod backups;
 
-use crate::observed::{Observed, Pod, STUCK_POD_ADVICE, Set};
+use crate::observed::{Claim, Observed, Pod, STUCK_POD_ADVICE, Set};
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
 use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
@@ -185,6 +185,9 @@ fn findings(observed: &Observed) -> Vec<Finding> {
             "Its volumes are kept; install it again to continue.",
         );
     }
+    if set.replicas > 0 && !observed.same_selector.is_empty() {
+        report(Severity::Critical, shared_services(observed), SHARED_SERVICES_ADVICE);
+    }
     if set.replicas == 0 {
         for pod in &observed.pods {
             let what = format!("Pod {} has not stopped yet.", pod.place());
@@ -196,6 +199,20 @@ fn findings(observed: &Observed) -> Vec<Finding> {
     for pod in &observed.pods {
         if let Some(what) = cause(pod) {
             report(Severity::Warning, what, "See `kubectl describe pod` and `kubectl logs`.");
+        }
+        let claim =
+            observed.claims.iter().find(|claim| claim.ordinal == pod.ordinal && pod.failure().is_some());
+        if let Some(Claim { name, pending_class: Some(class), .. }) = claim {
+            let next = format!(
+                "A claim keeps its class. If that one is wrong and you have corrected it, run `kubectl -n {} delete \
+                 pvc/{name} pod/{}-{}`.",
+                observed.namespace, observed.name, pod.ordinal
+            );
+            report(
+                Severity::Warning,
+                format!("{name} has no volume of the storage class \"{class}\" yet."),
+                &next,
+            );
         }
         let waits =
             pod.view.as_ref().and_then(|view| view.waiting_for.as_ref().map(|waits| (view.phase, waits)));
@@ -234,7 +251,32 @@ fn findings(observed: &Observed) -> Vec<Finding> {
             "Run `upgrade IMAGE` again to continue, or with the old image to roll back.",
         );
     }
+    found.extend(undeclared_roles(observed, set));
     found
+}
+
+pub(crate) const SHARED_SERVICES_ADVICE: &str = "Requests reach either cluster, so each may have writes that the other lacks. \
+     Back up both, and then remove one or scale it to zero.";
+
+pub(crate) fn shared_services(observed: &Observed) -> String {
+    let others: Vec<&str> = observed.same_selector.iter().map(String::as_str).collect();
+    format!(
+        "The Services of {} also select the Pods of the StatefulSet {}.",
+        observed.name,
+        others.join(" and ")
+    )
+}
+
+/// Lists the roles that grant access although the values or the resource do not declare them.
+fn undeclared_roles(observed: &Observed, set: &Set) -> Option<Finding> {
+    let roles = observed.roles.iter().flatten().filter(|role| !role.members.is_empty());
+    let names: Vec<&str> =
+        roles.map(|role| role.role.as_str()).filter(|name| !set.declared_roles.contains(*name)).collect();
+    (!names.is_empty()).then(|| Finding {
+        severity: Severity::Note,
+        what: format!("These roles grant access, but are not in security.roles: {}.", names.join(", ")),
+        next: "Remove an unwanted one with `balsa role delete NAME`; for admin, remove its members.".into(),
+    })
 }
 
 /// Returns a sentence that says why a Pod is not running.
@@ -277,6 +319,11 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
             );
             let next = format!("If that slot had a member, run `scale {}`.", claim.ordinal + 1);
             report(Severity::Critical, what, &next);
+        } else if observed.mark.is_some() && running.count() < replicas as usize {
+            // The volume of a node that does not run may be intact, so nothing suggests giving it up.
+            let causes = observed.pods.iter().filter_map(cause);
+            let what: Vec<String> = ["No member is running.".to_owned()].into_iter().chain(causes).collect();
+            report(Severity::Critical, what.join(" "), "The cluster resumes when its Pods run again.");
         } else if let Some(cluster) = &observed.mark {
             let purpose = match &set.backups.restore_from {
                 Some(from) => format!("To restore the newest one in {from}"),
@@ -448,6 +495,25 @@ mod tests {
         crashed.pods[2].problem = Some("CrashLoopBackOff (Error, exit code 2): invalid value '16M'".into());
         let text = diagnose(&crashed).to_string();
         assert!(text.find("invalid value '16M'").unwrap() < text.find("delete pvc").unwrap(), "{text}");
+    }
+
+    #[test]
+    fn a_crashing_member_is_no_reason_to_bootstrap_again() {
+        let mut crashed = installation(1, "0?", None);
+        crashed.pods[0].problem = Some("CrashLoopBackOff: invalid value 'fast'".into());
+        let report = diagnose(&crashed);
+        assert!(report.findings[0].what.contains("invalid value 'fast'"), "{report}");
+        assert!(!report.to_string().contains("bootstrap"), "{report}");
+    }
+
+    #[test]
+    fn a_claim_without_a_volume_is_reported_with_its_class() {
+        let mut waiting = installation(1, "0?", None);
+        waiting.claims[0].pending_class = Some("fsat".into());
+        assert!(!diagnose(&waiting).to_string().contains("fsat"));
+        waiting.pods[0].problem = Some("pod has unbound immediate PersistentVolumeClaims".into());
+        let text = diagnose(&waiting).to_string();
+        assert!(text.contains("\"fsat\"") && text.contains("delete pvc/data-balsa-0 pod/balsa-0`"), "{text}");
     }
 
     #[test]

@@ -2,6 +2,9 @@
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   name: balsaclusters.balsa.kv
 spec:
   group: balsa.kv
@@ -141,6 +144,12 @@ spec:
                     description: Use the S3 credentials that the platform provides for the nodes' ServiceAccount.
                     type: boolean
                 type: object
+              commonLabels:
+                additionalProperties:
+                  type: string
+                default: {}
+                description: Labels for the cluster's objects, except Pods and volumes.
+                type: object
               config:
                 additionalProperties:
                   x-kubernetes-int-or-string: true
@@ -259,12 +268,52 @@ spec:
                 type: string
               metrics:
                 default:
+                  dashboard:
+                    enabled: false
+                    labels: {}
+                  prometheusRule:
+                    enabled: false
+                    labels: {}
                   serviceMonitor:
                     enabled: false
                     interval: ''
                     labels: {}
-                description: Metrics scraping.
+                description: Metrics scraping, alerts and the dashboard.
                 properties:
+                  dashboard:
+                    default:
+                      enabled: false
+                      labels: {}
+                    description: 'A ConfigMap with the dashboard, for Grafana''s sidecar. It has the label `grafana_dashboard: "1"` by default.'
+                    properties:
+                      enabled:
+                        default: false
+                        description: Create the object.
+                        type: boolean
+                      labels:
+                        additionalProperties:
+                          type: string
+                        default: {}
+                        description: Labels that match the selector of the tool that reads the object.
+                        type: object
+                    type: object
+                  prometheusRule:
+                    default:
+                      enabled: false
+                      labels: {}
+                    description: A PrometheusRule with Balsa's alerts, for the Prometheus operator.
+                    properties:
+                      enabled:
+                        default: false
+                        description: Create the object.
+                        type: boolean
+                      labels:
+                        additionalProperties:
+                          type: string
+                        default: {}
+                        description: Labels that match the selector of the tool that reads the object.
+                        type: object
+                    type: object
                   serviceMonitor:
                     default:
                       enabled: false
@@ -346,6 +395,13 @@ spec:
                 description: A partial Pod template that is merged into the generated one. The node's container is named `balsa`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              progressDeadlineSeconds:
+                default: 180
+                description: Time that an updated Pod has to start. After that, the operator returns to the previous configuration.
+                format: int32
+                maximum: 86400.0
+                minimum: 10.0
+                type: integer
               replicaCount:
                 default: 3
                 description: Number of members. 0 stops the cluster and keeps its data.
@@ -457,6 +513,42 @@ spec:
                     - message: 'must be the name of an object, not its contents: use lower-case letters, digits, dashes and dots'
                       rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?)?$')
                 type: object
+              service:
+                default:
+                  annotations: {}
+                  labels: {}
+                  port: 3000
+                  type: ClusterIP
+                description: The client Service.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: Annotations for the Service.
+                    type: object
+                  labels:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: Labels for the Service.
+                    type: object
+                  port:
+                    default: 3000
+                    description: Port of the Service.
+                    format: int32
+                    maximum: 65535.0
+                    minimum: 1.0
+                    type: integer
+                  type:
+                    default: ClusterIP
+                    description: Type of the Service.
+                    enum:
+                    - ClusterIP
+                    - NodePort
+                    - LoadBalancer
+                    type: string
+                type: object
               serviceAccount:
                 default:
                   annotations: {}
@@ -480,6 +572,8 @@ spec:
             - message: 'restore.from is a directory: set backup.existingClaim'
               rule: '!self.restore.from.matches(''^(file:|/)'') || self.backup.existingClaim != '''''
           status:
+            default:
+              observedGeneration: -1
             description: The state of a Balsa cluster, as the operator last saw it.
             nullable: true
             properties:
@@ -489,7 +583,7 @@ spec:
                 type: string
               conditions:
                 default: []
-                description: The conditions `Ready`, `Available`, `Progressing` and `Degraded`.
+                description: The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Reconciling` and `Stalled`.
                 items:
                   properties:
                     lastTransitionTime:

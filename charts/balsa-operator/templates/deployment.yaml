@@ -30,6 +30,9 @@ spec:
           command: [/balsa-deploy, operator]
           args:
             - --default-image={{ include "operator.image" . }}
+            {{- range .Values.imagePullSecrets }}
+            - --default-pull-secrets={{ .name }}
+            {{- end }}
             - --listen={{ .Values.listenHost }}:8080
             {{- if .Values.allNamespaces }}
             - --all-namespaces

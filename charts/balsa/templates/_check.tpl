@@ -70,7 +70,7 @@ schema knows only which values there are, and of which kind. */}}
 {{- include "balsa.checkBackup" . -}}
 
 {{- $metrics := .Values.metrics -}}
-{{- $texts := dict "podAnnotations" .Values.podAnnotations "podLabels" .Values.podLabels "nodeSelector" .Values.nodeSelector "service.annotations" .Values.service.annotations "serviceAccount.annotations" .Values.serviceAccount.annotations "metrics.serviceMonitor.labels" $metrics.serviceMonitor.labels "metrics.prometheusRule.labels" $metrics.prometheusRule.labels "metrics.dashboard.labels" $metrics.dashboard.labels -}}
+{{- $texts := dict "podAnnotations" .Values.podAnnotations "podLabels" .Values.podLabels "commonLabels" .Values.commonLabels "service.labels" .Values.service.labels "nodeSelector" .Values.nodeSelector "service.annotations" .Values.service.annotations "serviceAccount.annotations" .Values.serviceAccount.annotations "metrics.serviceMonitor.labels" $metrics.serviceMonitor.labels "metrics.prometheusRule.labels" $metrics.prometheusRule.labels "metrics.dashboard.labels" $metrics.dashboard.labels -}}
 {{- range $name, $table := $texts -}}
 {{- range $key, $value := $table -}}
 {{- if kindIs "map" $value -}}
@@ -103,6 +103,15 @@ schema knows only which values there are, and of which kind. */}}
 {{- end -}}
 {{- if lt (include "balsa.bytes" $text | float64) 1048576.0 -}}
 {{- fail (printf "%s is %s, which is less than a megabyte: is its unit missing, as in %sGi?" (index . 0) $text (regexFind "^[0-9.]+" $text)) -}}
+{{- end -}}
+{{- end }}
+
+{{/* Rejects a new cluster whose Services would select another cluster's Pods. An existing one only gets a warning in the notes,
+so that it can still be scaled down. */}}
+{{- define "balsa.checkSelector" -}}
+{{- $other := include "balsa.sameSelector" . -}}
+{{- if and $other (eq (include "balsa.live" .) "{}") -}}
+{{- fail (printf "the StatefulSet %s has the labels that this release would use, so requests would reach both clusters: choose another name for the release" $other) -}}
 {{- end -}}
 {{- end }}
 

@@ -139,11 +139,39 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/component: node
 {{- end }}
 
-{{- define "balsa.labels" -}}
+{{- define "balsa.standardLabels" -}}
 {{ include "balsa.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* An object's labels. Arguments: the root context, the chart's labels as YAML, and the user's labels for this object.
+The chart's labels take precedence, and commonLabels come last. */}}
+{{- define "balsa.mergeLabels" -}}
+{{- $labels := deepCopy ((index . 0).Values.commonLabels | default dict) -}}
+{{- range list (index . 2) (index . 1 | fromYaml) }}{{ range $key, $value := . }}{{ $_ := set $labels $key $value }}{{ end }}{{ end -}}
+{{ include "balsa.texts" $labels }}
+{{- end }}
+
+{{/* The standard labels, and the user's for one object. Arguments: the root context, those labels. */}}
+{{- define "balsa.labelsWith" -}}
+{{ include "balsa.mergeLabels" (list (first .) (include "balsa.standardLabels" (first .)) (last .)) }}
+{{- end }}
+
+{{- define "balsa.labels" -}}
+{{ include "balsa.labelsWith" (list . dict) }}
+{{- end }}
+
+{{/* The name of another StatefulSet with this release's selector, if there is one. The operator and `kubectl balsa render`
+use a cluster's name as its instance label, and the chart uses the release's name. */}}
+{{- define "balsa.sameSelector" -}}
+{{- if ne .Release.Name (include "balsa.fullname" .) -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name -}}
+{{- $isOwn := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name -}}
+{{- if and (not $isOwn) (deepEqual .spec.selector.matchLabels (include "balsa.selector" $ | fromYaml)) }}{{ .metadata.name }}{{ end -}}
+{{- end -}}
+{{- end -}}
 {{- end }}
 
 {{/* The failover test's Pod: no node, but allowed to reach them. */}}

@@ -16,6 +16,17 @@ released image has that command, so an upgrade back to an older image is checked
 {{- range $node.env }}
 {{- with or (.valueFrom).secretKeyRef (.valueFrom).configMapKeyRef }}{{ $_ := set . "optional" true }}{{ end }}
 {{- end }}
+{{- /* A node rejects an unknown flag, but only warns about an unknown variable. Settings that the release already has stay
+variables, so that an old misspelling blocks no other change. */}}
+{{- $arguments := list "pre-stop" }}
+{{- $existing := list }}
+{{- range $live.spec.template.spec.containers }}{{ range .env }}{{ $existing = append $existing .name }}{{ end }}{{ end }}
+{{- range $setting, $value := .Values.config }}
+{{- $variable := include "balsa.variable" $setting }}
+{{- if and (include "balsa.text" $value) (not (has $variable $existing)) }}
+{{- $arguments = append $arguments (printf "--%s=%s" (trimPrefix "BALSA_" $variable | lower | replace "_" "-") (include "balsa.text" $value)) }}
+{{- end }}
+{{- end }}
 {{- /* An injected sidecar would keep the Pod from finishing. */}}
 {{- $noSidecar := dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled" "kuma.io/sidecar-injection" "disabled" "consul.hashicorp.com/connect-inject" "false" }}
 {{- /* Not the nodes' labels: Services and anti-affinity rules must not select this Pod. BALSA_SLOT comes from pod-index. */}}
@@ -45,9 +56,13 @@ spec:
   {{- end }}
   containers:
     - name: check-settings
-      args: [pre-stop]
+      args: {{ toJson $arguments }}
       resources:
+        {{- with (.Values.upgrade).resources }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         requests: {cpu: 10m, memory: 32Mi}
         limits: {cpu: 500m, memory: 128Mi}
+        {{- end }}
       {{- pick $node "image" "imagePullPolicy" "env" "securityContext" "terminationMessagePolicy" | toYaml | nindent 6 }}
 {{- end }}

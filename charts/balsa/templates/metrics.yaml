@@ -8,10 +8,7 @@ metadata:
   name: {{ $name }}
   namespace: {{ $.Release.Namespace }}
   labels:
-    {{- include "balsa.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- include "balsa.texts" . | nindent 4 }}
-    {{- end }}
+    {{- include "balsa.labelsWith" (list $ .labels) | nindent 4 }}
 spec:
   # The headless Service: members that are not ready are the ones to look at. Two Services select the Pods; one is scraped.
   selector:
@@ -36,10 +33,7 @@ metadata:
   name: {{ $name }}
   namespace: {{ $.Release.Namespace }}
   labels:
-    {{- include "balsa.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- include "balsa.texts" . | nindent 4 }}
-    {{- end }}
+    {{- include "balsa.labelsWith" (list $ .labels) | nindent 4 }}
 spec:
   {{- $.Files.Get "files/alerts.yaml" | nindent 2 }}
 ---
@@ -53,10 +47,7 @@ metadata:
   name: {{ $name }}-dashboard
   namespace: {{ $.Release.Namespace }}
   labels:
-    {{- include "balsa.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- include "balsa.texts" . | nindent 4 }}
-    {{- end }}
+    {{- include "balsa.labelsWith" (list $ .labels) | nindent 4 }}
 data:
   balsa.json: |-
     {{- $.Files.Get "files/dashboard.json" | nindent 4 }}

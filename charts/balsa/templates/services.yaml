@@ -34,7 +34,7 @@ metadata:
   name: {{ include "balsa.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "balsa.labels" . | nindent 4 }}
+    {{- include "balsa.labelsWith" (list . .Values.service.labels) | nindent 4 }}
   {{- with .Values.service.annotations }}
   annotations:
     {{- include "balsa.texts" . | nindent 4 }}

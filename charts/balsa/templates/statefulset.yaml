@@ -1,4 +1,5 @@
 {{- include "balsa.check" . }}
+{{- include "balsa.checkSelector" . }}
 {{- include "balsa.checkVolumes" . }}
 {{- include "balsa.checkAvailability" . }}
 {{- $name := include "balsa.fullname" . }}

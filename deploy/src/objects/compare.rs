@@ -39,7 +39,7 @@ pub(crate) fn quantity(text: &str) -> Option<u128> {
 }
 
 /// Formats a scalar without JSON's quotes.
-pub(super) fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

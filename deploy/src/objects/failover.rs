@@ -11,15 +11,15 @@ impl Installation<'_> {
     /// Builds the test's objects. Its Pod takes the image and the security settings from the nodes' `template`.
     pub(super) fn failover_test(&self, template: &PodTemplateSpec) -> Vec<DynamicObject> {
         let (name, closed) = (self.name, self.spec.security.closed);
-        let metadata =
-            ObjectMeta { labels: Some(self.labels("failover-test")), ..self.metadata("-failover") };
+        let labels = self.spec.common_labels.clone().into_iter().chain(self.labels("failover-test"));
+        let metadata = ObjectMeta { labels: Some(labels.collect()), ..self.metadata("-failover") };
         let pods: Vec<String> = (0..64).map(|slot| format!("{name}-{slot}")).collect();
         let members = pods.iter().take(self.spec.replica_count as usize);
-        let hosts = [self.service_host()]
+        let hosts = [format!("{}:{}", self.service_host(), self.spec.service.port)]
             .into_iter()
-            .chain(members.map(|pod| format!("{pod}.{}", self.pod_domain())));
+            .chain(members.map(|pod| format!("{pod}.{}:3000", self.pod_domain())));
         let scheme = if closed { "https" } else { "http" };
-        let endpoints: Vec<String> = hosts.map(|host| format!("{scheme}://{host}:3000")).collect();
+        let endpoints: Vec<String> = hosts.map(|host| format!("{scheme}://{host}")).collect();
 
         let pod = template.spec.clone().unwrap_or_default();
         let node = pod.containers.first().cloned().unwrap_or_default();

@@ -7,7 +7,8 @@ use crate::resource::RESERVED_SETTINGS;
 use crate::{Failure, Outcome};
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{EnvVar, PodTemplateSpec, ResourceRequirements, Volume, VolumeMount};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
 const DATA_MOUNT: &str = "/var/lib/balsa";
 
@@ -45,6 +46,7 @@ impl Installation<'_> {
                 "labelSelector": {"matchLabels": self.labels("node")},
             })
         });
+        let pull_secrets: Vec<Value> = self.pull_secrets.iter().map(|name| json!({"name": name})).collect();
         self.apply_overlay(typed(json!({
             "metadata": {
                 "labels": self.labels("node"),
@@ -55,6 +57,7 @@ impl Installation<'_> {
                 "automountServiceAccountToken": true,
                 "terminationGracePeriodSeconds": 300,
                 "enableServiceLinks": false,
+                "imagePullSecrets": (!pull_secrets.is_empty()).then_some(pull_secrets),
                 "securityContext": {
                     "runAsNonRoot": true, "runAsUser": 65532, "runAsGroup": 65532, "fsGroup": 65532,
                     "fsGroupChangePolicy": "OnRootMismatch", "seccompProfile": {"type": "RuntimeDefault"},
@@ -237,13 +240,11 @@ impl Installation<'_> {
         env
     }
 
-    /// Converts `config` to variables. A setting may also be spelled as its flag or its variable.
+    /// Converts `config` to variables.
     fn settings(&self) -> Outcome<Vec<EnvVar>> {
-        let mut settings =
-            std::collections::BTreeMap::from([("BALSA_LOG_FORMAT".to_owned(), "json".to_owned())]);
+        let mut settings = BTreeMap::from([("BALSA_LOG_FORMAT".to_owned(), "json".to_owned())]);
         for (setting, value) in &self.spec.config {
-            let name =
-                format!("BALSA_{}", setting.replace('-', "_").to_uppercase().trim_start_matches("BALSA_"));
+            let name = setting_variable(setting);
             reject_reserved("config", &name)?;
             settings.insert(name, text(value));
         }
@@ -286,6 +287,20 @@ impl Installation<'_> {
         volumes.sort_by_key(|volume| volume.name == "tls"); // the chart's order
         (volumes, mounts)
     }
+}
+
+/// Returns the variable for a field of `config`, which may also be spelled as its flag or its variable.
+pub(crate) fn setting_variable(setting: &str) -> String {
+    format!("BALSA_{}", setting.replace('-', "_").to_uppercase().trim_start_matches("BALSA_"))
+}
+
+/// Returns the names of the RBAC roles that a Pod template declares.
+pub(crate) fn declared_roles(template: &PodTemplateSpec) -> BTreeSet<String> {
+    let containers = template.spec.iter().flat_map(|spec| &spec.containers);
+    let mut variables = containers.filter(|it| it.name == CONTAINER).flat_map(|it| it.env.iter().flatten());
+    let text = variables.find(|variable| variable.name == "BALSA_ROLES").and_then(|it| it.value.as_ref());
+    let roles = text.and_then(|text| serde_json::from_str::<Map<String, Value>>(text).ok());
+    roles.into_iter().flatten().map(|(name, _)| name).collect()
 }
 
 /// Splits an image into its name and the rest, which is empty or starts with `:` or `@`.

@@ -1,5 +1,6 @@
 //! The configuration that last passed validation.
 
+use super::rollout::Rollout;
 use crate::resource::{BalsaCluster, ClusterSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use ring::digest::{SHA256, digest};
@@ -17,6 +18,10 @@ pub(super) struct Accepted {
     pub(super) default_image: String,
     /// A hash of the data that the Pods read from each Secret at startup.
     pub(super) secrets: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(super) pull_secrets: Vec<String>,
+    /// The rollout that led here, unless it has succeeded. It is not a field of the status, which an outdated CRD would drop.
+    pub(super) rollout: Option<Rollout>,
 }
 
 impl Accepted {

@@ -50,8 +50,14 @@ impl Accepted {
             let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
             annotations.insert(SECRETS_HASH.into(), hash(json!(secrets)));
         }
-        let (initial_size, default_image) =
-            (installation.initial_size, installation.default_image.to_owned());
-        Ok(Accepted { spec: spec.clone(), template, initial_size, default_image, secrets })
+        Ok(Accepted {
+            spec: spec.clone(),
+            template,
+            initial_size: installation.initial_size,
+            default_image: installation.default_image.to_owned(),
+            secrets,
+            pull_secrets: installation.pull_secrets.to_vec(),
+            rollout: None,
+        })
     }
 }

@@ -5,7 +5,8 @@ use super::accepted::hash;
 use super::snapshot::{Snapshot, check_pod_name};
 use crate::context::problem;
 use crate::maintenance::{NO_SIDECAR, data_volume, phase};
-use crate::objects::typed;
+use crate::objects::compare::text;
+use crate::objects::{setting_variable, typed};
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodTemplateSpec};
 use kube::api::ObjectMeta;
 use kube::{Resource, ResourceExt};
@@ -27,16 +28,25 @@ pub(super) enum Verdict {
     Failed(String),
 }
 
+/// Returns a copy of the check's Pod that needs no spare capacity for a whole member.
+pub(super) fn with_small_resources(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    for node in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        node.resources = typed(json!({
+            "requests": {"cpu": "10m", "memory": "32Mi"},
+            "limits": {"cpu": "500m", "memory": "128Mi"},
+        }));
+    }
+    pod
+}
+
+/// Builds the Pod that checks `template`, with the resources of a member.
 pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
     let mut spec = template.spec.clone().unwrap_or_default();
     // The node's container is the first, because an overlay's containers are appended.
     spec.containers.truncate(1);
     for node in &mut spec.containers {
-        node.args = Some(vec!["pre-stop".into()]);
-        node.resources = typed(json!({
-            "requests": {"cpu": "10m", "memory": "32Mi"},
-            "limits": {"cpu": "500m", "memory": "128Mi"},
-        }));
+        node.args = Some(["pre-stop".to_owned()].into_iter().chain(added_settings(snapshot)).collect());
         (node.startup_probe, node.liveness_probe, node.readiness_probe) = (None, None, None);
         (node.lifecycle, node.ports) = (None, None);
     }
@@ -60,6 +70,18 @@ pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
     pod.annotations_mut().extend(no_sidecar);
     pod.annotations_mut().insert(TEMPLATE_HASH.into(), hash(json!(template)));
     pod
+}
+
+/// Returns the settings that the spec adds to `config`, as flags. A node rejects an unknown flag, but only warns about
+/// an unknown variable. A misspelled setting that the cluster already has blocks no other change.
+fn added_settings(snapshot: &Snapshot) -> Vec<String> {
+    let old = snapshot.accepted.iter().flat_map(|accepted| accepted.spec.config.keys());
+    let old: Vec<String> = old.map(|setting| setting_variable(setting)).collect();
+    let settings =
+        snapshot.cluster.spec.config.iter().map(|(name, value)| (setting_variable(name), text(value)));
+    let added = settings.filter(|(variable, value)| !old.contains(variable) && !value.is_empty());
+    let flag = |variable: &str| variable.trim_start_matches("BALSA_").to_lowercase().replace('_', "-");
+    added.map(|(variable, value)| format!("--{}={value}", flag(&variable))).collect()
 }
 
 /// Returns the result of checking `template` in `pod`.

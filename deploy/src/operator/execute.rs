@@ -1,12 +1,14 @@
 //! The executor, which performs a plan's steps, publishes an Event for each, and writes the status.
 
 use super::MANAGER;
+use super::check;
 use super::plan::{Plan, Step};
 use super::report::{self, Reason, State};
 use super::snapshot::{Snapshot, api_of, describe};
-use crate::Outcome;
 use crate::context::{Context, failed};
 use crate::resource::{BalsaCluster, ClusterStatus};
+use crate::{Failure, Outcome};
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Resource, ResourceExt};
@@ -37,13 +39,16 @@ pub(super) async fn execute(
         match perform(context, step).await {
             Ok(false) => continue,
             Ok(true) => publish(context, &cluster, EventType::Normal, reason, &what).await,
-            Err(kube::Error::Api(error)) if is_stale(step, error.code) => return Ok(None),
-            Err(kube::Error::Api(error)) => {
+            Err(StepError::Kubernetes(kube::Error::Api(error))) if is_stale(step, error.code) => {
+                return Ok(None);
+            }
+            Err(StepError::Kubernetes(kube::Error::Api(error))) => {
                 let why = if error.code == 404 { "its CRD is not installed" } else { &error.message };
                 plan.states
                     .push(State { reason: Reason::StepFailed, message: format!("{what} failed: {why}") });
             }
-            Err(error) => return Err(failed("write to the API server", &error)),
+            Err(StepError::Kubernetes(error)) => return Err(failed("write to the API server", &error)),
+            Err(StepError::Node(failure)) => return Err(failure),
         }
         if step.updates_stateful_set() {
             break;
@@ -63,6 +68,14 @@ pub(super) async fn execute(
     Ok(Some(state))
 }
 
+/// Replaces the conditions after a failed reconciliation, so that none claims a state that the operator cannot see.
+pub(super) async fn report_failure(context: &Context, Failure(why): &Failure) -> Outcome<()> {
+    let Some(mut cluster) = context.get::<BalsaCluster>(&context.name).await? else { return Ok(()) };
+    let mut status = cluster.status.clone().unwrap_or_default();
+    report::update_after_failure(&mut status, cluster.metadata.generation, why, Timestamp::now());
+    swap_status(context, &mut cluster, &status).await.map(drop)
+}
+
 /// Writes the status unless the resource has changed since `cluster` was read, and returns whether it did.
 async fn swap_status(context: &Context, cluster: &mut BalsaCluster, status: &ClusterStatus) -> Outcome<bool> {
     let patch = json!({"metadata": {"resourceVersion": cluster.resource_version()}, "status": status});
@@ -80,8 +93,16 @@ async fn swap_status(context: &Context, cluster: &mut BalsaCluster, status: &Clu
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Kubernetes(#[from] kube::Error),
+    #[error(transparent)]
+    Node(#[from] Failure),
+}
+
 /// Performs a step, and returns whether it changed anything.
-async fn perform(context: &Context, step: &Step) -> kube::Result<bool> {
+async fn perform(context: &Context, step: &Step) -> Result<bool, StepError> {
     let params = PatchParams::apply(MANAGER);
     // A precondition keeps a late request from deleting a replacement with the same name.
     let only = |uid| DeleteParams::background().preconditions(Preconditions { uid, resource_version: None });
@@ -93,6 +114,18 @@ async fn perform(context: &Context, step: &Step) -> kube::Result<bool> {
                 .await?;
             return Ok(applied.resource_version() != object.resource_version());
         }
+        Step::Annotate(patch) => {
+            api_of(context, patch).patch(&patch.name_any(), &params, &Patch::Merge(patch)).await?;
+        }
+        Step::Check(pod) => {
+            let (pods, params) = (context.pods(), PostParams::default());
+            match pods.create(&params, &check::with_small_resources(pod)).await {
+                // A LimitRange may forbid the small resources, but must allow those of a member.
+                Err(kube::Error::Api(error)) if error.code == 403 => pods.create(&params, pod).await?,
+                created => created?,
+            };
+        }
+        Step::DeleteRole { role, leader } => context.delete_role(*leader, role).await?,
         Step::Delete(object) => {
             drop(api_of(context, object).delete(&object.name_any(), &only(object.uid())).await?)
         }
@@ -119,6 +152,9 @@ fn describe_step(step: &Step) -> (&'static str, String) {
     match step {
         Step::Create(object) => ("Create", format!("Creating {}", describe(object))),
         Step::Apply(object) => ("Apply", format!("Applying {}", describe(object))),
+        Step::Annotate(patch) => ("Annotate", format!("Annotating {}", describe(patch))),
+        Step::Check(pod) => ("Create", format!("Creating Pod {}", pod.name_any())),
+        Step::DeleteRole { role, .. } => ("DeleteRole", format!("Deleting the role {role}")),
         Step::Delete(object) => ("Delete", format!("Deleting {}", describe(object))),
         Step::Orphan(set) => ("Recreate", format!("Recreating {} without stopping its Pods", describe(set))),
         Step::Expand { claim, size } => ("Expand", format!("Expanding {claim} to {size}")),

@@ -2,17 +2,20 @@
 
 use super::accepted::{Accepted, hash};
 use super::check::{self, Verdict};
+use super::record;
 use super::report::{Reason, State};
 use super::snapshot::{Snapshot, describe, kind};
 use crate::objects::compare::{difference, quantity};
 use crate::objects::{erase, typed};
 use crate::observed::Set;
+use crate::status::{SHARED_SERVICES_ADVICE, shared_services};
 use crate::upgrade::{Restart, next_restart};
 use crate::{Failure, Outcome, scale};
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::api::DynamicObject;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// The annotation with a hash of the object as the operator applied it. It reveals fields that are no longer wanted.
 const APPLIED_HASH: &str = "balsa.kv/applied-hash";
@@ -29,13 +32,17 @@ pub(super) struct Plan {
     pub(super) states: Vec<State>,
 }
 
-/// A write to the Kubernetes API. There is no step that deletes a volume.
+/// A write to the Kubernetes API or to the cluster. There is no step that deletes a volume.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Step {
     /// Create an object unless it exists.
     Create(DynamicObject),
     /// Create or update an object with server-side apply.
     Apply(DynamicObject),
+    /// Add annotations to an object with this merge patch.
+    Annotate(DynamicObject),
+    /// Create the Pod of the settings check.
+    Check(Box<Pod>),
     Delete(DynamicObject),
     /// Delete the StatefulSet but not its Pods, because its claim template is immutable.
     Orphan(DynamicObject),
@@ -47,17 +54,33 @@ pub(super) enum Step {
         pod: String,
         uid: String,
     },
+    DeleteRole {
+        role: String,
+        leader: u32,
+    },
 }
 
 pub(super) fn plan(snapshot: &Snapshot) -> Plan {
     let mut plan = Plan { accepted: snapshot.accepted.clone(), ..Plan::default() };
     match &snapshot.observed.set {
-        Some(set) if set.is_paused => plan.report(
-            Reason::Paused,
-            "A recovery or restore is in progress. If it was interrupted, run it again, or cancel it with `scale N`.",
-        ),
+        Some(set) if set.is_paused => {
+            plan.accepted.iter_mut().for_each(Accepted::reset_deadline);
+            plan.report(
+                Reason::Paused,
+                "A recovery or restore is in progress. If it was interrupted, run it again, or cancel it with `scale N`.",
+            );
+        }
+        None if !snapshot.observed.same_selector.is_empty() => {
+            plan.report(Reason::NameConflict, name_conflict(snapshot))
+        }
         Some(set) if set.being_deleted => plan.report(Reason::Updating, "The StatefulSet is being replaced."),
         _ => {
+            if !snapshot.observed.same_selector.is_empty() {
+                plan.report(
+                    Reason::NameConflict,
+                    format!("{} {SHARED_SERVICES_ADVICE}", shared_services(&snapshot.observed)),
+                );
+            }
             // An invalid spec does not stop the maintenance of the accepted configuration.
             for part in [Plan::validate, Plan::converge] {
                 if let Err(Failure(why)) = part(&mut plan, snapshot) {
@@ -86,6 +109,13 @@ impl Plan {
             installation.node_state().iter().try_for_each(|object| reject_foreign_data(snapshot, object))?;
         }
 
+        if let Some(why) = snapshot.accepted.as_ref().and_then(|old| old.rejection_of(&candidate)) {
+            self.delete_check(snapshot);
+            let next = "The next change of the image, the settings or the Pods is tried again.";
+            self.report(Reason::RolledBack, format!("The change was rolled back, because {why}. {next}"));
+            return Ok(());
+        }
+
         let is_stopped = snapshot.observed.set.as_ref().is_some_and(|set| set.replicas == 0);
         let is_harmless = match &snapshot.accepted {
             Some(old) => old.template == candidate.template || is_stopped,
@@ -95,7 +125,10 @@ impl Plan {
             self.delete_check(snapshot);
         }
         if is_harmless || self.check(snapshot, &candidate.template) {
-            self.accepted = Some(candidate);
+            self.accepted = Some(match &snapshot.accepted {
+                Some(old) => old.followed_by(candidate, snapshot.observed.mark.is_some()),
+                None => candidate,
+            });
         }
         Ok(())
     }
@@ -103,7 +136,7 @@ impl Plan {
     /// Advances the settings check, and returns whether `template` has passed it.
     fn check(&mut self, snapshot: &Snapshot, template: &PodTemplateSpec) -> bool {
         match snapshot.check.as_ref().map(|pod| check::verdict(snapshot, pod, template)) {
-            None => self.steps.push(Step::Create(erase(&check::pod(snapshot, template)))),
+            None => self.steps.push(Step::Check(Box::new(check::pod(snapshot, template)))),
             Some(Verdict::Outdated) => self.delete_check(snapshot),
             Some(Verdict::Pending) => {}
             Some(Verdict::Passed) => return true,
@@ -126,9 +159,13 @@ impl Plan {
 
     /// Moves the cluster towards the accepted configuration.
     fn converge(&mut self, snapshot: &Snapshot) -> Outcome<()> {
-        let Some(Accepted { mut spec, template, .. }) = self.accepted.clone() else { return Ok(()) };
+        let Some(accepted) = self.accepted.clone() else { return Ok(()) };
+        let Accepted { mut spec, template, .. } = accepted.clone();
         // A rollout pauses while a newer spec is unchecked or invalid, because that spec may be meant to undo it.
-        let is_superseded = !self.states.is_empty();
+        let is_superseded = self
+            .states
+            .iter()
+            .any(|state| ![Reason::RolledBack, Reason::NameConflict].contains(&state.reason));
         let wanted_size = spec.persistence.size.0.clone();
         spec.replica_count = self.replicas(snapshot);
         if let Some(size) = snapshot.observed.set.as_ref().and_then(|set| set.volume_size.clone()) {
@@ -140,11 +177,15 @@ impl Plan {
         let (supporting, set) = (installation.supporting(&template)?, erase(&set));
         supporting.iter().chain([&set]).try_for_each(|object| reject_foreign(snapshot, object))?;
 
-        let missing = installation
-            .node_state()
-            .into_iter()
-            .filter(|new| !snapshot.objects.contains_key(&describe(new)));
-        self.steps.extend(missing.map(Step::Create));
+        for mut new in installation.node_state() {
+            if !snapshot.objects.contains_key(&describe(&new)) {
+                new.annotations_mut().extend(record::protection());
+                self.steps.push(Step::Create(new));
+            }
+        }
+        // Roles are recorded before a Pod can declare them, and forgotten only after no Pod can.
+        let mut retired = snapshot.retired_roles(&accepted);
+        let first_write = self.steps.len();
         for (name, object) in &snapshot.objects {
             let is_wanted = supporting.iter().chain([&set]).any(|wanted| describe(wanted) == *name);
             if is_own(snapshot, object) && !is_wanted && object.metadata.deletion_timestamp.is_none() {
@@ -158,13 +199,18 @@ impl Plan {
         let has_changed = self.apply(snapshot, set);
         match (&snapshot.observed.set, live) {
             (Some(set), Some(live)) if !has_changed => {
-                if !is_superseded {
-                    self.restart(snapshot, set);
+                let is_complete = self.roll_out(snapshot, set, is_superseded);
+                let has_succeeded =
+                    is_complete && self.accepted.as_ref().is_some_and(|it| it.rollout.is_none());
+                if has_succeeded && !is_superseded {
+                    self.delete_roles(snapshot, &mut retired);
                 }
                 self.grow(snapshot, set, live, &wanted_size);
             }
             _ => self.report(Reason::Updating, "Applying the configuration to the StatefulSet."),
         }
+        let patches = snapshot.annotation_patches(&accepted, &retired);
+        self.steps.splice(first_write..first_write, patches.into_iter().map(Step::Annotate));
         Ok(())
     }
 
@@ -208,10 +254,24 @@ impl Plan {
         is_new
     }
 
-    fn restart(&mut self, snapshot: &Snapshot, set: &Set) {
+    /// Restarts the next outdated Pod, or abandons a rollout that has failed. Returns whether no Pod is outdated.
+    fn roll_out(&mut self, snapshot: &Snapshot, set: &Set, is_superseded: bool) -> bool {
         let observed = &snapshot.observed;
+        if let Some(change) = &snapshot.foreign_change {
+            self.accepted.iter_mut().for_each(Accepted::reset_deadline);
+            let next = "No Pod is restarted until you undo that change, or add it to the resource.";
+            self.report(Reason::ForeignChange, format!("The StatefulSet was changed in {change}. {next}"));
+            return false;
+        }
+        if set.is_current
+            && self.accepted.as_mut().is_some_and(|it| it.supervise(observed, set, snapshot.now))
+        {
+            self.report(Reason::Updating, "Returning to the previous configuration.");
+            return false;
+        }
         let chosen = snapshot.cluster.status.as_ref().and_then(|status| status.restarted_pod.as_deref());
         match next_restart(observed, set, chosen) {
+            Restart::Pod(pod) if is_superseded && pod.failure().is_none() => {}
             Restart::Pod(pod) => {
                 let name = format!("{}-{}", observed.name, pod.ordinal);
                 self.report(Reason::Updating, format!("Restarting {name}."));
@@ -221,7 +281,21 @@ impl Plan {
             Restart::Done if observed.pods.iter().any(|pod| pod.ordinal >= set.replicas) => {
                 self.report(Reason::Updating, format!("Scaling down to {}.", set.replicas));
             }
-            Restart::Done => {}
+            Restart::Done => return true,
+        }
+        false
+    }
+
+    /// Deletes the `retired` roles that still exist, and removes the others from the set.
+    fn delete_roles(&mut self, snapshot: &Snapshot, retired: &mut BTreeSet<String>) {
+        let Some(leader) = snapshot.observed.leader().filter(|_| !retired.is_empty()) else { return };
+        let names = Vec::from_iter(retired.clone()).join(", ");
+        self.report(Reason::Updating, format!("Deleting the roles that are no longer declared: {names}."));
+        if let Some(roles) = &snapshot.observed.roles {
+            retired.retain(|name| roles.iter().any(|role| role.role == *name));
+            self.steps.extend(
+                retired.iter().map(|role| Step::DeleteRole { role: role.clone(), leader: leader.slot }),
+            );
         }
     }
 
@@ -256,6 +330,14 @@ impl Plan {
             self.report(Reason::Resizing, format!("Changing the StatefulSet's volume size to {size}."));
         }
     }
+}
+
+fn name_conflict(snapshot: &Snapshot) -> String {
+    let others = Vec::from_iter(snapshot.observed.same_selector.clone()).join(" and ");
+    format!(
+        "The StatefulSet {others} has the labels that this resource would use, so requests would reach both clusters. \
+         Choose another name, or see \"Move a Helm release to the operator\" in docs/operating/operator.md."
+    )
 }
 
 fn is_own(snapshot: &Snapshot, object: &DynamicObject) -> bool {

@@ -1,7 +1,7 @@
 //! The resource's status and conditions, computed from the plan and the plugin's diagnosis.
 
 use super::snapshot::Snapshot;
-use crate::observed::Observed;
+use crate::observed::{Observed, Pod};
 use crate::resource::ClusterStatus;
 use crate::status::{Severity, diagnose};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -18,11 +18,18 @@ pub(super) struct State {
 /// The reasons of the `Ready` condition. If several apply, the first is shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Reason {
+    /// The operator could not read the cluster's state, or could not write to the API server.
+    ReconcileFailed,
     Paused,
+    /// Another StatefulSet has the cluster's selector.
+    NameConflict,
     InvalidSpec,
     CheckFailed,
+    RolledBack,
     /// The API server rejected a step.
     StepFailed,
+    /// Someone else changed the StatefulSet's Pod template.
+    ForeignChange,
     ScalingBlocked,
     Validating,
     Updating,
@@ -40,10 +47,7 @@ impl Reason {
 
     /// Returns whether a change needs manual intervention.
     pub(super) fn is_failure(self) -> bool {
-        matches!(
-            self,
-            Reason::InvalidSpec | Reason::CheckFailed | Reason::StepFailed | Reason::ScalingBlocked
-        )
+        (Reason::NameConflict..=Reason::ScalingBlocked).contains(&self)
     }
 }
 
@@ -71,16 +75,11 @@ pub(super) fn update(status: &mut ClusterStatus, snapshot: &Snapshot, states: Ve
         None => (Reason::MembersNotReady, problems.clone()),
     };
     let condition = |type_: &str, holds: Option<bool>, reason: &str, message: &str| {
-        let value = holds.map_or("Unknown", |holds| if holds { "True" } else { "False" });
-        let unchanged = status.conditions.iter().find(|old| old.type_ == type_ && old.status == value);
+        let message = with_full_commands(message, observed);
         Condition {
-            type_: type_.into(),
-            status: value.into(),
-            reason: reason.into(),
-            message: with_full_commands(message, observed),
+            message,
             observed_generation: generation,
-            last_transition_time: unchanged
-                .map_or(Time(snapshot.now), |old| old.last_transition_time.clone()),
+            ..condition(status, type_, holds, reason, snapshot.now)
         }
     };
     let (is_available, availability) = match report.leader {
@@ -91,11 +90,28 @@ pub(super) fn update(status: &mut ClusterStatus, snapshot: &Snapshot, states: Ve
         None => (Some(false), "NoLeader"),
     };
     let degradation = if problems.is_empty() { "NoProblems" } else { "ProblemsFound" };
+    let deadline_s = i64::from(snapshot.cluster.spec.progress_deadline_seconds);
+    let is_stuck = |pod: &Pod| {
+        let is_failing = !pod.ready && !pod.being_deleted && (pod.problem.is_some() || pod.restarts > 0);
+        is_failing && snapshot.now.duration_since(pod.since).as_secs() >= deadline_s
+    };
+    let is_pending = reason.is_progress() || reason == Reason::MembersNotReady;
+    // A spec that has not reached the stuck Pod yet may repair it.
+    let is_updated =
+        |pod: &Pod| observed.set.as_ref().is_some_and(|set| set.is_current && set.revision == pod.revision);
+    let is_new = reason == Reason::Validating
+        || status.accepted.as_ref() != snapshot.cluster.status.as_ref().and_then(|old| old.accepted.as_ref());
+    let is_stalled = reason.is_failure()
+        || is_pending && !is_new && observed.pods.iter().any(|pod| is_stuck(pod) && is_updated(pod));
+    let explain = |holds: bool| if holds { message.as_str() } else { "" };
+    let is_reconciling = is_pending && !is_stalled;
     status.conditions = vec![
         condition("Ready", Some(reason == Reason::Healthy), &format!("{reason:?}"), &message),
         condition("Available", is_available, availability, ""),
         condition("Progressing", Some(reason.is_progress()), &format!("{reason:?}"), ""),
         condition("Degraded", Some(!problems.is_empty()), degradation, &problems),
+        condition("Reconciling", Some(is_reconciling), &format!("{reason:?}"), explain(is_reconciling)),
+        condition("Stalled", Some(is_stalled), &format!("{reason:?}"), explain(is_stalled)),
     ];
 
     let versions: BTreeSet<&str> = report.rows.iter().filter_map(|row| row.version.as_deref()).collect();
@@ -111,6 +127,51 @@ pub(super) fn update(status: &mut ClusterStatus, snapshot: &Snapshot, states: Ve
         status.last_backup_time = backup_s.and_then(|seconds| Timestamp::from_second(seconds).ok()).map(Time);
     }
     State { reason, message: with_full_commands(&message, observed) }
+}
+
+/// Updates `status` after a reconciliation that failed, which leaves the cluster's state unknown.
+pub(super) fn update_after_failure(
+    status: &mut ClusterStatus,
+    generation: Option<i64>,
+    why: &str,
+    now: Timestamp,
+) {
+    let reason = format!("{:?}", Reason::ReconcileFailed);
+    let values = [
+        ("Ready", None),
+        ("Available", None),
+        ("Progressing", None),
+        ("Degraded", None),
+        ("Reconciling", Some(true)),
+        ("Stalled", Some(false)),
+    ];
+    let conditions = values.map(|(type_, holds)| Condition {
+        message: format!("The operator will retry: {why}."),
+        observed_generation: generation,
+        ..condition(status, type_, holds, &reason, now)
+    });
+    status.conditions = conditions.into();
+    status.observed_generation = generation;
+}
+
+/// Builds a condition without a message. It keeps the time of the one in `status` if its value is the same.
+fn condition(
+    status: &ClusterStatus,
+    type_: &str,
+    holds: Option<bool>,
+    reason: &str,
+    now: Timestamp,
+) -> Condition {
+    let value = holds.map_or("Unknown", |holds| if holds { "True" } else { "False" });
+    let unchanged = status.conditions.iter().find(|old| old.type_ == type_ && old.status == value);
+    Condition {
+        type_: type_.into(),
+        status: value.into(),
+        reason: reason.into(),
+        message: String::new(),
+        observed_generation: None,
+        last_transition_time: unchanged.map_or(Time(now), |old| old.last_transition_time.clone()),
+    }
 }
 
 /// Expands the subcommands that the plugin's advice names into commands that can be pasted.

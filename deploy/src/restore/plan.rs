@@ -125,7 +125,8 @@ pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outco
     }
     let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
     // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until then.
-    let required = set.restricts_anonymous.then_some(Authentication::Required);
+    let declares_anonymous = set.declared_roles.contains("anonymous");
+    let required = declares_anonymous.then_some(Authentication::Required);
     let authentication = contents.authentication(required.or(auth))?;
     let may_have_tokens =
         matches!(contents, Contents::Backup(found) if found.backup.feature_level >= ACCESS_LEVEL);
@@ -136,7 +137,7 @@ pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outco
         may_have_tokens,
         without_tokens,
         authentication,
-        declares_anonymous: set.restricts_anonymous,
+        declares_anonymous,
     })
 }
 
@@ -180,7 +181,7 @@ mod tests {
     #[test]
     fn an_installation_with_authentication_never_gets_an_open_cluster() {
         let mut observed = installation(0, "", None);
-        observed.set.as_mut().unwrap().restricts_anonymous = true;
+        observed.set.as_mut().unwrap().declared_roles.insert("anonymous".into());
         for contents in [snapshot(), backup(2), backup(3)] {
             for options in [Options::default(), with_auth(Authentication::Disabled)] {
                 let plan = plan(&observed, &contents, options).unwrap();

@@ -93,12 +93,13 @@ pub(super) async fn execute(context: &Context, set: &Set, image: &str, timeout: 
                     progress.say(&format!("done: all Pods run {image}"));
                     return Ok(());
                 }
-                "InvalidSpec" | "CheckFailed" => {
+                "InvalidSpec" | "CheckFailed" | "RolledBack" => {
                     return Err(Failure(format!(
                         "{}\nTo withdraw the change, run `upgrade {}`",
                         ready.message, set.image
                     )));
                 }
+                "ForeignChange" => return Err(Failure(ready.message.clone())),
                 _ => progress.say(&ready.message),
             },
         }

@@ -25,7 +25,12 @@ same:
     resources: {requests: {cpu: 0.5}, limits: {memory: 2048Mi, cpu: 2}}
   - image: {repository: "missing:2"}
     etcd: {enabled: true}
-    metrics: {serviceMonitor: {enabled: true, interval: 1m, labels: {release: prometheus}}}
+    commonLabels: {team: shop}
+    service: {port: 80, annotations: {example.com/note: text}, labels: {tier: edge}}
+    metrics:
+      serviceMonitor: {enabled: true, interval: 1m, labels: {release: prometheus}}
+      prometheusRule: {enabled: true, labels: {release: prometheus}}
+      dashboard: {enabled: true}
     networkPolicy: {clients: [{namespaceSelector: {matchLabels: {team: shop}}}]}
   - podTemplate:
       metadata: {labels: {team: shop}, annotations: {note: text}}
@@ -58,15 +63,3 @@ rejected:
   not its contents: {backup: {keySecret: AGE-SECRET-KEY}}
   nothing would be restored: {restore: {allowEmpty: true}}
   slot cannot be set: {config: {slot: 1}}
-
-# A stand-in for the Prometheus operator's CRD.
-service_monitor_crd:
-  apiVersion: apiextensions.k8s.io/v1
-  kind: CustomResourceDefinition
-  metadata: {name: servicemonitors.monitoring.coreos.com}
-  spec:
-    group: monitoring.coreos.com
-    scope: Namespaced
-    names: {kind: ServiceMonitor, plural: servicemonitors}
-    versions:
-      - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}

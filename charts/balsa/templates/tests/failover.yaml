@@ -12,7 +12,7 @@ metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "balsa.testLabels" . | nindent 4 }}
+    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -20,7 +20,7 @@ metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "balsa.testLabels" . | nindent 4 }}
+    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -40,7 +40,7 @@ metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "balsa.testLabels" . | nindent 4 }}
+    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -57,7 +57,7 @@ metadata:
   name: {{ $test }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "balsa.testLabels" . | nindent 4 }}
+    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
 spec:
   suspend: true
   schedule: "@yearly"

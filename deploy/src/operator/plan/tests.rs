@@ -1,6 +1,9 @@
+mod model;
+
 use super::*;
 use crate::observed::Observed;
 use crate::operator::report;
+use crate::operator::snapshot::Defaults;
 use crate::resource::{BalsaCluster, ClusterStatus};
 use crate::sample::installation;
 use k8s_openapi::ByteString;
@@ -17,7 +20,8 @@ fn new(spec: Value) -> Snapshot {
         objects: [].into(),
         secrets: [("s3".into(), [("AWS_ACCESS_KEY_ID".into(), ByteString(vec![1]))].into())].into(),
         check: None,
-        default_image: "balsa:1".into(),
+        foreign_change: None,
+        defaults: Defaults { image: "balsa:1".into(), pull_secrets: Vec::new() },
         now: Timestamp::UNIX_EPOCH,
     }
 }
@@ -41,24 +45,38 @@ fn set(snapshot: &mut Snapshot) -> &mut Set {
 fn reconcile(snapshot: &mut Snapshot) -> String {
     let plan = plan(snapshot);
     snapshot.accepted = plan.accepted;
-    let steps = plan.steps.into_iter().map(|step| match step {
-        Step::Create(pod) if kind(&pod).kind == "Pod" => {
-            snapshot.check = Some(typed(json!(pod)));
-            "check".to_owned()
-        }
-        Step::Create(object) | Step::Apply(object) => {
-            snapshot.objects.insert(describe(&object), object.clone());
-            describe(&object)
-        }
-        Step::Delete(object) | Step::Orphan(object) => {
-            snapshot.objects.remove(&describe(&object));
-            snapshot.check.take_if(|_| kind(&object).kind == "Pod");
-            format!("delete {}", describe(&object))
-        }
-        Step::Expand { claim, .. } => format!("expand {claim}"),
-        Step::Restart { pod, .. } => format!("restart {pod}"),
+    let steps = plan.steps.iter().filter_map(|step| {
+        store(snapshot, step);
+        Some(match step {
+            Step::Annotate(_) => return None,
+            Step::Check(_) => "check".to_owned(),
+            Step::Create(object) | Step::Apply(object) => describe(object),
+            Step::Delete(object) | Step::Orphan(object) => format!("delete {}", describe(object)),
+            Step::Expand { claim, .. } => format!("expand {claim}"),
+            Step::Restart { pod, .. } => format!("restart {pod}"),
+            Step::DeleteRole { role, .. } => format!("delete role {role}"),
+        })
     });
     steps.collect::<Vec<_>>().join(", ")
+}
+
+/// Applies a step to the snapshot's objects.
+fn store(snapshot: &mut Snapshot, step: &Step) {
+    match step {
+        Step::Check(pod) => snapshot.check = Some((**pod).clone()),
+        Step::Create(object) | Step::Apply(object) => {
+            snapshot.objects.insert(describe(object), object.clone());
+        }
+        Step::Annotate(patch) => {
+            let object = snapshot.objects.get_mut(&describe(patch)).unwrap();
+            object.annotations_mut().extend(patch.annotations().clone());
+        }
+        Step::Delete(object) | Step::Orphan(object) => {
+            snapshot.objects.remove(&describe(object));
+            snapshot.check.take_if(|_| kind(object).kind == "Pod");
+        }
+        Step::Expand { .. } | Step::Restart { .. } | Step::DeleteRole { .. } => {}
+    }
 }
 
 #[track_caller]
@@ -84,7 +102,7 @@ fn a_newer_operator_changes_no_pod() {
     let template =
         |snapshot: &Snapshot| snapshot.objects["StatefulSet balsa"].data["spec"]["template"].clone();
     let before = template(&snapshot);
-    snapshot.default_image = "balsa:2".into();
+    snapshot.defaults = Defaults { image: "balsa:2".into(), pull_secrets: vec!["registry".into()] };
     assert_eq!(reconcile(&mut snapshot), "");
     snapshot.cluster.spec.replica_count = 5;
     assert_eq!(reconcile(&mut snapshot), "CronJob balsa-failover, StatefulSet balsa");
@@ -245,5 +263,49 @@ fn mistakes_that_the_schema_misses_are_named() {
         let mut snapshot = new(spec);
         assert_eq!(reconcile(&mut snapshot), "");
         assert_state(&snapshot, Reason::InvalidSpec, text);
+    }
+}
+
+#[test]
+fn only_an_added_setting_is_checked_for_its_spelling() {
+    let mut snapshot = running("0 1 2", Some(0));
+    snapshot.cluster.spec.config.insert("tick_mss".into(), json!(1));
+    reconcile(&mut snapshot);
+    finish_check(&mut snapshot, 0);
+    reconcile(&mut snapshot);
+    reconcile(&mut snapshot);
+    snapshot.cluster.spec.config = typed(json!({"TICK-MSS": 2, "election_timout_ms": 1000}));
+    assert_eq!(reconcile(&mut snapshot), "check");
+    let arguments = snapshot.check.unwrap().spec.unwrap().containers[0].args.clone().unwrap();
+    assert_eq!(arguments, ["pre-stop", "--election-timout-ms=1000"]);
+}
+
+#[test]
+fn no_cluster_is_created_behind_another_ones_selector() {
+    let mut snapshot = new(json!({}));
+    snapshot.observed.same_selector = ["balsa-balsa".into()].into();
+    assert_eq!(reconcile(&mut snapshot), "");
+    assert_state(&snapshot, Reason::NameConflict, "StatefulSet balsa-balsa has the labels");
+}
+
+#[test]
+fn a_new_cluster_inherits_the_operators_pull_secrets() {
+    let mut snapshot = new(json!({}));
+    snapshot.defaults.pull_secrets = vec!["registry".into()];
+    reconcile(&mut snapshot);
+    let pod = &snapshot.objects["StatefulSet balsa"].data["spec"]["template"]["spec"];
+    assert_eq!(pod["imagePullSecrets"], json!([{"name": "registry"}]));
+}
+
+#[test]
+fn a_pod_that_stays_down_stalls_the_resource() {
+    let mut snapshot = running("0 1 2?", Some(0));
+    snapshot.observed.pods[2].problem = Some("ImagePullBackOff".into());
+    for (seconds, expected) in [(179, "Reconciling"), (180, "Stalled")] {
+        snapshot.now = Timestamp::from_second(seconds).unwrap();
+        let mut status = ClusterStatus::default();
+        report::update(&mut status, &snapshot, plan(&snapshot).states);
+        let true_ones = status.conditions.iter().filter(|it| it.status == "True").map(|it| it.type_.as_str());
+        assert_eq!(Vec::from_iter(true_ones), ["Available", "Degraded", expected]);
     }
 }

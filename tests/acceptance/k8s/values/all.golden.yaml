@@ -6,11 +6,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 spec:
   podSelector:
@@ -39,7 +39,6 @@ spec:
             matchLabels:
               app.kubernetes.io/name: balsa
               app.kubernetes.io/instance: balsa
-
 ---
 # Source: balsa/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1
@@ -48,11 +47,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 spec:
   maxUnavailable: 2
@@ -63,7 +62,6 @@ spec:
       app.kubernetes.io/name: balsa
       app.kubernetes.io/instance: balsa
       app.kubernetes.io/component: node
-
 ---
 # Source: balsa/templates/access.yaml
 apiVersion: v1
@@ -72,15 +70,14 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
   annotations:
     example.com/role: balsa
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: v1
@@ -89,10 +86,9 @@ metadata:
   name: store-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
-
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -102,14 +98,13 @@ metadata:
   name: store-key
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 type: Opaque
-
 ---
 # Source: balsa/templates/access.yaml
 # The mark that this cluster was founded: nodes write it, outside of their volumes, so that blank disks never found another
@@ -120,13 +115,12 @@ metadata:
   name: store-founding
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/access.yaml
 # What clients have to trust. The nodes write it.
@@ -136,13 +130,12 @@ metadata:
   name: store-ca
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/metrics.yaml
 apiVersion: v1
@@ -151,18 +144,16 @@ metadata:
   name: store-dashboard
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     grafana_dashboard: "1"
+    helm.sh/chart: balsa-0.4.0
 data:
   balsa.json: |-
     <files/dashboard.json>
-    
-
 ---
 # Source: balsa/templates/access.yaml
 # All that a node may do: read how large its StatefulSet is meant to be, and read and write the mark, the key and the certificate.
@@ -172,11 +163,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 rules:
   - apiGroups: [apps]
@@ -191,7 +182,6 @@ rules:
     resources: [secrets]
     resourceNames: [store-key]
     verbs: [get, patch]
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -200,9 +190,9 @@ metadata:
   name: store-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -276,7 +266,6 @@ rules:
       - store-62
       - store-63
     verbs: [get, delete]
-
 ---
 # Source: balsa/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -285,11 +274,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -299,7 +288,6 @@ subjects:
   - kind: ServiceAccount
     name: store
     namespace: golden
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -308,9 +296,9 @@ metadata:
   name: store-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -319,7 +307,6 @@ subjects:
   - kind: ServiceAccount
     name: store-failover
     namespace: golden
-
 ---
 # Source: balsa/templates/services.yaml
 # Where nodes find each other: names of single Pods, before they are ready, too.
@@ -329,11 +316,11 @@ metadata:
   name: store-headless
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
     balsa.kv/scrape: "true"
 spec:
@@ -351,7 +338,6 @@ spec:
       port: 3300
       targetPort: peer
       appProtocol: tcp
-
 ---
 # Source: balsa/templates/services.yaml
 # Where clients ask: any member that is ready.
@@ -361,11 +347,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
   annotations:
     example.com/internal: "true"
@@ -379,7 +365,6 @@ spec:
     - name: client
       port: 80
       targetPort: client # HTTP and TLS
-
 ---
 # Source: balsa/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -388,11 +373,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
   annotations:
     balsa.kv/initial-size: "3"
@@ -650,7 +635,6 @@ spec:
         resources:
           requests:
             storage: 100Gi
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 # A template that never runs by itself: kubectl create job NAME --from=cronjob/store-failover
@@ -660,9 +644,9 @@ metadata:
   name: store-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 spec:
   suspend: true
   schedule: "@yearly"
@@ -719,7 +703,6 @@ spec:
                   drop:
                   - ALL
                 readOnlyRootFilesystem: true
-
 ---
 # Source: balsa/templates/metrics.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -728,17 +711,15 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
     release: prometheus
 spec:
   <files/alerts.yaml>
-  
-
 ---
 # Source: balsa/templates/metrics.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -747,11 +728,11 @@ metadata:
   name: store
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
     release: prometheus
 spec:

@@ -6,11 +6,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 spec:
   podSelector:
@@ -30,7 +30,6 @@ spec:
               app.kubernetes.io/component: node
     - ports:
         - port: client
-
 ---
 # Source: balsa/templates/poddisruptionbudget.yaml
 apiVersion: policy/v1
@@ -39,11 +38,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 spec:
   maxUnavailable: 1
@@ -54,7 +53,6 @@ spec:
       app.kubernetes.io/name: balsa
       app.kubernetes.io/instance: balsa
       app.kubernetes.io/component: node
-
 ---
 # Source: balsa/templates/access.yaml
 apiVersion: v1
@@ -63,13 +61,12 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: v1
@@ -78,10 +75,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
-
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -91,14 +87,13 @@ metadata:
   name: balsa-key
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 type: Opaque
-
 ---
 # Source: balsa/templates/access.yaml
 # The mark that this cluster was founded: nodes write it, outside of their volumes, so that blank disks never found another
@@ -109,13 +104,12 @@ metadata:
   name: balsa-founding
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/access.yaml
 # What clients have to trust. The nodes write it.
@@ -125,13 +119,12 @@ metadata:
   name: balsa-ca
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/access.yaml
 # All that a node may do: read how large its StatefulSet is meant to be, and read and write the mark, the key and the certificate.
@@ -141,11 +134,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 rules:
   - apiGroups: [apps]
@@ -160,7 +153,6 @@ rules:
     resources: [secrets]
     resourceNames: [balsa-key]
     verbs: [get, patch]
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -169,9 +161,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -245,7 +237,6 @@ rules:
       - balsa-62
       - balsa-63
     verbs: [get, delete]
-
 ---
 # Source: balsa/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -254,11 +245,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -268,7 +259,6 @@ subjects:
   - kind: ServiceAccount
     name: balsa
     namespace: golden
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -277,9 +267,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -288,7 +278,6 @@ subjects:
   - kind: ServiceAccount
     name: balsa-failover
     namespace: golden
-
 ---
 # Source: balsa/templates/services.yaml
 # Where nodes find each other: names of single Pods, before they are ready, too.
@@ -298,11 +287,11 @@ metadata:
   name: balsa-headless
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
     balsa.kv/scrape: "true"
 spec:
@@ -320,7 +309,6 @@ spec:
       port: 3300
       targetPort: peer
       appProtocol: tcp
-
 ---
 # Source: balsa/templates/services.yaml
 # Where clients ask: any member that is ready.
@@ -330,11 +318,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 spec:
   type: ClusterIP
@@ -346,7 +334,6 @@ spec:
     - name: client
       port: 3000
       targetPort: client # HTTP and TLS
-
 ---
 # Source: balsa/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -355,11 +342,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
   annotations:
     balsa.kv/initial-size: "3"
@@ -521,7 +508,6 @@ spec:
         resources:
           requests:
             storage: 8Gi
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 # A template that never runs by itself: kubectl create job NAME --from=cronjob/balsa-failover
@@ -531,9 +517,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 spec:
   suspend: true
   schedule: "@yearly"

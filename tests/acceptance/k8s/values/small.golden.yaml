@@ -6,10 +6,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
-
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -19,14 +18,13 @@ metadata:
   name: balsa-key
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 type: Opaque
-
 ---
 # Source: balsa/templates/access.yaml
 # The mark that this cluster was founded: nodes write it, outside of their volumes, so that blank disks never found another
@@ -37,13 +35,12 @@ metadata:
   name: balsa-founding
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/access.yaml
 # What clients have to trust. The nodes write it.
@@ -53,13 +50,12 @@ metadata:
   name: balsa-ca
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
-
 ---
 # Source: balsa/templates/access.yaml
 # All that a node may do: read how large its StatefulSet is meant to be, and read and write the mark, the key and the certificate.
@@ -69,11 +65,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 rules:
   - apiGroups: [apps]
@@ -88,7 +84,6 @@ rules:
     resources: [secrets]
     resourceNames: [balsa-key]
     verbs: [get, patch]
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -97,9 +92,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -173,7 +168,6 @@ rules:
       - balsa-62
       - balsa-63
     verbs: [get, delete]
-
 ---
 # Source: balsa/templates/access.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -182,11 +176,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -196,7 +190,6 @@ subjects:
   - kind: ServiceAccount
     name: default
     namespace: golden
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -205,9 +198,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -216,7 +209,6 @@ subjects:
   - kind: ServiceAccount
     name: balsa-failover
     namespace: golden
-
 ---
 # Source: balsa/templates/services.yaml
 # Where nodes find each other: names of single Pods, before they are ready, too.
@@ -226,11 +218,11 @@ metadata:
   name: balsa-headless
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
     balsa.kv/scrape: "true"
 spec:
@@ -248,7 +240,6 @@ spec:
       port: 3300
       targetPort: peer
       appProtocol: tcp
-
 ---
 # Source: balsa/templates/services.yaml
 # Where clients ask: any member that is ready.
@@ -258,11 +249,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
 spec:
   type: ClusterIP
@@ -274,7 +265,6 @@ spec:
     - name: client
       port: 3000
       targetPort: client # HTTP and TLS
-
 ---
 # Source: balsa/templates/statefulset.yaml
 apiVersion: apps/v1
@@ -283,11 +273,11 @@ metadata:
   name: balsa
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: balsa
+    app.kubernetes.io/version: 0.4.0
     helm.sh/chart: balsa-0.4.0
   annotations:
     balsa.kv/initial-size: "1"
@@ -439,7 +429,6 @@ spec:
         resources:
           requests:
             storage: 8Gi
-
 ---
 # Source: balsa/templates/tests/failover.yaml
 # A template that never runs by itself: kubectl create job NAME --from=cronjob/balsa-failover
@@ -449,9 +438,9 @@ metadata:
   name: balsa-failover
   namespace: golden
   labels:
-    app.kubernetes.io/name: balsa
-    app.kubernetes.io/instance: balsa
     app.kubernetes.io/component: failover-test
+    app.kubernetes.io/instance: balsa
+    app.kubernetes.io/name: balsa
 spec:
   suspend: true
   schedule: "@yearly"

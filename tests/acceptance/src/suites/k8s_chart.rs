@@ -1,11 +1,8 @@
 //! The `k8s-chart` test: checks the Helm chart.
 //!
-//! The chart must pass lint, match its golden files for several sets of values, pass a server-side dry run under the
-//! `restricted` Pod security standard, and reject invalid values. Its README must match its values. It must work as a
-//! dependency, as rendered manifests applied twice, and as an upgrade from each released chart, and print the right
-//! notes for each kind of installation.
-//!
-//! `BALSA_BLESS=1` updates the golden files.
+//! The chart must pass a server-side dry run under the `restricted` Pod security standard, and reject invalid values. It
+//! must work as a dependency, as rendered manifests applied twice, and as an upgrade from each released chart, and print
+//! the right notes for each kind of installation. The suite `chart` has the checks that need no cluster.
 
 use balsa_harness::binary;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
@@ -308,15 +305,9 @@ async fn check(namespace: &Namespace) -> Outcome<String> {
     let chart = chart();
     let chart = text(&chart)?;
     let sets = value_sets()?;
-    let (mut changed, mut taken) = (Vec::new(), 0);
+    let mut taken = 0;
     for set in &sets {
         let values = text(set)?;
-        lab.call("helm", &["lint", "--strict", chart, "--values", values], "", LIMIT).await?;
-        // Render with a fixed namespace, so that the golden files do not depend on the test run.
-        let rendered = render(lab, "golden", values).await?;
-        if !is_recorded(&set.with_extension("golden.yaml"), &without_embedded_files(rendered)?)? {
-            changed.push(set.display().to_string());
-        }
         let rendered = render(lab, namespace.name(), values).await?;
         let own: Vec<&str> = rendered.split("\n---\n").filter(|object| !object.contains(FOREIGN)).collect();
         let arguments =
@@ -324,12 +315,6 @@ async fn check(namespace: &Namespace) -> Outcome<String> {
         let said = lab.call("kubectl", &arguments, &own.join("\n---\n"), LIMIT).await?;
         taken += said.lines().count();
     }
-    let mut table = tokio::process::Command::new("python3");
-    table.arg(Path::new(chart).join("../readme.py")).arg("--check");
-    run_command(table, "", LIMIT).await?;
-    ensure(changed.is_empty(), || {
-        format!("the rendered chart has changed for {changed:?}: check it, and record it with BALSA_BLESS=1")
-    })?;
     let render_with = async |name: &str, settings: &[&str]| {
         let mut arguments = vec!["template", name, chart];
         let settings: Vec<String> =
@@ -363,7 +348,7 @@ async fn check(namespace: &Namespace) -> Outcome<String> {
         })?;
     }
     Ok(format!(
-        "{} sets of values pass lint and render as recorded, {taken} objects accepted by the API server, {} forms of settings \
+        "{} sets of values give {taken} objects accepted by the API server, {} forms of settings \
          taken, {} refused with the cause",
         sets.len(),
         TAKEN.len(),
@@ -375,25 +360,6 @@ async fn render(lab: &Lab, namespace: &str, values: &str) -> Outcome<String> {
     let chart = chart();
     let arguments = ["template", NAME, text(&chart)?, "--namespace", namespace, "--values", values];
     lab.call("helm", &arguments, "", LIMIT).await
-}
-
-/// Replaces each verbatim copy of a file of the chart with the file's name, so that golden files do not repeat it.
-fn without_embedded_files(mut rendered: String) -> Outcome<String> {
-    for (file, indent) in [("files/alerts.yaml", "  "), ("files/dashboard.json", "    ")] {
-        let content = std::fs::read_to_string(chart().join(file)).context(format!("read {file}"))?;
-        let embedded = content.trim_end().replace('\n', &format!("\n{indent}"));
-        rendered = rendered.replace(&embedded, &format!("<{file}>"));
-    }
-    Ok(rendered)
-}
-
-/// Compares the rendered chart with its golden file, or updates the file if `BALSA_BLESS` is set.
-fn is_recorded(record: &Path, rendered: &str) -> Outcome<bool> {
-    if std::env::var_os("BALSA_BLESS").is_some() {
-        std::fs::write(record, rendered).context(format!("write {}", record.display()))?;
-    }
-    let recorded = std::fs::read_to_string(record).context(format!("read {}", record.display()))?;
-    Ok(recorded == rendered)
 }
 
 /// Returns the sorted paths of the Helm values files to test.

@@ -2,13 +2,14 @@
 //!
 //! 1. The README's `helm install`, and at once `helm test --logs`. Three voters must be ready in time. The test must replace one
 //!    Pod at a time, with no failed request. The README's curl commands must work through a port-forward to each Pod.
-//! 2. `deploy/kind-up`, twice, with fakes for docker and kind. Then `helm test --logs`, and the failover test as a Job. This
+//! 2. A plain `helm install`, whose Pods have no image. Then `deploy/kind-up`, twice, with fakes for docker and kind. Then `helm test --logs`, and the failover test as a Job. This
 //!    part uses the Helm 3 binary that `BALSA_HELM3` names, if it is set. The quick form skips this part.
 
+use super::k8s_backup::steps::ensure_contains;
 use super::seed_curl::Session;
 use balsa_harness::cluster::eventually_at;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
-use balsa_harness::k8s::{Disruptions, Forward, NAME, Namespace, PodWatch, Release, run_command};
+use balsa_harness::k8s::{Disruptions, Forward, NAME, Namespace, PodWatch, Release, chart, run_command};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -72,7 +73,10 @@ async fn kind_up(namespace: &Namespace) -> Outcome<String> {
         std::os::unix::fs::symlink(helm3, state.path().join("helm")).context("link to Helm 3")?;
     }
     let release = Release::existing(namespace);
+    install_without_image(namespace).await?;
     let output = run_kind_up(namespace, state.path(), "--set=failoverTest.kills=1").await?;
+    let loaded = std::fs::read_to_string(state.path().join("loaded")).context("read the loaded images")?;
+    ensure_contains(&loaded, concat!("balsa:", env!("CARGO_PKG_VERSION")))?;
     let pods = release.pods().await?;
     ensure(pods.len() == MEMBERS as usize && pods.iter().all(|pod| pod.ready), || {
         format!("kind-up returned before all Pods were ready: {pods:?}")
@@ -83,7 +87,7 @@ async fn kind_up(namespace: &Namespace) -> Outcome<String> {
         format!("kind-up does not print the README's curl lines: {output}")
     })?;
     let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
-    Session::new().four_lines(forward.port())?;
+    Session::at(release.wait_for_leader(INSTALL_MAX).await?.store.revision).four_lines(forward.port())?;
     drop(forward);
     run_kind_up(namespace, state.path(), "--set=failoverTest.kills=1").await.context("run kind-up again")?;
     let unchanged = release.pods().await? == pods;
@@ -94,6 +98,21 @@ async fn kind_up(namespace: &Namespace) -> Outcome<String> {
     check_failover_test(namespace, 1, job(namespace)).await?;
     let version = namespace.lab().call(helm, &["version", "--short"], "", TEST_LIMIT).await?;
     Ok(format!("kind-up, helm test and the Job passed with Helm {}", version.trim()))
+}
+
+/// Installs the chart with its default image, which the cluster lacks, and waits until all Pods are stuck.
+async fn install_without_image(namespace: &Namespace) -> Outcome<()> {
+    let chart = chart().display().to_string();
+    let arguments =
+        ["install", NAME, &chart, "--namespace", namespace.name(), "--set=image.pullPolicy=Never"];
+    let notes = namespace.lab().call("helm", &arguments, "", TEST_LIMIT).await?;
+    ensure_contains(&notes, "ImagePullBackOff")?;
+    ensure_contains(&notes, "kind load docker-image balsa:")?;
+    eventually_at(Duration::from_secs(1), "the Pods to lack their image", TEST_LIMIT, async || {
+        let pods = namespace.kubectl(&["get", "pods"]).await?;
+        Ok((pods.matches("ErrImageNeverPull").count() == MEMBERS as usize).then_some(()))
+    })
+    .await
 }
 
 /// Runs `deploy/kind-up` with the image that the cluster already has, and returns its output.

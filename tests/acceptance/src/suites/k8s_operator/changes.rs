@@ -1,7 +1,6 @@
 //! Changes of a running cluster, with authentication and under load. No request may fail.
 
 use super::*;
-use crate::suites::k8s_backup::steps::ensure_contains;
 use balsa_harness::binary;
 use balsa_harness::failure::ensure;
 use balsa_harness::k8s::{Disruptions, Load, PodWatch, Release, Steady, deploy};

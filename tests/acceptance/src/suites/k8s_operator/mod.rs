@@ -1,10 +1,14 @@
-//! The `k8s-operator` test. `objects` compares the operator with the chart, `changes` changes a cluster under load, and
+//! The `k8s-operator` test. `objects` compares the operator with the chart, and `changes` changes a cluster under load.
+//! `gitops` makes mistakes in a resource that Helm installs, `releases` puts a Helm release and a resource side by side, and
 //! `losses` deletes the resource, the quorum and the namespace.
 
 mod changes;
+mod gitops;
 mod losses;
 mod objects;
+mod releases;
 
+use crate::suites::k8s_backup::steps::ensure_contains;
 use balsa_harness::cluster::eventually_at;
 use balsa_harness::failure::{Context, Failure, Outcome};
 use balsa_harness::k8s::{NAME, Namespace, S3Store, chart};
@@ -15,14 +19,22 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RESOURCE: &str = "balsacluster/balsa";
+/// The annotations that keep GitOps tools from pruning an object.
+const PROTECTION: [&str; 3] = [
+    "argocd.argoproj.io/sync-options",
+    "kustomize.toolkit.fluxcd.io/prune",
+    "argocd.argoproj.io/compare-options",
+];
 
 /// Runs the `k8s-operator` test, and returns its measurements.
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
     let mut figures = vec![
         Namespace::with("balsa-objects", async |it| objects::run(it, quick).await).await?,
         Namespace::with("balsa-changes", async |it| changes::run(it, quick).await).await?,
+        Namespace::with("balsa-releases", releases::run).await?,
     ];
     if !quick {
+        figures.push(Namespace::with("balsa-gitops", gitops::run).await?);
         let losses = Namespace::with("balsa-s3", async |namespace| {
             let store = &S3Store::start(namespace).await?;
             Namespace::with("balsa-losses", async |it| losses::run(it, store).await).await
@@ -67,18 +79,31 @@ async fn get(namespace: &Namespace, what: &[&str]) -> Outcome<Value> {
 
 /// Waits until the `Ready` condition of the current generation has `reason`, and `text` in its message.
 async fn wait_for(namespace: &Namespace, reason: &str, text: &str) -> Outcome<()> {
+    wait_for_cluster(namespace, NAME, reason, text).await.map(drop)
+}
+
+/// Waits as [`wait_for`] does, for the resource `name`, and returns the resource.
+async fn wait_for_cluster(namespace: &Namespace, name: &str, reason: &str, text: &str) -> Outcome<Value> {
     let mut ready = Value::Null;
-    let what = format!("{NAME} to report {reason} {text}");
+    let what = format!("{name} to report {reason} {text}");
     let result = eventually_at(POLL_INTERVAL, &what, LIMIT, async || {
-        let cluster = get(namespace, &[RESOURCE]).await?;
+        let cluster = get(namespace, &["balsacluster", name]).await?;
         ready = cluster["status"]["conditions"][0].clone();
         let is_current = ready["observedGeneration"] == cluster["metadata"]["generation"];
-        Ok((is_current && ready["reason"] == reason && ready["message"].to_string().contains(text))
-            .then_some(()))
+        let has_text = ready["message"].to_string().contains(text);
+        Ok((is_current && ready["reason"] == reason && has_text).then_some(cluster))
     });
-    result.await.map_err(|why| Failure(format!("{why}; it reports {ready}")))?;
+    let cluster = result.await.map_err(|why| Failure(format!("{why}; it reports {ready}")))?;
     println!("{reason}: {}", ready["message"]);
-    Ok(())
+    Ok(cluster)
+}
+
+/// Fails unless `result` is an error that contains `text`.
+fn ensure_fails(result: Outcome<String>, text: &str) -> Outcome<()> {
+    match result {
+        Ok(output) => Err(Failure(format!("expected an error with `{text}`, but got: {output}"))),
+        Err(Failure(why)) => ensure_contains(&why, text),
+    }
 }
 
 async fn wait_until_ready(namespace: &Namespace) -> Outcome<()> {
@@ -107,4 +132,10 @@ async fn wait_for_reconciliations(namespace: &Namespace, count: u64) -> Outcome<
         Ok((total().await? >= wanted).then_some(()))
     })
     .await
+}
+
+/// Returns a LimitRange that allows a member, but not the small resources of the settings check.
+fn limit_range() -> Value {
+    let limits = json!([{"type": "Container", "min": {"memory": "64Mi"}}]);
+    json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "minimum"}, "spec": {"limits": limits}})
 }

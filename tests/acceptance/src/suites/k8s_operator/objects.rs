@@ -1,7 +1,8 @@
 //! The CRD's validation, the equality of the operator's objects with the chart's, and the operator's memory.
 
 use super::{
-    LIMIT, POLL_INTERVAL, apply, get, helm, install_operator, operator_pod, wait_for_reconciliations,
+    LIMIT, POLL_INTERVAL, PROTECTION, apply, get, helm, install_operator, operator_pod,
+    wait_for_reconciliations,
 };
 use crate::suites::k8s_backup::steps::ensure_contains;
 use balsa_harness::cluster::eventually_at;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const KINDS: &str = "statefulsets,services,serviceaccounts,roles,rolebindings,configmaps,secrets,networkpolicies,\
-                     poddisruptionbudgets,cronjobs,servicemonitors";
+                     poddisruptionbudgets,cronjobs,servicemonitors,prometheusrules";
 const CLUSTERS: u64 = 20;
 const MEMORY_LIMIT_MIB: u64 = 64;
 
@@ -20,14 +21,13 @@ const MEMORY_LIMIT_MIB: u64 = 64;
 struct Cases {
     same: Vec<Value>,
     rejected: BTreeMap<String, Value>,
-    service_monitor_crd: Value,
 }
 
 pub(super) async fn run(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let cases: Cases =
         serde_yaml::from_str(include_str!("../../../k8s/operator.yaml")).context("parse the cases")?;
-    if get(namespace, &["crd/servicemonitors.monitoring.coreos.com"]).await.is_err() {
-        namespace.apply(&cases.service_monitor_crd).await?;
+    for kind in ["ServiceMonitor", "PrometheusRule"] {
+        ensure_prometheus_crd(namespace, kind).await?;
     }
     install_operator(namespace, namespace.lab().image(), 1).await?;
     for (message, spec) in &cases.rejected {
@@ -46,6 +46,28 @@ pub(super) async fn run(namespace: &Namespace, quick: bool) -> Outcome<String> {
     namespace.kubectl(&["delete", "balsaclusters", "--all", "--cascade=foreground"]).await?;
     namespace.kubectl(&["delete", "quota", "no-nodes"]).await?;
     Ok(format!("{figures}, {} MiB for {CLUSTERS} clusters", memory(namespace).await?))
+}
+
+/// Installs a stand-in for one of the Prometheus operator's CRDs, unless the cluster has it.
+async fn ensure_prometheus_crd(namespace: &Namespace, kind: &str) -> Outcome<()> {
+    let plural = format!("{}s", kind.to_lowercase());
+    let name = format!("{plural}.monitoring.coreos.com");
+    if get(namespace, &["crd", &name]).await.is_ok() {
+        return Ok(());
+    }
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let crd = json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": name},
+        "spec": {
+            "group": "monitoring.coreos.com",
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    namespace.apply(&crd).await
 }
 
 async fn compare(namespace: &Namespace, name: &str, mut spec: Value) -> Outcome<()> {
@@ -89,6 +111,7 @@ fn normalize(object: &Value) -> (String, Value) {
         ("/metadata", &["uid", "resourceVersion", "creationTimestamp", "generation", "ownerReferences"]),
         ("/metadata/labels", &["helm.sh/chart", "app.kubernetes.io/managed-by"]),
         ("/metadata/annotations", &["balsa.kv/applied-hash"]),
+        ("/metadata/annotations", &PROTECTION),
         ("/spec", &["clusterIP", "clusterIPs", "updateStrategy"]),
         ("/spec/template/metadata/annotations", &["balsa.kv/template-hash", "balsa.kv/secrets-hash"]),
     ] {

@@ -1,0 +1,335 @@
+//! A seeded test of the plan against a model of Kubernetes and the nodes.
+//!
+//! Edits, lost Pods, failed machines, foreign changes, a deleted resource and operator crashes overlap at random. Every
+//! step is checked when it is executed. Once the faults end, the cluster must converge.
+
+use super::*;
+use crate::objects::declared_roles;
+use balsa_random::Random;
+use balsa_wire::access::RoleState;
+use std::collections::BTreeMap;
+
+const SEEDS: u64 = 30;
+const EVENTS: u32 = 200;
+const SET: &str = "StatefulSet balsa";
+const MARK: &str = "ConfigMap balsa-founding";
+/// The roles that the operator must never delete.
+const KEPT_ROLES: [&str; 2] = ["admin", "made-by-hand"];
+/// A setting that fails the check.
+const INVALID: &str = "invalid";
+/// A memory request that passes the check, but fits on no machine.
+const HUGE: &str = "256Gi";
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Phase {
+    Starting,
+    Up,
+    Stopping,
+}
+
+struct ModelPod {
+    uid: u64,
+    template: Value,
+    phase: Phase,
+}
+
+struct World {
+    random: Random,
+    snapshot: Snapshot,
+    pods: BTreeMap<u32, ModelPod>,
+    /// The ordinal whose machine is down.
+    failed_machine: Option<u32>,
+    /// Whether someone else has added a field to the StatefulSet's template.
+    has_foreign_field: bool,
+    /// The StatefulSet's spec as its controller last saw it.
+    seen_spec: Value,
+    leader: Option<u32>,
+    roles: BTreeSet<String>,
+    /// The hashes of the templates that have passed a check, or that a StatefulSet was created with.
+    checked: BTreeSet<String>,
+    /// The kinds of steps and states that have occurred.
+    reached: BTreeSet<String>,
+}
+
+fn is_runnable(template: &Value) -> bool {
+    let text = template.to_string();
+    !text.contains(INVALID) && !text.contains(HUGE) && template.get("foreign").is_none()
+}
+
+impl World {
+    fn new(seed: u64) -> World {
+        let mut world = World {
+            random: Random::new(seed),
+            snapshot: new(json!({})),
+            pods: BTreeMap::new(),
+            failed_machine: None,
+            has_foreign_field: false,
+            seen_spec: Value::Null,
+            leader: None,
+            roles: KEPT_ROLES.map(str::to_owned).into(),
+            checked: BTreeSet::new(),
+            reached: BTreeSet::new(),
+        };
+        world.reconcile(usize::MAX);
+        world.snapshot.objects.get_mut(MARK).unwrap().data["data"] = json!({"cluster": "c1"});
+        world.settle();
+        world
+    }
+
+    /// Returns the StatefulSet's spec, or null if there is none.
+    fn spec(&self) -> Value {
+        let Some(set) = self.snapshot.objects.get(SET) else { return Value::Null };
+        let mut spec = set.data["spec"].clone();
+        if self.has_foreign_field {
+            spec["template"]["foreign"] = json!(true);
+        }
+        spec
+    }
+
+    fn replicas(&self) -> u32 {
+        self.spec()["replicas"].as_u64().unwrap_or(0) as u32
+    }
+
+    fn is_up(&self, ordinal: u32) -> bool {
+        self.pods.get(&ordinal).is_some_and(|pod| pod.phase == Phase::Up)
+    }
+
+    /// Lets Kubernetes take one step for a Pod.
+    fn advance(&mut self, ordinal: u32) {
+        self.seen_spec = self.spec();
+        let (is_wanted, template) = (ordinal < self.replicas(), self.seen_spec["template"].clone());
+        match self.pods.get_mut(&ordinal) {
+            None if is_wanted => {
+                let pod = ModelPod { uid: self.random.draw(), template, phase: Phase::Starting };
+                self.pods.insert(ordinal, pod);
+            }
+            Some(pod) if pod.phase == Phase::Stopping => drop(self.pods.remove(&ordinal)),
+            Some(pod) if !is_wanted && !self.seen_spec.is_null() => pod.phase = Phase::Stopping,
+            Some(pod) if is_runnable(&pod.template) && self.failed_machine != Some(ordinal) => {
+                pod.phase = Phase::Up
+            }
+            _ => {}
+        }
+    }
+
+    fn run_check(&mut self) {
+        let Some(pod) = self.snapshot.check.as_ref().filter(|pod| pod.status.is_none()) else { return };
+        if json!(pod).to_string().contains(INVALID) {
+            return finish_check(&mut self.snapshot, 2);
+        }
+        self.checked.insert(pod.annotations()["balsa.kv/template-hash"].clone());
+        self.snapshot.check.as_mut().unwrap().status = typed(json!({"phase": "Succeeded"}));
+    }
+
+    /// Elects a leader if there is a quorum, lets it write its declared roles, and updates the snapshot.
+    fn observe(&mut self) {
+        let (spec, replicas) = (self.spec(), self.replicas());
+        let up: Vec<u32> = (0..replicas).filter(|ordinal| self.is_up(*ordinal)).collect();
+        let has_quorum = up.len() as u32 > replicas / 2;
+        let current = self.leader.filter(|leader| up.contains(leader));
+        self.leader = has_quorum.then(|| current.unwrap_or_else(|| *self.random.pick(&up)));
+        if let Some(leader) = self.leader {
+            self.roles.extend(declared_roles(&typed(self.pods[&leader].template.clone())));
+        }
+
+        let member = |slot| format!("{slot}{}", if up.contains(&slot) { "" } else { "?" });
+        let members: Vec<String> = (0..replicas).map(member).collect();
+        let mut observed = installation(5, &members.join(" "), self.leader);
+        observed.pods.retain(|pod| self.pods.contains_key(&pod.ordinal));
+        for pod in &mut observed.pods {
+            let model = &self.pods[&pod.ordinal];
+            (pod.uid, pod.revision) = (model.uid.to_string(), hash(model.template.clone()));
+            pod.being_deleted = model.phase == Phase::Stopping;
+            if model.phase == Phase::Starting {
+                let can_start = is_runnable(&model.template) && self.failed_machine != Some(pod.ordinal);
+                pod.problem = Some(if can_start { "ContainerCreating" } else { "Unschedulable" }.into());
+                (pod.ready, pod.view) = (false, None);
+            }
+        }
+        observed.set = (!spec.is_null()).then(|| Set {
+            replicas,
+            revision: hash(self.seen_spec["template"].clone()),
+            is_current: self.seen_spec == spec,
+            available: up.len() as u32,
+            volume_size: Some("8Gi".into()),
+            ..Set::default()
+        });
+        let role = |name: &String| RoleState { role: name.clone(), allow: Vec::new(), members: Vec::new() };
+        observed.roles = self.leader.map(|_| self.roles.iter().map(role).collect());
+        self.snapshot.observed = observed;
+        self.snapshot.foreign_change = self.has_foreign_field.then(|| "foreign".to_owned());
+    }
+
+    /// Runs one reconciliation, in which the operator crashes after `steps_max` steps. Returns the reported state.
+    fn reconcile(&mut self, steps_max: usize) -> State {
+        self.observe();
+        let plan = plan(&self.snapshot);
+        let mut status = self.snapshot.cluster.status.clone().unwrap_or_default();
+        let state = report::update(&mut status, &self.snapshot, plan.states);
+        self.reached.insert(format!("{:?}", state.reason));
+        self.snapshot.accepted = plan.accepted;
+        for step in plan.steps.iter().take(steps_max) {
+            self.check_step(step, state.reason);
+            store(&mut self.snapshot, step);
+            match step {
+                Step::Restart { uid, .. } => {
+                    status.restarted_pod = Some(uid.clone());
+                    self.pods.values_mut().find(|pod| pod.uid.to_string() == *uid).unwrap().phase =
+                        Phase::Stopping;
+                }
+                Step::DeleteRole { role, .. } => drop(self.roles.remove(role)),
+                _ if step.updates_stateful_set() => break,
+                _ => {}
+            }
+        }
+        self.snapshot.cluster.status = Some(status);
+        if state.reason == Reason::Healthy {
+            self.check_converged();
+        }
+        state
+    }
+
+    fn check_step(&mut self, step: &Step, reason: Reason) {
+        match step {
+            Step::Restart { uid, pod: name } => {
+                let (ordinal, pod) = self.pods.iter().find(|(_, pod)| pod.uid.to_string() == *uid).unwrap();
+                assert!(!self.has_foreign_field, "{name} is restarted into a foreign change");
+                assert_ne!(pod.template, self.spec()["template"], "{name} is up to date");
+                if pod.phase == Phase::Up {
+                    let down = (0..self.replicas()).find(|other| other != ordinal && !self.is_up(*other));
+                    assert_eq!(down, None, "{name} is restarted while another member is down");
+                    let is_paused = [Reason::Validating, Reason::CheckFailed].contains(&reason);
+                    assert!(!is_paused, "{name} is restarted for a spec that was replaced");
+                }
+            }
+            Step::Apply(set) if step.updates_stateful_set() => {
+                let template = hash(set.data["spec"]["template"].clone());
+                if self.spec().is_null() {
+                    self.checked.insert(template.clone());
+                }
+                assert!(self.checked.contains(&template), "an unchecked template is applied");
+                let replicas = set.data["spec"]["replicas"].as_u64().unwrap() as u32;
+                let is_safe = replicas >= self.replicas() || (0..replicas).all(|ordinal| self.is_up(ordinal));
+                assert!(is_safe, "the cluster is scaled down to members that are not all up");
+            }
+            Step::DeleteRole { role, .. } => {
+                self.reached.insert("DeleteRole".into());
+                let declares = |pod: &ModelPod| declared_roles(&typed(pod.template.clone())).contains(role);
+                assert!(!KEPT_ROLES.contains(&role.as_str()), "{role} is deleted");
+                assert!(!self.pods.values().any(declares), "{role} is deleted while a Pod declares it");
+                assert!(
+                    !self.snapshot.cluster.spec.security.roles.contains_key(role),
+                    "{role} is in the spec"
+                );
+            }
+            Step::Delete(object) => assert_eq!(kind(object).kind, "Pod", "{} is deleted", describe(object)),
+            _ => {}
+        }
+    }
+
+    /// Checks that the cluster is as its resource says.
+    fn check_converged(&self) {
+        let spec = &self.snapshot.cluster.spec;
+        let template = json!(self.snapshot.installation(spec).pod_template().unwrap());
+        assert_eq!(self.pods.len() as u32, spec.replica_count);
+        assert!(self.pods.values().all(|pod| pod.phase == Phase::Up && pod.template == template));
+        assert!(template.to_string().contains("balsa:1"), "the image has changed by itself");
+        let roles = spec.security.roles.keys().cloned().chain(KEPT_ROLES.map(str::to_owned));
+        assert_eq!(self.roles, roles.collect());
+    }
+
+    fn edit(&mut self) {
+        let (spec, random) = (&mut self.snapshot.cluster.spec, &mut self.random);
+        match random.below(6) {
+            0 => spec.replica_count = *random.pick(&[3, 5]),
+            1 => spec.config = typed(json!({"log_filter": random.pick(&["info", "warn", INVALID])})),
+            2 => {
+                let memory = random.pick(&["512Mi", HUGE]);
+                spec.resources = typed(json!({"requests": {"memory": memory}, "limits": {"memory": memory}}));
+            }
+            3 => (spec.config, spec.resources) = Default::default(),
+            _ => {
+                let role = random.pick(&["admin", "shop", "mail"]).to_string();
+                if spec.security.roles.remove(&role).is_none() {
+                    spec.security.roles.insert(role, json!({}));
+                }
+            }
+        }
+    }
+
+    /// Deletes the resource, and applies it again under a newer operator. Without a running cluster, nothing is checked.
+    fn recreate_resource(&mut self) {
+        let spec = &mut self.snapshot.cluster.spec;
+        (spec.config, spec.resources) = Default::default();
+        self.snapshot.objects.retain(|_, object| object.owner_references().is_empty());
+        (self.snapshot.cluster.status, self.snapshot.accepted, self.snapshot.check) = (None, None, None);
+        self.snapshot.defaults.image = "balsa:2".into();
+        self.has_foreign_field = false;
+        self.pods.clear();
+    }
+
+    fn pass_time(&mut self, seconds: u64) {
+        self.snapshot.now += std::time::Duration::from_secs(seconds);
+    }
+
+    fn random_event(&mut self) {
+        let ordinal = self.random.below(5) as u32;
+        match self.random.below(100) {
+            0..30 => (0..5).for_each(|ordinal| self.advance(ordinal)),
+            30..36 => self.advance(ordinal),
+            36..66 => drop(self.reconcile(usize::MAX)),
+            66..70 => drop(self.reconcile(ordinal as usize)),
+            70..80 => self.run_check(),
+            80..85 => self.pass_time(100),
+            85..93 => self.edit(),
+            93..95 => self.pods.get_mut(&ordinal).into_iter().for_each(|pod| pod.phase = Phase::Stopping),
+            95 => {
+                self.failed_machine = Some(ordinal);
+                self.pods.get_mut(&ordinal).into_iter().for_each(|pod| pod.phase = Phase::Starting);
+            }
+            96 => self.has_foreign_field = !self.spec().is_null(),
+            97 if ordinal < 2 => self.recreate_resource(),
+            _ => (self.failed_machine, self.has_foreign_field) = (None, false),
+        }
+    }
+
+    /// Ends all faults, and runs until nothing changes. Returns the final state.
+    fn settle(&mut self) -> State {
+        (self.failed_machine, self.has_foreign_field) = (None, false);
+        for _ in 0..100 {
+            (0..15).for_each(|ordinal| self.advance(ordinal % 5));
+            self.run_check();
+            self.pass_time(60);
+            let state = self.reconcile(usize::MAX);
+            let template = &self.spec()["template"];
+            // A failed check pauses the rollout of an earlier spec.
+            let is_final = |pod: &ModelPod| pod.template == *template || state.reason == Reason::CheckFailed;
+            let are_up = (0..self.replicas()).all(|ordinal| self.is_up(ordinal));
+            if are_up && self.pods.values().all(is_final) && !state.reason.is_progress() {
+                return state;
+            }
+        }
+        panic!("the cluster does not converge: {:?}", self.reconcile(0));
+    }
+}
+
+#[test]
+fn no_step_risks_the_quorum_or_uses_an_unchecked_spec() {
+    let mut reached = BTreeSet::new();
+    for seed in 0..SEEDS {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        (0..EVENTS).for_each(|_| world.random_event());
+        let state = world.settle();
+        let expected = [Reason::Healthy, Reason::CheckFailed, Reason::RolledBack];
+        assert!(expected.contains(&state.reason), "{state:?}");
+        // The next good edit always succeeds.
+        let spec = &mut world.snapshot.cluster.spec;
+        (spec.config, spec.resources) = (typed(json!({"log_filter": "last"})), Default::default());
+        assert_eq!(world.settle().reason, Reason::Healthy);
+        reached.extend(world.reached);
+    }
+    for expected in ["CheckFailed", "RolledBack", "ForeignChange", "ScalingBlocked", "DeleteRole"] {
+        assert!(reached.contains(expected), "no seed reached {expected}");
+    }
+}

@@ -1,0 +1,89 @@
+//! The annotations that the operator keeps on the objects that outlive a resource: the bootstrap mark, the CA certificate,
+//! the cluster key and the volume claims.
+//!
+//! All of them are protected from pruning. The bootstrap mark also records the cluster's image and the roles that a
+//! resource has declared, so that both are known when a deleted resource is applied again.
+
+use super::accepted::Accepted;
+use super::snapshot::{Snapshot, describe};
+use crate::objects::{NO_PRUNING, declared_roles, typed};
+use kube::ResourceExt;
+use kube::api::DynamicObject;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+
+const IMAGE: &str = "balsa.kv/image";
+const ROLES: &str = "balsa.kv/declared-roles";
+/// Keeps Argo CD from calling an application out of sync because of an object that is not in Git.
+const NOT_IN_GIT: (&str, &str) = ("argocd.argoproj.io/compare-options", "IgnoreExtraneous");
+/// The role that the operator never deletes.
+const ADMIN: &str = "admin";
+
+impl Snapshot {
+    fn mark_name(&self) -> String {
+        format!("ConfigMap {}-founding", self.observed.name)
+    }
+
+    fn recorded(&self, annotation: &str) -> Option<&String> {
+        let mark = self.objects.get(&self.mark_name())?;
+        // The annotations describe the cluster that the mark names.
+        mark.data["data"]["cluster"].as_str().and(mark.annotations().get(annotation))
+    }
+
+    /// Returns the image that the cluster last ran.
+    pub(super) fn recorded_image(&self) -> Option<&String> {
+        self.recorded(IMAGE)
+    }
+
+    /// Returns the roles that an earlier configuration declared, but `accepted` does not.
+    pub(super) fn retired_roles(&self, accepted: &Accepted) -> BTreeSet<String> {
+        let mut roles: BTreeSet<String> =
+            self.recorded(ROLES).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        roles.extend(self.accepted.iter().flat_map(|previous| declared_roles(&previous.template)));
+        roles.remove(ADMIN);
+        &roles - &declared_roles(&accepted.template)
+    }
+
+    /// Returns merge patches for the annotations that are missing or outdated. `retired` are the roles yet to be deleted.
+    pub(super) fn annotation_patches(
+        &self,
+        accepted: &Accepted,
+        retired: &BTreeSet<String>,
+    ) -> Vec<DynamicObject> {
+        let mut patches = Vec::new();
+        for object in self.installation(&accepted.spec).node_state() {
+            let Some(live) = self.objects.get(&describe(&object)) else { continue };
+            let mut wanted = protection();
+            wanted.retain(|key, _| !live.annotations().contains_key(key));
+            if describe(live) == self.mark_name() && self.observed.mark.is_some() {
+                wanted.insert(ROLES.into(), json!(retired | &declared_roles(&accepted.template)).to_string());
+                let image =
+                    accepted.template.spec.as_ref().and_then(|spec| spec.containers.first()?.image.clone());
+                wanted
+                    .extend(image.filter(|_| accepted.rollout.is_none()).map(|image| (IMAGE.into(), image)));
+            }
+            if wanted.iter().any(|(key, value)| live.annotations().get(key) != Some(value)) {
+                let metadata = json!({
+                    "name": live.name_any(), "resourceVersion": live.resource_version(), "annotations": wanted,
+                });
+                patches.push(DynamicObject {
+                    types: object.types,
+                    metadata: typed(metadata),
+                    data: json!({}),
+                });
+            }
+        }
+        for claim in self.observed.claims.iter().filter(|claim| !claim.is_protected) {
+            let metadata = json!({"name": claim.name, "annotations": protection()});
+            patches.push(typed(
+                json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}),
+            ));
+        }
+        patches
+    }
+}
+
+/// Returns the annotations that keep GitOps tools away from an object.
+pub(super) fn protection() -> BTreeMap<String, String> {
+    NO_PRUNING.into_iter().chain([NOT_IN_GIT]).map(|(key, value)| (key.into(), value.into())).collect()
+}

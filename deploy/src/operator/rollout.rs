@@ -1,0 +1,116 @@
+//! The return to the last good configuration when an updated Pod does not start.
+//!
+//! The settings check cannot find every mistake, such as a memory request that no machine satisfies. While the
+//! StatefulSet has such a template, every Pod that is lost stays down, so the template must not stay.
+
+use super::accepted::{Accepted, hash};
+use crate::observed::{Observed, Pod, Set};
+use balsa_wire::cluster::{Health, Phase};
+use k8s_openapi::jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// A change of the Pod template that has not succeeded.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(super) enum Rollout {
+    /// Not all members run the accepted template yet.
+    Running {
+        last_good: Box<Accepted>,
+        /// The Unix time since which an updated Pod has been missing or unready.
+        down_since_s: Option<i64>,
+    },
+    /// The accepted configuration is the last good one again, because the template with this hash failed.
+    RolledBack { template_hash: String, why: String },
+}
+
+impl Accepted {
+    /// Returns `next` as the successor of this configuration, with the one to return to if `next` fails.
+    pub(super) fn followed_by(&self, next: Accepted, is_bootstrapped: bool) -> Accepted {
+        let last_good = match &self.rollout {
+            Some(Rollout::Running { .. }) if self.template == next.template => {
+                return Accepted { rollout: self.rollout.clone(), ..next };
+            }
+            Some(Rollout::Running { last_good, .. }) => last_good.clone(),
+            _ => Box::new(Accepted { rollout: None, ..self.clone() }),
+        };
+        let can_return = is_bootstrapped && last_good.template != next.template;
+        Accepted { rollout: can_return.then_some(Rollout::Running { last_good, down_since_s: None }), ..next }
+    }
+
+    /// Returns why the template of `candidate` was rolled back, if it was.
+    pub(super) fn rejection_of(&self, candidate: &Accepted) -> Option<&str> {
+        match &self.rollout {
+            Some(Rollout::RolledBack { template_hash, why })
+                if *template_hash == hash(json!(candidate.template)) =>
+            {
+                Some(why)
+            }
+            _ => None,
+        }
+    }
+
+    /// Forgets for how long a Pod has been down, because someone else is stopping and starting the Pods.
+    pub(super) fn reset_deadline(&mut self) {
+        if let Some(Rollout::Running { down_since_s, .. }) = &mut self.rollout {
+            *down_since_s = None;
+        }
+    }
+
+    /// Follows a running rollout, and ends it if it has succeeded or failed. `set` must have the accepted template.
+    /// Returns whether the configuration was rolled back.
+    pub(super) fn supervise(&mut self, observed: &Observed, set: &Set, now: Timestamp) -> bool {
+        let Some(Rollout::Running { last_good, down_since_s }) = &mut self.rollout else { return false };
+        let is_updated = |pod: &Pod| pod.revision == set.revision;
+        if observed.is_healthy(set.replicas) && observed.pods.iter().all(is_updated) {
+            self.rollout = None;
+            return false;
+        }
+        let is_down = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| is_updated(pod) && !pod.ready);
+        let down: Vec<u32> = (0..set.replicas).filter(is_down).collect();
+        if down.is_empty() {
+            *down_since_s = None;
+            return false;
+        }
+        let down_for_s = now.as_second() - *down_since_s.get_or_insert(now.as_second());
+        let is_late = down_for_s >= i64::from(self.spec.progress_deadline_seconds);
+        let is_urgent = is_quorum_at_stake(observed, set);
+        let why = down.into_iter().find_map(|ordinal| {
+            let why = match observed.pod(ordinal) {
+                Some(pod) if is_late => obstacle(observed, pod)?,
+                Some(pod) if is_urgent => pod.failure()?,
+                None if is_late => "Kubernetes does not create the Pod; see the StatefulSet's events",
+                _ => return None,
+            };
+            Some(format!("{}-{ordinal} did not start: {}", observed.name, why.trim_end_matches('.')))
+        });
+        let Some(why) = why else { return false };
+        let mut restored = (**last_good).clone();
+        // Volumes that have grown in the meantime cannot shrink.
+        restored.spec.persistence = self.spec.persistence.clone();
+        restored.rollout = Some(Rollout::RolledBack { template_hash: hash(json!(self.template)), why });
+        *self = restored;
+        true
+    }
+}
+
+/// Returns why an unready Pod does not count as started. A node that only lacks a leader, or is catching up, has started.
+fn obstacle<'a>(observed: &Observed, pod: &'a Pod) -> Option<&'a str> {
+    let members = observed.leader().into_iter().flat_map(|view| &view.members);
+    let is_unreachable = members.clone().any(|it| it.slot == pod.ordinal && it.health == Health::Unreachable);
+    let is_healthy =
+        members.clone().any(|it| it.slot == pod.ordinal && it.health == Health::Healthy && it.lag == Some(0));
+    pod.problem
+        .as_deref()
+        .or(is_unreachable.then_some("the leader cannot reach it"))
+        .or(is_healthy.then_some("its member is healthy, but the Pod is not ready"))
+}
+
+/// Returns whether too few voters are left for a quorum, although the previous template evidently still works.
+fn is_quorum_at_stake(observed: &Observed, set: &Set) -> bool {
+    let voters = observed.voters();
+    let is_running =
+        |pod: &&Pod| !pod.being_deleted && pod.view.as_ref().is_some_and(|it| it.phase == Phase::Running);
+    let mut running = voters.iter().filter_map(|slot| observed.pod(*slot)).filter(is_running);
+    running.clone().count() <= voters.len() / 2 && running.any(|pod| pod.revision != set.revision)
+}
