@@ -40,7 +40,9 @@ pub(super) async fn serve(call: Arc<Call>, request: RangeRequest) -> Result<Rang
 pub(super) async fn serve_stream(call: Arc<Call>, request: RangeRequest) -> Result<RangeStream, EtcdError> {
     let (last, cursor) = start(&call, &request, MESSAGE_BYTES).await?;
     let Some(cursor) = cursor else { return Ok(RangeStream { last, pages: None }) };
-    Ok(RangeStream { last, pages: Some((call.context.start_long_read().await?, Pages(cursor))) })
+    // The Kubernetes API server does not retry a stream that fails while it starts.
+    let read = call.context.queue_long_read().await?;
+    Ok(RangeStream { last, pages: Some((read, Pages(cursor))) })
 }
 
 /// Reads a range. If its items are in key order and exceed `bytes_max`, returns a cursor for them, and a response with only
@@ -104,19 +106,43 @@ pub(super) struct RangeStream {
 
 impl UnaryResponse for RangeStream {
     fn respond(self, protocol: Protocol, call: &Call) -> Result<Response, EtcdError> {
-        let mut last = Some(self.last);
-        let Some((read, mut pages)) = self.pages else {
-            return protocol.unary_response(call, &RangeStreamResponse { range_response: last });
+        let Some((read, pages)) = self.pages else {
+            return protocol.unary_response(call, &RangeStreamResponse { range_response: Some(self.last) });
         };
-        let responses = std::iter::from_fn(move || match pages.next() {
-            Some(kvs) => Some(kvs.map(|kvs| RangeResponse { kvs, ..RangeResponse::default() })),
-            None => Some(Ok(RangeResponse { more: pages.0.has_more(), ..last.take()? })),
-        });
-        Ok(protocol.chunked_response(read.stream(responses.map(|response| {
-            let message = RangeStreamResponse { range_response: Some(response?) };
-            Ok(grpc_start(&message, message.encoded_len() as u32))
-        }))))
+        let encode = |response| {
+            let message = RangeStreamResponse { range_response: Some(response) };
+            grpc_start(&message, message.encoded_len() as u32)
+        };
+        let chunks =
+            stream_messages(pages, self.last).map(move |next| Ok(next?.map(encode).unwrap_or_default()));
+        Ok(protocol.chunked_response(read.stream(chunks)))
     }
+}
+
+/// Returns the message for each page, or `None` for a page without items.
+///
+/// As with etcd, the last items share their message with the header, and no message before that one is empty. Kubernetes
+/// stops reading once it has a full page, and rejects an empty message that is not the last.
+fn stream_messages(
+    mut pages: Pages,
+    last: RangeResponse,
+) -> impl Iterator<Item = Result<Option<RangeResponse>, Error>> {
+    let keys = usize::try_from(last.count).unwrap_or_default();
+    let (total, mut sent, mut last) = (pages.0.items_among(keys), 0, Some(last));
+    std::iter::from_fn(move || {
+        let summary = last.take()?;
+        let kvs = match pages.next() {
+            Some(Ok(kvs)) => kvs,
+            Some(Err(error)) => return Some(Err(error)),
+            None => return Some(Ok(Some(RangeResponse { more: pages.0.has_more(), ..summary }))),
+        };
+        sent += kvs.len();
+        if total == Some(sent) {
+            return Some(Ok(Some(RangeResponse { kvs, more: sent < keys, ..summary })));
+        }
+        last = Some(summary);
+        Some(Ok((!kvs.is_empty()).then(|| RangeResponse { kvs, ..RangeResponse::default() })))
+    })
 }
 
 /// A range that has been measured and is ready to be sent.

@@ -13,7 +13,7 @@ pub(crate) struct FairSemaphore {
     common: Arc<Semaphore>,
     share: usize,
     shares: Mutex<HashMap<Share, Weak<Semaphore>>>,
-    /// Cloned by each request that waits for other connections.
+    /// Cloned by each request that waits for other clients.
     waiting: Arc<()>,
 }
 
@@ -40,9 +40,9 @@ impl FairSemaphore {
             semaphore.acquire_owned().await.expect("the semaphore is never closed")
         };
         let [connection, client] = self.shares_of(holder);
-        let own = acquire(connection).await;
+        let (connection, client) = (acquire(connection).await, acquire(client).await);
         let _waiting = Arc::clone(&self.waiting);
-        FairPermit { _permits: [own, acquire(client).await, acquire(Arc::clone(&self.common)).await] }
+        FairPermit { _permits: [connection, client, acquire(Arc::clone(&self.common)).await] }
     }
 
     /// Returns a permit if one is available now.
@@ -53,7 +53,7 @@ impl FairSemaphore {
         })
     }
 
-    /// Returns whether a request waits for a permit that another connection holds.
+    /// Returns whether a request waits for a permit that another client holds.
     pub(crate) fn is_contended(&self) -> bool {
         Arc::strong_count(&self.waiting) > 1
     }

@@ -13,12 +13,14 @@ use futures_util::{Stream, stream};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Maximum duration of a long read.
 const DURATION_MAX: Duration = Duration::from_secs(600);
-/// How long a client may leave a chunk unread while other connections wait to start a long read.
+/// How long a client may leave a chunk unread while other clients wait to start a long read.
 const CONTENDED_STALL: Duration = Duration::from_secs(2);
+/// The interval at which a long read that waits to start checks the memory budget.
+const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The error that ends the stream of a long read that was cancelled or has failed.
 #[derive(Debug, thiserror::Error)]
@@ -34,15 +36,27 @@ pub(crate) struct LongRead {
 }
 
 impl RequestContext {
-    /// Starts a long read. Fails if no permit is available by the request's deadline, or if unread responses exceed
-    /// their memory budget.
+    /// Starts a long read. Fails if it cannot start by the request's deadline.
     pub(crate) async fn start_long_read(&self) -> Result<LongRead, Error> {
+        self.long_read_by(self.deadline().into()).await
+    }
+
+    /// Starts a long read, and waits for its turn as long as another one can last.
+    pub(crate) async fn queue_long_read(&self) -> Result<LongRead, Error> {
+        self.long_read_by(Instant::now() + DURATION_MAX).await
+    }
+
+    /// Waits for a permit, and until unread responses are within their memory budget.
+    async fn long_read_by(&self, latest_start: Instant) -> Result<LongRead, Error> {
         let holder = self.trace.holder();
-        let acquiring = self.service.long_reads.acquire(holder);
-        let Ok(permit) = timeout_at(self.deadline().into(), acquiring).await else {
-            return Err(Error::ResponsesOverloaded);
+        let acquiring = async {
+            let permit = self.service.long_reads.acquire(holder).await;
+            while self.service.check_response_budget(holder).is_err() {
+                sleep(BUDGET_POLL_INTERVAL).await;
+            }
+            permit
         };
-        self.service.check_response_budget(holder)?;
+        let permit = timeout_at(latest_start, acquiring).await.map_err(|_| Error::ResponsesOverloaded)?;
         Ok(LongRead {
             service: Arc::clone(&self.service),
             deadline: Instant::now() + DURATION_MAX,

@@ -210,7 +210,7 @@ impl Service {
             history_reads: Permits::new(HISTORY_READS_MAX),
             watcher_reads: Permits::new(WATCHER_READS_MAX),
             renewals: Arc::default(),
-            long_reads: FairSemaphore::new(LONG_READS_MAX + LONG_READS_MAX / 4, LONG_READS_MAX),
+            long_reads: FairSemaphore::new(2 * LONG_READS_MAX, LONG_READS_MAX),
             backups: Backups::new(limits.backup_bytes_per_second),
             scheduled_backups: ArcSwapOption::empty(),
             responses: ResponseBudget::new(limits.response_bytes, unread()),

@@ -36,9 +36,9 @@ const OFFLOADED_READS_MAX: usize = 16;
 pub(in crate::service) const HISTORY_READS_MAX: usize = 8;
 /// Maximum number of concurrent history reads for watchers that are catching up.
 pub(in crate::service) const WATCHER_READS_MAX: usize = 4;
-/// Maximum number of concurrent long reads of one client, each of which pins a view of the store. A quarter more is reserved
-/// for other clients.
-pub(in crate::service) const LONG_READS_MAX: usize = 8;
+/// Maximum number of concurrent long reads of one client, each of which pins a view of the store. All clients together may have
+/// twice as many. A Kubernetes API server that starts lists all of its resources at once.
+pub(in crate::service) const LONG_READS_MAX: usize = 64;
 /// Number of blocking pool threads reserved for the disk probe and two snapshot streams.
 const OTHER_BLOCKING_THREADS: usize = 3;
 const _: () = assert!(

@@ -12,6 +12,8 @@ use crate::mvcc::layers::Values;
 
 /// The number of keys from which the size of a range is estimated.
 const SAMPLES: usize = 16;
+/// The size at which a page ends. Each of many slow clients keeps a few pages in memory.
+const STREAMED_PAGE_BYTES: usize = 256 << 10;
 
 /// Returns the same items as [`View::run`] does for a [`Select`], one page at a time.
 ///
@@ -74,7 +76,13 @@ impl RangeCursor {
         lengths.get(lengths.len() / 2).map_or(0, |median| median * keys as u64)
     }
 
-    /// Returns the next page, or `None` after the last one. A page is empty if the filters exclude all of its keys.
+    /// Returns the number of items in the remaining pages, given that the rest of the range has `keys` keys. Returns
+    /// `None` if that depends on the filters.
+    pub fn items_among(&self, keys: usize) -> Option<usize> {
+        (!has_filter(&self.select)).then(|| keys.min(self.items_left))
+    }
+
+    /// Returns the next page, or `None` after the last one. A page is empty if all of its keys are deleted or filtered out.
     pub fn next_page(&mut self) -> Result<Option<Vec<(Bytes, Value)>>, EtcdTxnError> {
         if self.is_finished {
             return Ok(None);
@@ -93,7 +101,7 @@ impl RangeCursor {
         let keys_max =
             if has_filter(select) { PAGE_KEYS } else { PAGE_KEYS.min(self.items_left.saturating_add(1)) };
         // Placeholders take no memory, but rows of older releases have no length and are read whole.
-        let bytes_max = if self.values == Values::Lengths { 4 * PAGE_BYTES } else { PAGE_BYTES };
+        let bytes_max = if self.values == Values::Lengths { 4 * PAGE_BYTES } else { STREAMED_PAGE_BYTES };
         let page = self.view.page_at(revision, scan, keys_max, bytes_max)?;
         if let Some((last, _)) = page.items.last() {
             let scanned = if order == Order::Descending { &mut self.end } else { &mut self.start };

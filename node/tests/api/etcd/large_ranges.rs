@@ -141,16 +141,12 @@ async fn stalled_clients_are_cancelled_and_release_their_permits() {
     };
     let (server, items) = server_with_large_values(limits).await;
     let mut stalled = Vec::new();
-    for _ in 0..8 {
+    for _ in 0..64 {
         stalled.push(start_range(&server, 0).await);
     }
-    // All eight permits were taken, so this response begins only after a stalled one has been cancelled.
+    // All permits were taken, so this response begins only after a stalled one has been cancelled.
     assert!(finish_range(start_range(&server, 0).await).await.kvs == items);
-    let mut cancelled = 0;
-    for response in stalled {
-        cancelled += usize::from(response.into_body().collect().await.is_err());
-    }
-    assert!(cancelled > 0);
+    assert!(stalled.swap_remove(0).into_body().collect().await.is_err());
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -159,27 +155,60 @@ struct RangeStreamResponse {
     part: RangeResponse,
 }
 
-#[tokio::test]
-async fn range_stream_sends_one_revision_in_parts_with_the_count_last() {
+async fn start_stream(server: &Server, limit: i64) -> Response<Incoming> {
+    let request = framed(&RangeRequest { key: "a".into(), range_end: "b".into(), limit });
+    connect(server).await.send_request(call("KV/RangeStream", Full::new(request))).await.unwrap()
+}
+
+/// Returns the merged messages of a stream, after checking their boundaries as the Kubernetes API server needs them.
+async fn finish_stream(response: Response<Incoming>) -> RangeResponse {
     use bytes::Buf;
+    let body = response.into_body().collect().await.unwrap();
+    assert_eq!(body.trailers().expect("a successful call")["grpc-status"], "0");
+    let (mut body, mut kvs) = (body.to_bytes(), Vec::new());
+    loop {
+        let (_, length) = (body.get_u8(), body.get_u32() as usize);
+        assert!(length < 4 << 20);
+        let part = RangeStreamResponse::decode(body.split_to(length)).unwrap().part;
+        assert!(!part.kvs.is_empty() || kvs.is_empty() && body.is_empty(), "a message is empty");
+        kvs.extend(part.kvs);
+        if body.is_empty() {
+            return RangeResponse { kvs, ..part };
+        }
+        assert_eq!((part.count, part.more), (0, false));
+    }
+}
+
+#[tokio::test]
+async fn range_stream_sends_one_revision_with_the_count_beside_the_last_keys() {
     let (server, items) = server_with_large_values(Limits::default()).await;
     for limit in [1, 9, 16] {
-        let request = framed(&RangeRequest { key: "a".into(), range_end: "b".into(), limit });
-        let response =
-            connect(&server).await.send_request(call("KV/RangeStream", Full::new(request))).await.unwrap();
+        let response = start_stream(&server, limit).await;
         if limit == 16 {
             server.delete("/a15").await;
         }
-        let body = response.into_body().collect().await.unwrap();
-        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
-        let (mut body, mut found) = (body.to_bytes(), Vec::new());
-        while !body.is_empty() {
-            let (_, length) = (body.get_u8(), body.get_u32() as usize);
-            assert!(length < 4 << 20);
-            let part = RangeStreamResponse::decode(body.split_to(length)).unwrap().part;
-            assert_eq!((part.count, part.more), if body.is_empty() { (16, limit < 16) } else { (0, false) });
-            found.extend(part.kvs);
-        }
-        assert!(found == items[..limit as usize]);
+        let expected = RangeResponse { kvs: items[..limit as usize].to_vec(), more: limit < 16, count: 16 };
+        assert!(finish_stream(response).await == expected);
     }
+    // The last page now has only a deleted key.
+    assert!(finish_stream(start_stream(&server, 0).await).await.kvs == items[..15]);
+    ask(&server, &[], "kv/deleterange", json!({"key": text("a"), "range_end": text("b")})).await;
+    assert!(finish_stream(start_stream(&server, 0).await).await == RangeResponse::default());
+}
+
+#[tokio::test]
+async fn slow_streams_of_one_client_run_or_wait_but_do_not_fail() {
+    let limits = Limits { request_timeout: Duration::from_secs(2), ..Limits::default() };
+    let (server, items) = server_with_large_values(limits).await;
+    let mut running = Vec::new();
+    for _ in 0..64 {
+        running.push(start_stream(&server, 8).await);
+    }
+    let mut waiting = std::pin::pin!(start_stream(&server, 8));
+    // This outlasts both the request's timeout and the time for which a stream may keep other clients waiting.
+    assert!(tokio::time::timeout(Duration::from_secs(3), &mut waiting).await.is_err());
+    for response in running {
+        assert!(finish_stream(response).await.kvs == items[..8]);
+    }
+    assert!(finish_stream(waiting.await).await.kvs == items[..8]);
 }
