@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 /// How long a DNS result is cached. It is short because a restarted Pod has a new address.
 const CACHE_TTL: Duration = Duration::from_secs(1);
@@ -53,7 +54,7 @@ impl Host {
 
 impl Dns {
     pub(crate) fn system() -> Dns {
-        Dns::new(|host| Box::pin(async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) }))
+        Dns::new(|host| Box::pin(async { spawn_blocking(move || balsa_sys::lookup_host(&host, 0)).await? }))
     }
 
     pub(crate) fn new(lookup: Lookup) -> Dns {

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    balsa_sys::ignore_name_service_modules();
     let args = Args::of_process();
     if args.is_heavy() {
         balsa_sys::lower_thread_priority(); // lower the priority before the runtime's threads inherit it

@@ -27,7 +27,8 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{address} is not HOST:PORT")));
     };
     let Some(resolver) = system() else {
-        return Ok(tokio::net::lookup_host((host, port)).await?.collect());
+        let host = host.to_owned();
+        return tokio::task::spawn_blocking(move || balsa_sys::lookup_host(&host, port)).await?;
     };
     let found = resolver.lookup_ip(host).await.map_err(io::Error::other)?;
     Ok(found.iter().map(|ip: IpAddr| SocketAddr::new(ip, port)).collect())

@@ -1,4 +1,4 @@
-//! Platform-specific system calls for thread scheduling, direct I/O, clocks, signals and process limits.
+//! Platform-specific system calls for thread scheduling, direct I/O, clocks, signals, host names and process limits.
 //!
 //! `linux.rs` uses Linux system calls, and `portable.rs` is a fallback for other Unix systems that affects only
 //! performance. Durability never depends on this crate: it relies on std's `sync_all` and `sync_data`, which use
@@ -11,6 +11,9 @@ mod os;
 #[path = "portable.rs"]
 mod os;
 
+mod names;
+
+pub use names::{ignore_name_service_modules, lookup_host};
 use os::times_blocked;
 pub use os::{disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
