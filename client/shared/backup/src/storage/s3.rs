@@ -5,6 +5,7 @@
 mod certificates;
 mod environment;
 mod failure;
+mod listing;
 mod transport;
 
 #[cfg(test)]
@@ -16,18 +17,19 @@ use crate::{Error, ErrorKind, location};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, Bytes, BytesMut};
 use environment::Variables;
-use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
+use futures_util::{TryFutureExt, TryStreamExt};
 use http::{HeaderMap, HeaderValue};
 use md5::{Digest, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStoreExt};
+use object_store::{ClientOptions, GetOptions, GetRange, ObjectStore, ObjectStoreExt};
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 use tokio::runtime::{self, Runtime};
 
 /// The size of the parts of an upload, which is also the memory that it needs.
@@ -36,6 +38,9 @@ const PART_BYTES: usize = 8 << 20;
 const PARTS: u64 = 5_000;
 /// The maximum number of objects in a listing.
 const OBJECTS_MAX: usize = 1_000_000;
+/// The time to wait for an object whose upload may still be completing, and the interval between looks.
+const ASSEMBLY_TIMEOUT: Duration = Duration::from_secs(60);
+const ASSEMBLY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The address of a bucket.
 #[derive(Clone)]
@@ -156,11 +161,13 @@ impl Storage for Prefix {
 
     fn open(&self, name: &str) -> Result<Box<dyn Read>, Error> {
         let object = self.run("read", name, self.store.get(&self.path(name)?))?;
-        let bytes_left = if object.meta.size > 0 { object.meta.size } else { self.size(name)?.unwrap_or(0) };
+        let size = if object.meta.size > 0 { object.meta.size } else { self.size(name)?.unwrap_or(0) };
         Ok(Box::new(ObjectReader {
             chunks: object.into_stream(),
             chunk: Bytes::new(),
-            bytes_left,
+            size,
+            received: 0,
+            resumed_at: 0,
             name: name.to_owned(),
             storage: self.clone(),
         }))
@@ -183,6 +190,8 @@ impl Storage for Prefix {
             part_bytes,
             part: BytesMut::new(),
             uploaded: Vec::new(),
+            name: name.to_owned(),
+            bytes: 0,
         }))
     }
 
@@ -203,27 +212,48 @@ fn ignore_not_found(result: Result<(), Error>) -> Result<(), Error> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// A download, which the library resumes after a broken connection.
+/// A download, which is resumed for as long as it makes progress. The library alone resumes it only three times.
 struct ObjectReader {
     chunks: BoxStream<'static, object_store::Result<Bytes>>,
     chunk: Bytes,
-    bytes_left: u64,
+    size: u64,
+    received: u64,
+    /// The offset at which `chunks` starts.
+    resumed_at: u64,
     name: String,
     storage: Prefix,
+}
+
+impl ObjectReader {
+    /// Requests the rest of the object after `error`, or returns that error. No name is ever used for other contents.
+    fn resume(&mut self, error: Error) -> Result<(), Error> {
+        if self.received == self.resumed_at {
+            return Err(error);
+        }
+        let rest = GetOptions { range: Some(GetRange::Offset(self.received)), ..GetOptions::default() };
+        let (storage, path) = (&self.storage, self.storage.path(&self.name)?);
+        let object =
+            storage.run("read", &self.name, storage.store.get_opts(&path, rest)).map_err(|_| error)?;
+        (self.chunks, self.resumed_at) = (object.into_stream(), self.received);
+        Ok(())
+    }
 }
 
 impl Read for ObjectReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
-            self.chunk = match self.storage.run("read", &self.name, self.chunks.try_next())? {
-                Some(chunk) => chunk,
-                None if self.bytes_left == 0 => return Ok(0),
-                None => {
-                    let message = format!("the download of {:?}{} was interrupted", self.storage, self.name);
-                    return Err(Error::new(ErrorKind::Unreachable, message).into());
+            match self.storage.run("read", &self.name, self.chunks.try_next()) {
+                Ok(Some(chunk)) => {
+                    self.received += chunk.len() as u64;
+                    self.chunk = chunk;
                 }
-            };
-            self.bytes_left = self.bytes_left.saturating_sub(self.chunk.len() as u64);
+                Ok(None) if self.received >= self.size => return Ok(0),
+                Ok(None) => {
+                    let message = format!("the download of {:?}{} was interrupted", self.storage, self.name);
+                    self.resume(Error::new(ErrorKind::Unreachable, message))?;
+                }
+                Err(error) => self.resume(error)?,
+            }
         }
         (&mut self.chunk).reader().read(buffer)
     }
@@ -237,6 +267,9 @@ struct MultipartUpload<'a> {
     /// The data of the next part. Its allocation is reused once the previous part has been sent.
     part: BytesMut,
     uploaded: Vec<PartId>,
+    name: String,
+    /// The number of bytes written so far.
+    bytes: u64,
 }
 
 impl MultipartUpload<'_> {
@@ -258,6 +291,7 @@ impl Write for MultipartUpload<'_> {
         let taken = bytes.len().min(free_bytes);
         self.part.reserve(free_bytes);
         self.part.extend_from_slice(&bytes[..taken]);
+        self.bytes += taken as u64;
         Ok(taken)
     }
 
@@ -273,8 +307,20 @@ impl Upload for MultipartUpload<'_> {
 
     fn finish(&mut self) -> Result<(), Error> {
         self.send_part()?;
-        let request =
-            self.storage.store.complete_multipart(&self.path, &self.id, std::mem::take(&mut self.uploaded));
-        self.storage.run("write to", "", request).map(drop)
+        let (storage, parts) = (self.storage, std::mem::take(&mut self.uploaded));
+        let mut wait = Duration::ZERO;
+        let request = storage.store.complete_multipart(&self.path, &self.id, parts).inspect_err(|error| {
+            wait = if failure::may_be_in_progress(error) { ASSEMBLY_TIMEOUT } else { Duration::ZERO };
+        });
+        let Err(error) = storage.run("write to", "", request) else { return Ok(()) };
+        // The request is not idempotent. If a response was lost, the retry fails although the object exists, or soon will.
+        let until = Instant::now() + wait;
+        loop {
+            match storage.size(&self.name) {
+                Ok(Some(bytes)) if bytes == self.bytes => return Ok(()),
+                Ok(None) if Instant::now() < until => std::thread::sleep(ASSEMBLY_POLL_INTERVAL),
+                _ => return Err(error),
+            }
+        }
     }
 }

@@ -18,8 +18,7 @@ const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const RELATIVE_URI: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
 const FULL_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const DEFAULT_REGION: &str = "us-east-1";
-/// The retries span more than a second, because some stores allow one change per second to an object. The timeout also limits
-/// how late a download can be resumed.
+/// The retries span more than a second, because some stores allow one change per second to an object.
 const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(400),

@@ -145,6 +145,18 @@ impl Request<'_> {
     }
 }
 
+/// Returns whether the store may still be working on a request that has failed, or on an earlier attempt at it.
+pub(super) fn may_be_in_progress(error: &AnyError) -> bool {
+    match innermost(error).downcast_ref() {
+        Some(Failure::Connection(_)) => true,
+        Some(Failure::Rejected { status, body, .. }) => {
+            matches!(status.as_u16(), 408 | 409 | 502 | 504 | 524)
+                || element(body, "Code") == Some("NoSuchUpload")
+        }
+        _ => false,
+    }
+}
+
 pub(super) fn setup(error: impl Display) -> Error {
     Error::new(ErrorKind::Settings, format!("cannot set up the S3 client: {error}"))
 }

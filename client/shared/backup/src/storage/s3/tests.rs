@@ -62,6 +62,16 @@ fn document(name: &str, content: &str) -> String {
     )
 }
 
+/// Returns a listing of objects of five bytes.
+fn listing(names: &[&str]) -> String {
+    let entry = |name| {
+        format!(
+            "<Contents><Key>orders/{name}</Key><Size>5</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+        )
+    };
+    document("ListBucketResult", &names.iter().map(entry).collect::<String>())
+}
+
 #[test]
 fn missing_credentials_are_named() {
     let error =
@@ -173,7 +183,8 @@ fn responses_in_another_namespace_or_in_none_are_understood() {
 fn an_upload_has_equal_parts_and_signed_checksums_and_notices_a_late_error() {
     let created = document("InitiateMultipartUploadResult", "<UploadId>u</UploadId>");
     let stored = response(200, "etag: \"e\"\r\n", "");
-    let (storage, server) = serve(vec![created, stored.clone(), stored, rejection(200, "InvalidPart", "")]);
+    let (storage, server) =
+        serve(vec![created, stored.clone(), stored, rejection(200, "InvalidPart", ""), listing(&[])]);
     let mut upload = storage.begin("name", &Capacity::default()).unwrap();
     upload.write_all(&vec![0; PART_BYTES + 1]).unwrap();
     assert!(upload.finish().unwrap_err().to_string().contains("InvalidPart"));
@@ -208,6 +219,42 @@ fn a_broken_download_is_resumed() {
     let (storage, _) =
         serve(vec![broken, response(206, "etag: \"e\"\r\ncontent-range: bytes 3-5/6\r\n", "def")]);
     assert_eq!(io::read_to_string(storage.open("name").unwrap()).unwrap(), "abcdef");
+}
+
+#[test]
+fn a_download_is_resumed_for_as_long_as_it_makes_progress() {
+    const TEXT: &str = "abcdefgh";
+    for tag in ["etag: \"e\"\r\n", ""] {
+        let one_byte = |at: usize| {
+            let status =
+                if at == 0 { "200 OK".into() } else { format!("206 X\r\ncontent-range: bytes {at}-7/8") };
+            format!("HTTP/1.1 {status}\r\n{tag}content-length: {}\r\n\r\n{}", 8 - at, &TEXT[at..=at])
+        };
+        let (storage, _) = serve((0..8).map(one_byte).collect());
+        assert_eq!(io::read_to_string(storage.open("name").unwrap()).unwrap(), TEXT);
+    }
+}
+
+#[test]
+fn an_upload_succeeds_if_only_the_response_to_its_completion_is_lost() {
+    let created = document("InitiateMultipartUploadResult", "<UploadId>u</UploadId>");
+    let lost = [response(504, "", "Gateway Timeout"), rejection(404, "NoSuchUpload", "")];
+    for (contents, is_finished) in [("whole", true), ("other size", false)] {
+        let start = [created.clone(), response(200, "etag: e\r\n", "")];
+        let (storage, server) = serve([start, lost.clone(), [listing(&[]), listing(&["name"])]].concat());
+        let mut upload = storage.begin("name", &Capacity::default()).unwrap();
+        upload.write_all(contents.as_bytes()).unwrap();
+        assert_eq!(upload.finish().is_ok(), is_finished);
+        server.join().unwrap();
+    }
+}
+
+#[test]
+fn objects_with_unusable_names_are_skipped() {
+    let names =
+        ["a", "Icon\r", "Icon&#13;", "Icon&#xD;", "&#x1;b", "tab\tb", "&#127;", ".", "..", "it&#39;s"];
+    let (storage, _) = serve(vec![listing(&names)]);
+    assert_eq!(storage.list().unwrap(), ["a", "it's"].map(|name| Entry { name: name.into(), bytes: 5 }));
 }
 
 #[test]

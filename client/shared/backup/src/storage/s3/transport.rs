@@ -2,6 +2,7 @@
 //! failure that the library would drop.
 
 use super::failure::{self, Failure, element};
+use super::listing::without_foreign_entries;
 use crate::Error;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, ETAG};
@@ -164,14 +165,13 @@ impl HttpService for Transport {
             if !body.contains("<ListBucketResult") || is_cut_off {
                 return Err(failed(Failure::NotS3, false));
             }
-            // Subdirectories do not matter here, and the library fails on one with an empty name.
-            body = body.replace("CommonPrefixes>", "Ignored>");
+            body = without_foreign_entries(&body);
         }
         Ok(HttpResponse::from_parts(head, body.into()))
     }
 }
 
-/// Wraps a failure. All our requests are idempotent, so the library may repeat any that failed temporarily.
+/// Wraps a failure. Every request is safe to repeat, so the library may retry any that failed temporarily.
 fn failed(failure: Failure, is_temporary: bool) -> HttpError {
     HttpError::new(if is_temporary { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, failure)
 }
