@@ -133,7 +133,7 @@ pub(crate) enum SetupError {
     #[error("https:// needs balsa-client with its feature `tls`")]
     TlsDisabled,
     #[cfg(feature = "tls")]
-    #[error("for https://, set BALSA_CA to the file that `balsa-node ca` prints")]
+    #[error("for https://, set BALSA_CA to the file that `balsa-node ca` prints{}", ca_variable_problems())]
     NoCa,
     #[cfg(feature = "tls")]
     #[error("{}", masked(&format!("the certificates {} cannot be read: {error}", path.display())))]
@@ -170,4 +170,9 @@ impl SetupError {
 fn not_an_endpoint(text: &str) -> String {
     let why = address::with_path(text).err().unwrap_or_else(|| "use HOST:PORT".to_owned());
     format!("`{text}` is not an endpoint: {why}")
+}
+
+/// Describes what is wrong with the variables that the system's trust store depends on.
+pub(crate) fn ca_variable_problems() -> String {
+    balsa_wire::ca_variables::problems(&["SSL_CERT_FILE", "CURL_CA_BUNDLE"])
 }

@@ -606,6 +606,7 @@ fn no_response(endpoint: &str, error: &reqwest::Error) -> Cause {
     let mut error = describe(error);
     if error.contains("UnknownIssuer") {
         error += " (set BALSA_CA to the CA of the server's certificate; `balsa-node ca` prints that of the cluster key)";
+        error += &crate::error::ca_variable_problems();
     } else if error.contains("InvalidContentType") {
         error += " (the server does not use TLS; try http://)";
     }

@@ -244,7 +244,7 @@ fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
 /// Arguments of `restore`.
 #[derive(Args)]
 struct RestoreArgs {
-    /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.6), `-` for standard input, or the
+    /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.7), `-` for standard input, or the
     /// destination of scheduled backups (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. The
     /// whole file is verified before it is restored. From etcd, keys keep their revisions and leases; users, roles and
     /// history are not imported. The file may be packed with gzip, zip or tar

@@ -1,7 +1,7 @@
 //! The node's Prometheus metrics.
 //!
 //! This module only defines the metrics; other modules update them. Every label has a fixed set of values, so the
-//! number of series is constant. Series on hot paths are looked up once at startup instead of for each request. Names
+//! number of series is bounded. Series on hot paths are looked up once at startup instead of for each request. Names
 //! have the prefix `balsa_`, use base units, and end in `_total` for counters. On Linux, the standard `process_*`
 //! metrics are exported too. The etcd port exports some of the same metrics under etcd's names (`etcd_names`).
 
@@ -22,12 +22,12 @@ use std::time::Duration;
 mod etcd_methods;
 pub(crate) mod etcd_names;
 mod labels;
+mod response;
+mod unused;
 
 pub use etcd_methods::EtcdMethodSeries;
 pub use labels::{EtcdCall, GrpcType, Method, Rejected, RoleLabel, SnapshotEvent, WriteStage};
-
-/// The content type of [`Metrics::render`].
-pub const CONTENT_TYPE: &str = prometheus::TEXT_FORMAT;
+pub(crate) use response::scrape_response;
 
 /// The buckets of latency histograms, in seconds: from a page-cache hit to beyond the default request timeout.
 pub(crate) const LATENCY_SECONDS: &[f64] = &[
@@ -532,9 +532,11 @@ impl Metrics {
         }
     }
 
-    /// Renders all metrics in the Prometheus text format.
+    /// Renders the metrics in the Prometheus text format, without the `unused` series.
     pub fn render(&self) -> prometheus::Result<Vec<u8>> {
-        encode(&self.registry.gather())
+        let mut families = self.registry.gather();
+        families.iter_mut().for_each(unused::remove);
+        encode(&families)
     }
 
     /// Renders the metrics that etcd also has, under etcd's names, in the Prometheus text format.

@@ -114,6 +114,9 @@ Each node exports these metrics at `/metrics`, in the Prometheus text format. Th
 that use them. The `process_*` metrics are exported on Linux only, and `process_cpu_seconds_total` counts whole seconds.
 `process_start_time_seconds` is 0 under the packaged systemd unit, whose `ProcSubset=pid` hides the boot time.
 
+A series for a route or an etcd call appears with its first request. Counters of server errors are always present, so that `rate()`
+sees the first error. The response is compressed if the request accepts gzip.
+
 | metric | kind | labels | meaning |
 | --- | --- | --- | --- |
 "

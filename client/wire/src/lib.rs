@@ -17,6 +17,7 @@
 //! - [`header`]: HTTP header names
 //! - [`address`], [`duration`], [`percent`], [`base64`], [`text`]: parsers and encodings
 //! - [`environment`]: detection of misspelled `BALSA_…` variables
+//! - [`ca_variables`]: detection of mistakes in `SSL_CERT_FILE` and similar variables
 //! - [`setting`]: cleaning of setting values
 //! - [`secrets`]: reading tokens from files, and masking secrets in messages
 //!
@@ -28,6 +29,7 @@ pub mod address;
 pub mod backup;
 pub mod backup_status;
 pub mod base64;
+pub mod ca_variables;
 pub mod cluster;
 pub mod duration;
 pub mod environment;

@@ -1,4 +1,4 @@
-//! etcd's buckets and records, which are the same from etcd 3.4 to 3.6.
+//! etcd's buckets and records, which are the same from etcd 3.4 to 3.7.
 //!
 //! | bucket | key | value |
 //! | --- | --- | --- |

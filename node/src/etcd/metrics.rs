@@ -14,7 +14,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream::{self, Stream, StreamExt};
 use http_body_util::{BodyStream, StreamBody};
-use hyper::header::{CONTENT_TYPE, HeaderMap};
+use hyper::header::HeaderMap;
 use std::sync::{Arc, OnceLock};
 use std::task::{Poll, ready};
 use tonic::Code;
@@ -30,7 +30,7 @@ pub(super) async fn serve(State(service): State<Arc<Service>>, headers: HeaderMa
             .map_err(|error| EtcdError::plain(Code::Internal, error))
     });
     match text {
-        Ok(text) => ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
+        Ok(text) => metrics::scrape_response(text, &headers),
         Err(error) => (error.http_status(), Json(error.to_json())).into_response(),
     }
 }

@@ -9,7 +9,6 @@ use crate::service::{RequestContext, Service};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use balsa_wire::cluster::ReadyAnswer;
-use hyper::header::CONTENT_TYPE;
 
 /// `GET /`: the default health check of load balancers, and the first page that people try.
 pub(super) async fn root(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
@@ -44,8 +43,8 @@ pub(super) async fn ready(context: RequestContext, head: RequestHead) -> Result<
 }
 
 /// Handles `GET /metrics`, which serves the Prometheus metrics.
-pub(super) async fn metrics(context: RequestContext) -> Result<Response, HttpError> {
+pub(super) async fn metrics(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let text =
         context.service.current_metrics().render().map_err(|error| HttpError::Metrics(error.to_string()))?;
-    Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
+    Ok(metrics::scrape_response(text, &head.headers))
 }

@@ -14,6 +14,12 @@ suite_kubernetes-etcd3() { kubernetes_tests etcd3; }
 
 suite_kubernetes-cacher() { kubernetes_tests cacher; }
 
+# The API server runs in a network namespace with only loopback.
+suite_kube-apiserver() {
+  go -C "$here/kube-apiserver" build -o "$work/bin/" k8s.io/kubernetes/cmd/kube-apiserver
+  unshare --net --pid --fork sh -c 'ip link set lo up && exec python3 "$@"' sh "$here/kube-apiserver/lists.py" "$work"
+}
+
 suite_etcd3gw() {
   install_python
   start_nodes 1
@@ -62,7 +68,7 @@ etcd_tests() { # PACKAGE PATTERN
 }
 
 kubernetes_tests() { # PACKAGE
-  local module=k8s.io/apiserver@v0.34.4
+  local module=k8s.io/apiserver@v0.37.2
   go mod download $module
   rm -rf apiserver
   cp -r --no-preserve=mode "$(go env GOMODCACHE)/$module" apiserver

@@ -182,7 +182,7 @@ fn front() -> Operation {
 }
 
 fn metrics() -> Operation {
-    let content = json!({ balsa_node::metrics::CONTENT_TYPE: { "schema": { "type": "string" } } });
+    let content = json!({ prometheus::TEXT_FORMAT: { "schema": { "type": "string" } } });
     Operation::new("GET", Route::Metrics, "Health", "metrics", "Get metrics for Prometheus").response_with(
         200,
         "Metrics in Prometheus' text format",

@@ -3,6 +3,7 @@ package client
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -38,6 +39,35 @@ func TestRangeAndDelete(t *testing.T) {
 	require.Equal(t, []any{"a c", int64(3), true}, []any{values(page), page.Count, page.More})
 	require.EqualValues(t, 2, must(client.Delete(ctx, key+"a", etcd.WithRange(key+"c"))).Deleted)
 	require.Equal(t, "c", values(must(client.Get(ctx, key, etcd.WithPrefix()))))
+}
+
+// The Kubernetes API server depends on these message boundaries. REAL_ETCD shows that etcd has them too.
+func TestRangeStream(t *testing.T) {
+	ctx, client, key := connect(t)
+	const keys = 60
+	empty := must(client.Put(ctx, "before"+key, "")).Header.Revision
+	for number := range keys + 1 {
+		must(client.Put(ctx, fmt.Sprintf("%s%02d", key, number), strings.Repeat("x", 90_000)))
+	}
+	must(client.Delete(ctx, fmt.Sprint(key, keys)))
+	for _, options := range [][]etcd.OpOption{{}, {etcd.WithLimit(30)}, {etcd.WithLimit(keys)}, {etcd.WithLimit(1)}, {etcd.WithRev(empty)}} {
+		options = append(options, etcd.WithPrefix())
+		whole, received, isComplete := must(client.Get(ctx, key, options...)), 0, false
+		for message := range must(client.GetStream(ctx, key, options...)) {
+			require.NoError(t, message.Err())
+			require.False(t, isComplete, "a message follows the last key")
+			part := message.RangeResponse
+			received += len(part.Kvs)
+			isComplete = received == len(whole.Kvs)
+			require.Equal(t, isComplete, part.Header != nil)
+			if isComplete {
+				require.Equal(t, []any{whole.Count, whole.More}, []any{part.Count, part.More})
+			} else {
+				require.NotEmpty(t, part.Kvs)
+			}
+		}
+		require.True(t, isComplete)
+	}
 }
 
 func TestNestedTxn(t *testing.T) {

@@ -183,7 +183,10 @@ pub(super) fn cause(error: &AnyError) -> String {
     let text = innermost(error).to_string();
     let explained =
         TLS_FAILURES.iter().find(|(name, _)| text.contains(name)).map(|(_, explained)| *explained);
-    explained.or(text.split(" for url").next()).unwrap_or_default().to_owned()
+    match explained {
+        Some(explained) => format!("{explained}{}", balsa_wire::ca_variables::problems(&["SSL_CERT_FILE"])),
+        None => text.split(" for url").next().unwrap_or_default().to_owned(),
+    }
 }
 
 /// Returns the text of the first XML element `name`. Error responses are too varied for a strict parser.
