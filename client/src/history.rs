@@ -1,9 +1,9 @@
-//! The history of changes: revision summaries, revision lookup by time, and reverting a revision.
+//! The history of changes: revision summaries, revision lookup by time, and reverting revisions.
 
 use crate::client::with_json;
 use crate::transport::Retry;
 use crate::{Client, ReadError, WriteError};
-use balsa_wire::history::{HistoryPage, RevisionTime, UndoAnswer, UndoRequest};
+use balsa_wire::history::{HistoryPage, RevertAnswer, RevertRequest, RevisionTime, UndoAnswer, UndoRequest};
 use balsa_wire::percent::encode_segment;
 use reqwest::Method;
 
@@ -24,7 +24,14 @@ impl Client {
         self.read(format!("/v1/revision?at={}", encode_segment(when))).await
     }
 
-    /// Reverts up to 128 of the keys that a revision changed, except those that were written since. While the response has
+    /// Reverts up to 128 of the keys that a set of revisions changed, except those that another revision wrote later. While the
+    /// response has a cursor, call this again with it. Needs nodes of 0.4 or later.
+    pub async fn revert(&self, request: &RevertRequest) -> Result<RevertAnswer, WriteError> {
+        let retry = if request.dry_run { Retry::Idempotent } else { Retry::Deduplicated };
+        self.write(&with_json(Method::POST, "/v1/undo".to_owned(), retry, request)?).await
+    }
+
+    /// Reverts up to 128 of the keys that one revision changed, except those that were written since. While the response has
     /// a cursor, call this again with it. Repeating a request is safe.
     pub async fn undo(&self, request: &UndoRequest) -> Result<UndoAnswer, WriteError> {
         self.write(&with_json(Method::POST, "/v1/undo".to_owned(), Retry::Idempotent, request)?).await

@@ -5,7 +5,7 @@ use crate::error::{ReadError, WriteError};
 use crate::transport::{Retry, plain};
 use balsa_wire::kv::Item;
 use balsa_wire::percent;
-use balsa_wire::txn::{LevelAnswer, RangeAnswer, RangeDeleteAnswer};
+use balsa_wire::txn::{LevelAnswer, RangeAnswer, RangeDeleteAnswer, RangeDeletion};
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use std::future::IntoFuture;
@@ -157,14 +157,22 @@ pub struct DeleteRange {
     query: Vec<(&'static str, String)>,
 }
 
+impl DeleteRange {
+    /// Deletes the keys like `.await`, and also returns the revisions of all batches, for [`Client::revert`].
+    pub async fn with_revisions(self) -> Result<RangeDeletion, WriteError> {
+        let target = target("/v1/kv", self.query.into_iter());
+        self.client.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+    }
+}
+
 impl IntoFuture for DeleteRange {
     type Output = Result<RangeDeleteAnswer, WriteError>;
     type IntoFuture = RequestFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let target = target("/v1/kv", self.query.into_iter());
-            self.client.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+            let RangeDeletion { deleted, revision, .. } = self.with_revisions().await?;
+            Ok(RangeDeleteAnswer { deleted, revision })
         })
     }
 }

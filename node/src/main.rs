@@ -18,6 +18,7 @@ use balsa_wire::environment;
 use balsa_wire::repair::RecoveryLook;
 use balsa_wire::secrets::masked;
 use balsa_wire::time::Moment;
+use balsa_wire::zone;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use rustix::fs::Mode;
@@ -250,11 +251,11 @@ struct RestoreArgs {
     /// history are not imported. The file may be packed with gzip, zip or tar
     file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
-    #[arg(long, value_name = "TIME", value_parser = balsa_wire::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = zone::choose_backup_time)]
     at: Option<u64>,
     /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the history in the first
     /// backup after it. Keys with an expired or revoked lease are omitted. Roles, tokens, leases and locks are those of the backup
-    #[arg(long, value_name = "WHEN", conflicts_with = "at")]
+    #[arg(long, value_name = "WHEN", conflicts_with = "at", value_parser = zone::choose_moment)]
     rewind_to: Option<Moment>,
     /// Use the scheduled backups of this cluster, if the destination holds those of clusters that have forked
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
@@ -319,6 +320,7 @@ struct RestoreArgs {
 }
 
 fn restore(args: RestoreArgs) -> anyhow::Result<()> {
+    repair::delete_temporary_files_on_signals()?;
     let settings = Settings {
         data: Some(args.repair.data.clone()),
         slot: Some(args.slot),
@@ -376,6 +378,9 @@ struct ExportArgs {
 }
 
 fn export(ExportArgs { file, prefix, scratch, at, cluster, backup_key }: ExportArgs) -> anyhow::Result<()> {
+    repair::delete_temporary_files_on_signals()?;
+    // `balsa export` cannot clean up if it is killed.
+    balsa_sys::terminate_with_parent();
     let config = Config::from_settings(Settings { data: Some(scratch), backup_key, ..Settings::default() });
     let choice = ReadOptions { covering: at, cluster, ..ReadOptions::default() };
     print_message(repair::export(

@@ -1,7 +1,21 @@
-//! A description of the moments that a store's history covers, for errors.
+//! Finding the revision for a time, and describing the moments that a store's history covers.
 
-use balsa_store::{Position, STAMPS_LEVEL};
+use balsa_store::{Position, STAMPS_LEVEL, Stamp, StoreError, View};
 use balsa_wire::time::format_exactly;
+use std::time::SystemTime;
+
+/// Returns the revision that was current at a time, or the reason why that is unknown.
+pub(crate) fn stamp_at(view: &View, unix_ms: u64) -> Result<Result<Stamp, String>, StoreError> {
+    let Some(found) = view.revision_at(unix_ms)? else { return Ok(Err(coverage(&view.position()))) };
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+    if view.is_in_doubt(&found, now_ms)? {
+        return Ok(Err(format!(
+            "a wrong clock has made the times around revision {} unreliable; choose a revision from `balsa history` instead",
+            found.revision
+        )));
+    }
+    Ok(Ok(found))
+}
 
 pub(crate) fn coverage(position: &Position) -> String {
     let (oldest, newest) = (position.compacted, position.revision);

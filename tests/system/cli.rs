@@ -1,6 +1,7 @@
 //! The command line tool as used by scripts and shells: completion, manual, closed pipes, output that is not a terminal,
 //! exit codes.
 
+mod undo;
 mod values;
 
 use balsa_harness::binary;

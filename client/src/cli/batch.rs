@@ -1,16 +1,22 @@
-//! Multi-key writes for `import`, `undo` and `edit`: computes the changes between two states, and applies them in
+//! Multi-key writes for `import` and `edit`: computes the changes between two states, and applies them in
 //! transactions.
 //!
 //! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never overwritten.
 
 use super::error::CliError;
+use super::hints;
 use super::output::Output;
+use super::signals::ShutdownSignals;
 use super::tree::DELIMITER;
+use crate::client::with_json;
+use crate::transport::Retry;
 use crate::{Client, WriteError};
-use balsa_wire::base64;
 use balsa_wire::kv::Item;
-use balsa_wire::problem::Code;
-use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, TxnRequest};
+use balsa_wire::problem::{Code, Outcome};
+use balsa_wire::revisions::Revisions;
+use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, TxnAnswer, TxnRequest};
+use balsa_wire::{base64, header};
+use reqwest::Method;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -75,15 +81,14 @@ fn put(key: String, item: Item) -> PutOp {
     }
 }
 
-/// Warns if the changes delete keys that start with `prefix` but lie outside its folder, such as `apple/y` for the
-/// prefix `app`.
-pub(super) fn warn_about_siblings(output: &Output, prefix: &str, changes: &[Change]) {
-    let deleted = changes.iter().filter(|change| change.is_delete());
-    let mut siblings = deleted.filter(|change| !change.key[prefix.len()..].starts_with(DELIMITER));
+/// Warns about deleted keys that start with `prefix` but lie outside its folder, such as `apple/y` for the prefix `app`.
+pub(super) fn warn_about_siblings<'a>(output: &Output, prefix: &str, deleted: impl Iterator<Item = &'a str>) {
+    let mut siblings =
+        deleted.filter(|key| key.strip_prefix(prefix).is_some_and(|rest| !rest.starts_with(DELIMITER)));
     if prefix.ends_with(char::is_alphanumeric)
         && let Some(first) = siblings.next()
     {
-        let (prefix, key) = (output.escaped(prefix), output.escaped(&first.key));
+        let (prefix, key) = (output.escaped(prefix), output.escaped(first));
         output.note(&format!(
             "warning: the prefix `{prefix}` does not end with a slash, so this deletes {} keys outside `{prefix}/`, such as `{key}`",
             1 + siblings.count()
@@ -105,65 +110,96 @@ pub(super) async fn replace(
         lease: old.and_then(|item| item.lease),
         op: Op::Put(put(new.key.clone(), new)),
     };
-    write_batch(client, output, &[change]).await
+    write_batch(client, output, &[change], None).await
 }
 
-/// Applies puts and deletes in batches. With `dry_run`, only prints the changes.
-pub(super) async fn write(
+/// Applies the puts and deletes of an import under `prefix` in batches. With `dry_run`, only prints them.
+pub(super) async fn import(
     client: &Client,
     output: &Output,
+    prefix: &str,
     changes: Vec<Change>,
     dry_run: bool,
 ) -> Result<(), CliError> {
-    let (all, deleted) = (changes.len(), changes.iter().filter(|change| change.is_delete()).count());
-    let put = all - deleted;
+    let keys = |is_delete| {
+        changes.iter().filter(move |change| change.is_delete() == is_delete).map(|change| &*change.key)
+    };
+    warn_about_siblings(output, prefix, keys(true));
     if dry_run {
-        for change in &changes {
-            let what = if change.is_delete() { "delete" } else { "put" };
-            let line = output
-                .render(&json!({ what: change.key }), || format!("{what} {}", output.text(&change.key)));
-            if !output.line(&line) {
-                break;
-            }
-        }
-        output.note(&format!("{put} keys would be put, and {deleted} deleted"));
+        print_planned(output, keys(false), keys(true));
         return Ok(());
     }
+    let (all, deleted) = (changes.len(), keys(true).count());
     let mut left = into_batches(changes);
     if left.len() > 1 {
         output.note(&format!(
             "these {all} changes do not fit in one transaction, so they are applied in several batches"
         ));
     }
-    let (mut revision, mut done) = (None, 0);
+    let (mut revisions, mut done, mut signals) = (Revisions::default(), 0, ShutdownSignals::listen()?);
     while let Some(mut part) = left.pop_front() {
-        let why = match write_batch(client, output, &part).await {
-            Ok(Some(at)) => {
-                (revision, done) = (Some(at), done + part.len());
-                continue;
+        let (why, is_known) = match signals.finish(write_batch(client, output, &part, Some("import"))).await {
+            Some(Ok(Some(revision))) => {
+                revisions.insert(revision);
+                done += part.len();
+                if left.is_empty() || !signals.was_received() {
+                    continue;
+                }
+                (CliError::interrupted(), true)
             }
-            Ok(None) => {
-                CliError::Failed("somebody else changed one of the keys meanwhile: try again".to_owned())
-            }
-            Err(error) if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 => {
+            Some(Ok(None)) => (
+                CliError::Failed("somebody else changed one of the keys meanwhile: try again".to_owned()),
+                true,
+            ),
+            Some(Err(error)) if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 => {
                 left.push_front(part.split_off(part.len() / 2));
                 left.push_front(part);
                 continue;
             }
-            Err(error) => error.into(),
+            Some(Err(error)) => {
+                let is_known = error.outcome() == Outcome::NotApplied;
+                (error.into(), is_known)
+            }
+            None => (CliError::Indeterminate(Box::new(CliError::interrupted())), false),
         };
+        hints::how_to_undo_part(output, &revisions, is_known, prefix);
         return Err(if done == 0 {
             why
         } else {
             CliError::PartiallyApplied { done, all, why: why.to_string() }
         });
     }
-    let response = json!({ "put": put, "deleted": deleted, "revision": revision });
-    output.print_response(&response, || match revision {
+    print_applied(output, all - deleted, deleted, &revisions);
+    hints::how_to_undo(output, "to undo this", &revisions, prefix);
+    Ok(())
+}
+
+/// Prints the result of a dry run.
+pub(super) fn print_planned<'a>(
+    output: &Output,
+    put: impl Iterator<Item = &'a str> + Clone,
+    deleted: impl Iterator<Item = &'a str> + Clone,
+) {
+    let counts =
+        format!("{} keys would be put, and {} deleted", put.clone().count(), deleted.clone().count());
+    for (what, key) in put.map(|key| ("put", key)).chain(deleted.map(|key| ("delete", key))) {
+        if !output.line(&output.render(&json!({ what: key }), || format!("{what} {}", output.text(key)))) {
+            break;
+        }
+    }
+    output.note(&counts);
+}
+
+/// Prints the result of a write to many keys.
+pub(super) fn print_applied(output: &Output, put: usize, deleted: usize, revisions: &Revisions) {
+    let mut response = json!({ "put": put, "deleted": deleted, "revision": revisions.last() });
+    if !revisions.is_empty() {
+        response["revisions"] = revisions.to_string().into();
+    }
+    output.print_response(&response, || match revisions.last() {
         Some(revision) => format!("{put} put, {deleted} deleted, revision {revision}"),
         None => "nothing is to be changed".to_owned(),
     });
-    Ok(())
 }
 
 /// Splits the changes into batches that each fit in a transaction. A put that keeps the key's lease gets its own batch,
@@ -187,15 +223,20 @@ fn into_batches(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
 }
 
 /// Writes one batch of puts and deletes atomically, and returns the new revision, or `None` if one of the keys has
-/// changed since it was read.
-async fn write_batch(client: &Client, output: &Output, part: &[Change]) -> Result<Option<u64>, WriteError> {
+/// changed since it was read. `operation` names the command for the audit log.
+async fn write_batch(
+    client: &Client,
+    output: &Output,
+    part: &[Change],
+    operation: Option<&str>,
+) -> Result<Option<u64>, WriteError> {
     let [change @ Change { op: Op::Put(put), lease: Some(lease), .. }] = part else {
-        return transact(client, part).await;
+        return transact(client, part, operation).await;
     };
     let mut put = put.clone();
     if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
         let op = Op::Put(PutOp { lease: Some(*lease), ..put.clone() });
-        match transact(client, &[Change { op, ..change.clone() }]).await {
+        match transact(client, &[Change { op, ..change.clone() }], operation).await {
             // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL, or another
             // caller's lease.
             Err(error)
@@ -229,7 +270,11 @@ fn is_kept_by_put(content_type: &str) -> bool {
     !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
 }
 
-async fn transact(client: &Client, part: &[Change]) -> Result<Option<u64>, WriteError> {
+async fn transact(
+    client: &Client,
+    part: &[Change],
+    operation: Option<&str>,
+) -> Result<Option<u64>, WriteError> {
     let condition = |change: &Change| Condition {
         key: Some(change.key.clone()),
         revision: Some(change.revision),
@@ -240,7 +285,9 @@ async fn transact(client: &Client, part: &[Change]) -> Result<Option<u64>, Write
         then: part.iter().map(|change| change.op.clone()).collect(),
         otherwise: Vec::new(),
     };
-    let response = client.txn().request(request).await?;
+    let mut request = with_json(Method::POST, "/v1/txn".to_owned(), Retry::Deduplicated, &request)?;
+    request.headers.extend(operation.map(|name| (header::OPERATION, name.to_owned())));
+    let response: TxnAnswer = client.write(&request).await?;
     Ok(response.succeeded.then_some(response.revision))
 }
 

@@ -37,8 +37,8 @@ pub(super) enum CliError {
         /// The error of the first batch of key changes that failed.
         why: String,
     },
-    /// An error of `balsa diff`, wrapped so that the command exits with [`EXIT_UNKNOWN`]: its exit code 1 means that
-    /// there are differences.
+    /// An error that exits with [`EXIT_UNKNOWN`], because a part of the work may be done, or because exit code 1 of `balsa diff`
+    /// means that there are differences.
     #[error("{0}")]
     Indeterminate(Box<CliError>),
     #[error(transparent)]
@@ -63,6 +63,10 @@ fn no_key(key: &str, at: Option<u64>) -> String {
 }
 
 impl CliError {
+    pub(super) fn interrupted() -> CliError {
+        CliError::Failed("interrupted by a signal".to_owned())
+    }
+
     /// Returns whether the last attempt of a read or write got no response.
     pub(super) fn got_no_response(&self) -> bool {
         match self {

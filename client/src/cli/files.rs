@@ -7,6 +7,7 @@ use super::args::{ExportArgs, FileFormat, ImportArgs};
 use super::error::CliError;
 use super::formats::{self, PLAIN_TEXT, Parsed};
 use super::output::Output;
+use super::signals::ShutdownSignals;
 use super::{batch, history, input, restore, revisions};
 use crate::Client;
 use crate::atomic_file::{AtomicFile, is_stdout};
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
+use tokio::io::AsyncReadExt as _;
 
 pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -> Result<(), CliError> {
     let at = revisions::resolve_if_given(client, output, args.revision).await?;
@@ -27,6 +29,7 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
     let failed = |error: &dyn std::fmt::Display| {
         CliError::Failed(format!("cannot read the backup with {}: {error}", binary.display()))
     };
+    let mut signals = ShutdownSignals::listen()?;
     let scratch = tempfile::tempdir().map_err(|error| failed(&error))?;
     let mut command = tokio::process::Command::new(&binary);
     command.args(["export", "--scratch"]).arg(scratch.path());
@@ -34,19 +37,24 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
         .args(args.revision.map(|at| format!("--at={at}")))
         .args(args.cluster.iter().flat_map(|id| ["--cluster", id]));
     command.envs(args.backup_key.iter().map(|file| ("BALSA_BACKUP_KEY", file)));
-    command.arg("--").args(&args.from).arg(&args.prefix).stdout(Stdio::piped()).kill_on_drop(true);
-    let child = command.spawn().map_err(|error| {
+    // In its own process group, the child outlives a signal that kills this process, and deletes the decrypted copy.
+    command.arg("--").args(&args.from).arg(&args.prefix).stdout(Stdio::piped()).process_group(0);
+    let mut child = command.spawn().map_err(|error| {
         failed(&format!("cannot run it ({error}); install it next to balsa or on the PATH"))
     })?;
-    let read = tokio::select! {
-        read = child.wait_with_output() => read.map_err(|error| failed(&error))?,
-        // Returning deletes the decrypted copy.
-        _ = tokio::signal::ctrl_c() => return Err(failed(&"interrupted")),
+    let (mut stdout, mut printed) = (child.stdout.take().ok_or_else(|| failed(&"no output"))?, Vec::new());
+    tokio::select! {
+        read = stdout.read_to_end(&mut printed) => read.map_err(|error| failed(&error))?,
+        _ = signals.recv() => {
+            // Returning deletes the decrypted copy, once nothing adds to it.
+            child.kill().await.map_err(|error| failed(&error))?;
+            return Err(failed(&"interrupted"));
+        }
     };
-    if !read.status.success() {
+    if !child.wait().await.map_err(|error| failed(&error))?.success() {
         return Err(CliError::Failed("nothing was exported".to_owned()));
     }
-    let items = serde_json::Deserializer::from_slice(&read.stdout).into_iter::<Item>();
+    let items = serde_json::Deserializer::from_slice(&printed).into_iter::<Item>();
     let found: Result<_, _> = items.map(|item| item.map(|item| (item.key.clone(), item))).collect();
     save(output, found.map_err(|error| failed(&error))?, args)
 }
@@ -178,9 +186,7 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     now.retain(|key, old| {
         wanted.contains_key(key) || (args.prune && !(args.skip_leased && old.lease.is_some()))
     });
-    let changes = batch::changes(&now, wanted);
-    batch::warn_about_siblings(output, &args.prefix, &changes);
-    batch::write(client, output, changes, args.dry_run).await
+    batch::import(client, output, &args.prefix, batch::changes(&now, wanted), args.dry_run).await
 }
 
 fn warn_about_import(

@@ -1,6 +1,6 @@
-//! `balsa history`, `balsa diff` and `balsa undo`: the commands that read earlier revisions (MVCC history).
+//! `balsa history` and `balsa diff`: the commands that read earlier revisions (MVCC history).
 
-use super::args::{DiffArgs, Format, HistoryArgs, UndoArgs};
+use super::args::{DiffArgs, Format, HistoryArgs};
 use super::error::CliError;
 use super::output::Output;
 use super::permitted;
@@ -71,12 +71,12 @@ fn ago(samples: Option<&SamplesAnswer>, revision: u64) -> String {
     when.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", spoken(ms)))
 }
 
-/// Returns the times and authors of a key's changes back to `oldest`. A node older than 0.3 has none.
+/// Returns the times and authors of `revisions` of a key. A node older than 0.3 has none.
 async fn stamps(
     client: &Client,
     key: &str,
     since: Option<Moment>,
-    oldest: u64,
+    revisions: &BTreeSet<u64>,
 ) -> Result<BTreeMap<u64, RevisionSummary>, CliError> {
     let (mut history, mut all) = (client.history_of_key(key), BTreeMap::new());
     if let Some(since) = since {
@@ -85,8 +85,10 @@ async fn stamps(
     loop {
         match history.page().await {
             Ok(Some(page)) => {
-                all.extend(page.revisions.into_iter().map(|summary| (summary.revision, summary)));
-                if page.next.is_some_and(|next| next < oldest) {
+                let wanted =
+                    page.revisions.into_iter().filter(|summary| revisions.contains(&summary.revision));
+                all.extend(wanted.map(|summary| (summary.revision, summary)));
+                if page.next.is_some_and(|next| revisions.first().is_none_or(|oldest| next < *oldest)) {
                     return Ok(all);
                 }
             }
@@ -101,13 +103,22 @@ async fn stamps(
     }
 }
 
+/// Returns the revision of a key's first change since a moment, or `u64::MAX` if there is none.
+async fn first_change_since(client: &Client, key: &str, since: Moment) -> Result<u64, CliError> {
+    let (mut history, mut first) = (client.history_of_key(key).since(&since.to_string()), u64::MAX);
+    while let Some(page) = history.page().await? {
+        first = page.revisions.last().map_or(first, |summary| summary.revision);
+    }
+    Ok(first)
+}
+
 /// Formats the column with a change's time and author. In a pipe it starts with the age, which scripts may expect.
 fn when_and_who(output: &Output, stamp: &RevisionSummary) -> Option<String> {
     let (time_ms, author) = (stamp.time_ms?, output.escaped(stamp.author.as_ref()?));
     let age = (SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)).elapsed().unwrap_or_default();
     let age = spoken(age.as_secs() * 1_000);
     Some(match &*author {
-        _ if output.is_terminal() => format!("{} by {author}", time::format(time_ms)),
+        _ if output.is_terminal() => format!("{} by {author}", time::format_exactly(time_ms)),
         "anonymous" => format!("{age} ago"),
         _ => format!("{age} ago by {author}"),
     })
@@ -137,9 +148,13 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
         .await;
     };
     let (mut all, mut begins, limit) = (VecDeque::new(), None, args.limit.unwrap_or(usize::MAX));
+    let first = match args.since {
+        Some(since) => first_change_since(client, key, since).await?,
+        None => 0,
+    };
     let is_cut = changes(client, key, 1, |event| {
         begins.get_or_insert(matches!(&event, WatchEvent::Put { item, .. } if item.version == 1));
-        if !args.deletes || matches!(event, WatchEvent::Delete { .. }) {
+        if event.revision() >= first && (!args.deletes || matches!(event, WatchEvent::Delete { .. })) {
             all.push_front(event);
             all.truncate(limit.saturating_add(1));
         }
@@ -152,7 +167,7 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
         let why = if is_cut { "any changes to it have been compacted" } else { "it was never set" };
         return Err(CliError::Failed(format!("there is no history of `{}`: {why}", output.escaped(key))));
     };
-    let stamps = stamps(client, key, args.since, all.back().map_or(u64::MAX, WatchEvent::revision)).await?;
+    let stamps = stamps(client, key, args.since, &all.iter().map(WatchEvent::revision).collect()).await?;
     let samples = client.read::<SamplesAnswer>("/v1/samples".to_owned()).await.ok();
     for event in all.iter().take(limit) {
         let stamp = stamps.get(&event.revision());
@@ -185,7 +200,7 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
             return Ok(());
         }
     }
-    if is_cut && !begins && args.limit.is_none_or(|limit| limit >= all.len()) {
+    if is_cut && !begins && args.since.is_none() && args.limit.is_none_or(|limit| limit >= all.len()) {
         output.note("earlier changes were compacted");
     }
     Ok(())
@@ -332,53 +347,4 @@ pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Re
         }
     }
     Ok(if differ { DIFFERENT } else { 0 })
-}
-
-pub(super) async fn undo(client: &Client, output: &Output, args: UndoArgs) -> Result<(), CliError> {
-    let to = revisions::resolve_if_given(client, output, args.to).await?;
-    let (now, then) = match (&args.key, &args.prefix, to) {
-        (Some(key), _, Some(to)) => {
-            let then = client.get(key.as_str()).at_revision(to).await?;
-            (client.get(key.as_str()).await?, then)
-        }
-        (Some(key), ..) => {
-            let now = client.get(key.as_str()).await?;
-            let mut last = None;
-            changes(client, key, now.map_or(1, |item| item.revision), |event| last = Some(event)).await?;
-            let (revision, existed, exists) = match last {
-                Some(WatchEvent::Put { item, prev }) => (item.revision, prev.is_some(), true),
-                Some(WatchEvent::Delete { revision, prev, .. }) => (revision, prev.is_some(), false),
-                _ => {
-                    return Err(CliError::Failed(format!(
-                        "there is no change to `{}` in the retained history",
-                        output.escaped(key)
-                    )));
-                }
-            };
-            // Watch events normalize line breaks in JSON, so read the exact values from the store instead of taking
-            // them from the event.
-            let read = |revision| client.get(key.as_str()).at_revision(revision);
-            let then = if existed { read(revision - 1).await? } else { None };
-            (if exists { read(revision).await? } else { None }, then)
-        }
-        (None, prefix, to) => {
-            let prefix = prefix.as_deref().unwrap_or_default();
-            let mut then = items(client, prefix, to).await?;
-            let now = items(client, prefix, None).await?;
-            let all = then.len();
-            then.retain(|key, item| item.lease.is_none() || now.contains_key(key));
-            if then.len() < all {
-                let gone = all - then.len();
-                output.note(&format!("{gone} deleted keys had a TTL or lease, and are not restored"));
-            }
-            let changes = batch::changes(&now, then);
-            batch::warn_about_siblings(output, prefix, &changes);
-            return batch::write(client, output, changes, args.dry_run).await;
-        }
-    };
-    if now.is_none() && then.as_ref().is_some_and(|item| item.lease.is_some()) {
-        output.note("the key had a TTL or lease; it is restored without one and will not expire");
-    }
-    let of = |item: Option<Item>| item.into_iter().map(|item| (item.key.clone(), item)).collect();
-    batch::write(client, output, batch::changes(&of(now), of(then)), args.dry_run).await
 }

@@ -8,6 +8,7 @@
 mod access;
 mod args;
 mod error;
+mod hints;
 mod input;
 mod output;
 mod permitted;
@@ -27,11 +28,11 @@ mod leases;
 mod lock;
 mod locks;
 mod range;
-mod revert;
 mod revisions;
 mod sync;
 mod tree;
 mod txn;
+mod undo;
 mod usage;
 mod wait;
 mod watch;
@@ -71,7 +72,7 @@ const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the command, prints its result and returns the exit code.
 pub async fn run(args: Args) -> ExitCode {
-    let mut output = Output::new(args.output);
+    let mut output = Output::new(args.output).with_explicit_endpoints(args.explicit_endpoints());
     if matches!(&args.command, Command::Backup(args) if backup::is_mixed_with_stderr(args)) {
         output.suppress_notes();
     }
@@ -169,8 +170,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Ls(args) => tree::ls(&client()?, output, args).await?,
         Command::Edit { key } => edit::edit(&client()?, output, key).await?,
         Command::History(args) => history::history(&client()?, output, args).await?,
-        Command::Undo(args) if !args.revision.is_empty() => revert::run(&client()?, output, args).await?,
-        Command::Undo(args) => history::undo(&client()?, output, args).await?,
+        Command::Undo(args) => undo::run(&client()?, output, args).await?,
         Command::Export(args) if args.from.is_some() => files::export_backup(output, args).await?,
         Command::Export(args) => files::export(&client()?, output, args).await?,
         Command::Import(args) => files::import(&client()?, output, args).await?,
@@ -192,7 +192,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Txn { file } => txn::run(&client()?, output, &file).await?,
         Command::Watch(args) => watch::run(&client()?, output, args).await?,
         Command::Compact { revision } => {
-            let revision = revisions::resolve(&client()?, output, revision).await?;
+            let revision = revisions::resolve_typed(&client()?, output, revision).await?;
             output.compacted(&client()?.compact(revision).await?);
         }
         Command::FeatureLevel { level } => {

@@ -14,7 +14,7 @@ use balsa_wire::history::{CompactAnswer, HistoryStatus};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
 use balsa_wire::leases::{LeaseAnswer, LeaseState, RevokeAnswer};
 use balsa_wire::problem::Problem;
-use balsa_wire::txn::{OpResult, RangeDeleteAnswer, TxnAnswer};
+use balsa_wire::txn::{OpResult, RangeDeletion, TxnAnswer};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write};
@@ -30,6 +30,8 @@ pub(super) struct Output {
     colours: bool,
     /// Whether notes are printed. Errors always are.
     has_notes: bool,
+    /// The value of `--endpoints`, if a suggested command must repeat it to reach the same cluster.
+    explicit_endpoints: Option<String>,
     /// The first error from writing to standard output, other than a broken pipe.
     failure: Arc<OnceLock<OutputFailure>>,
 }
@@ -52,8 +54,17 @@ impl Output {
             is_terminal,
             colours: wanted && is_terminal,
             has_notes: true,
+            explicit_endpoints: None,
             failure: Arc::default(),
         }
+    }
+
+    pub(super) fn with_explicit_endpoints(self, explicit_endpoints: Option<String>) -> Output {
+        Output { explicit_endpoints, ..self }
+    }
+
+    pub(super) fn explicit_endpoints(&self) -> Option<&str> {
+        self.explicit_endpoints.as_deref()
     }
 
     /// Stops printing notes, because standard error leads into data that they would corrupt.
@@ -228,7 +239,7 @@ impl Output {
         self.print(&serde_json::json!({ "count": count }), || count.to_string());
     }
 
-    pub(super) fn range_deleted(&self, response: &RangeDeleteAnswer) {
+    pub(super) fn range_deleted(&self, response: &RangeDeletion) {
         self.print_receipt(response, || deleted_text(response.deleted, response.revision));
     }
 
@@ -325,7 +336,7 @@ impl Output {
                 lines += &format!("security  {access}; cluster key {keys}\n");
             }
             if let Ok(HistoryStatus { oldest_time_ms, needs_feature_level }) = HistoryStatus::deserialize(&raw["history"]) {
-                let time = oldest_time_ms.map(|ms| format!(", and to {}", balsa_wire::time::format(ms)));
+                let time = oldest_time_ms.map(|ms| format!(", and to {}", balsa_wire::time::format_exactly(ms)));
                 let advice = needs_feature_level.map(|level| {
                     format!("; `balsa feature-level {level}` records times and authors, but rules out a rollback to 0.2")
                 });

@@ -3,14 +3,15 @@
 use super::args::RangeArgs;
 use super::error::CliError;
 use super::output::Output;
-use super::revisions;
+use super::signals::ShutdownSignals;
+use super::{hints, revisions};
 use crate::Client;
-use std::time::Duration;
+use balsa_wire::problem::Outcome;
+use balsa_wire::revisions::Revisions;
 
 /// The number of keys that `delete-prefix --dry-run` lists.
 const PREVIEW_KEYS: u32 = 10;
-/// The timeout of the optional read that finds the revision for the `balsa undo` hint.
-const HINT_TIMEOUT: Duration = Duration::from_secs(1);
+const TO_RESTORE: &str = "to restore the keys";
 
 /// Prints a range of keys, fetching the results page by page.
 pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> Result<(), CliError> {
@@ -60,7 +61,7 @@ pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliErr
     let done = client.clear().await?;
     output.cleared(&done);
     if done.deleted > 0 {
-        output.note(&format!("to restore the keys, run: balsa undo --revision {}", done.revision));
+        hints::how_to_undo(output, TO_RESTORE, &[done.revision..=done.revision].into_iter().collect(), "");
     }
     Ok(())
 }
@@ -87,15 +88,20 @@ pub(super) async fn delete_prefix(
         ));
         return Ok(());
     }
-    // Read the current revision, to suggest a `balsa undo` command afterwards. Errors are ignored: the caller may have
-    // permission to delete but not to read.
-    let before = tokio::time::timeout(HINT_TIMEOUT, range().keys_only().limit(1).page()).await;
-    let before = before.ok().and_then(Result::ok).flatten().map(|page| page.revision);
-    let done = client.delete_prefix(prefix.as_str()).await?;
-    output.range_deleted(&done);
-    if let Some(before) = before.filter(|_| done.deleted > 0) {
-        let prefix = output.escaped(&prefix).replace('\'', "'\\''");
-        output.note(&format!("to restore the keys, run: balsa undo --prefix '{prefix}' --to {before}"));
-    }
-    Ok(())
+    // A signal closes the connection, which stops the deletion after its current batch.
+    let mut signals = ShutdownSignals::listen()?;
+    let error = tokio::select! {
+        done = client.delete_prefix(prefix.as_str()).with_revisions() => match done {
+            Ok(done) => {
+                output.range_deleted(&done);
+                hints::how_to_undo(output, TO_RESTORE, &done.revisions, &prefix);
+                return Ok(());
+            }
+            Err(error) if error.outcome() == Outcome::NotApplied => return Err(error.into()),
+            Err(error) => error.into(),
+        },
+        _ = signals.recv() => CliError::Indeterminate(Box::new(CliError::interrupted())),
+    };
+    hints::how_to_undo_part(output, &Revisions::default(), false, &prefix);
+    Err(error)
 }

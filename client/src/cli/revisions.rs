@@ -6,11 +6,12 @@ use super::output::Output;
 use crate::Client;
 use balsa_wire::history::RevisionSummary;
 use balsa_wire::time::{Moment, format_exactly};
+use balsa_wire::zone::TypedMoment;
 
 const UNKNOWN: &str = "unknown";
 
 /// Returns the revision at a moment. For a time, says which revision that is.
-pub(super) async fn resolve(client: &Client, output: &Output, moment: Moment) -> Result<u64, CliError> {
+async fn resolve(client: &Client, output: &Output, moment: Moment) -> Result<u64, CliError> {
     if let Moment::Revision(revision) = moment {
         return Ok(revision);
     }
@@ -21,6 +22,23 @@ pub(super) async fn resolve(client: &Client, output: &Output, moment: Moment) ->
         time(found.time_ms)
     ));
     Ok(found.revision)
+}
+
+/// Resolves the moment of a destructive command. If the local zone would select another revision, asks or warns first.
+pub(super) async fn resolve_typed(
+    client: &Client,
+    output: &Output,
+    mut typed: TypedMoment,
+) -> Result<u64, CliError> {
+    if let Some(local) = typed.local {
+        let at = async |moment: Moment| {
+            client.revision_at(&moment.to_string()).await.ok().map(|found| found.revision)
+        };
+        if at(local).await == at(typed.utc).await {
+            typed.local = None;
+        }
+    }
+    resolve(client, output, typed.choose(|warning| output.note(warning)).map_err(CliError::Usage)?).await
 }
 
 /// Resolves an optional argument like [`resolve`].

@@ -10,6 +10,7 @@ pub(super) struct ShutdownSignals {
     terminate: unix::Signal,
     /// The SIGHUP listener, or `None` if SIGHUP was set to be ignored, as under `nohup`.
     hangup: Option<unix::Signal>,
+    was_received: bool,
 }
 
 impl ShutdownSignals {
@@ -19,7 +20,28 @@ impl ShutdownSignals {
         };
         let hangup = if balsa_sys::ignores_hangups() { None } else { Some(listen(SignalKind::hangup())?) };
         let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-        Ok(ShutdownSignals { interrupt, terminate, hangup })
+        Ok(ShutdownSignals { interrupt, terminate, hangup, was_received: false })
+    }
+
+    /// Awaits one step of a longer operation, whose outcome the user needs to know. Only a second signal abandons it.
+    pub(super) async fn finish<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
+        let mut step = std::pin::pin!(step);
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.recv() => {
+                    if std::mem::replace(&mut self.was_received, true) {
+                        return None;
+                    }
+                }
+                done = &mut step => return Some(done),
+            }
+        }
+    }
+
+    /// Returns whether a signal has arrived during [`ShutdownSignals::finish`].
+    pub(super) fn was_received(&self) -> bool {
+        self.was_received
     }
 
     pub(super) async fn recv(&mut self) -> SignalKind {

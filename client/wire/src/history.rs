@@ -1,6 +1,7 @@
 //! The history of changes: times and authors, reverts, compaction and watch events.
 
 use crate::kv::Item;
+use crate::revisions::Revisions;
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /v1/history`.
@@ -62,7 +63,86 @@ pub struct HistoryStatus {
 
 /// The body of `POST /v1/undo`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = UndoRequest))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RevertRequest {
+    /// The revisions to revert, as in `2-4,7`. Either this or `revision` is required.
+    #[serde(default, skip_serializing_if = "Revisions::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub revisions: Revisions,
+    /// One revision to revert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    /// Earlier revisions that other requests revert. A key of `revision` that they also changed returns to its state before them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub along_with: Vec<u64>,
+    /// Reverts only the keys with this prefix.
+    #[serde(default)]
+    pub prefix: String,
+    /// Reverts only this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The treatment of keys with a TTL or a lease.
+    #[serde(default)]
+    pub leased: LeasedKeys,
+    /// The `cursor` of the previous response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Returns the planned changes without applying them. Fails if the permissions or the space would not suffice.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// How a revert treats keys with a TTL or a lease, which may stand for a lock or a live process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum LeasedKeys {
+    /// They are neither deleted nor created. One that still has the same lease gets its previous value back.
+    #[default]
+    Spare,
+    /// Existing keys are reverted like others, and keep their current lease. Deleted ones stay deleted.
+    Revert,
+    /// Like `revert`, but deleted keys are created again, without a lease.
+    Recreate,
+}
+
+/// The response to `POST /v1/undo`, which covers up to 128 keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = UndoAnswer))]
+#[non_exhaustive]
+pub struct RevertAnswer {
+    /// The keys that got their previous value back.
+    pub put: Vec<String>,
+    /// The keys that were deleted, because the revisions had created them.
+    pub deleted: Vec<String>,
+    /// The keys that already had their previous state.
+    pub already_reverted: Vec<String>,
+    /// The keys that were left alone, because another revision wrote them later.
+    pub changed_since: Vec<String>,
+    /// The keys that were left alone, because of a TTL or a lease.
+    pub leased: Vec<String>,
+    /// The position at which the next request continues; absent after the last key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// The store's revision afterwards.
+    pub revision: u64,
+    /// The revisions that this request wrote; absent if there are none. Reverting them undoes the undo.
+    #[serde(default, skip_serializing_if = "Revisions::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub revisions: Revisions,
+    /// In a dry run, the number of puts and deletions in the part of the history that this response covers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes: Option<u64>,
+    /// In the first response, other revisions that look like batches of the same prefix deletion, import or undo.
+    #[serde(default, skip_serializing_if = "Revisions::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub related: Revisions,
+}
+
+/// The fields of a [`RevertRequest`] that nodes of 0.3 accept.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UndoRequest {
     /// The revision to revert.
@@ -81,9 +161,8 @@ pub struct UndoRequest {
     pub dry_run: bool,
 }
 
-/// The response to `POST /v1/undo`, which covers up to 128 keys.
+/// The fields of a [`RevertAnswer`] that nodes of 0.3 send.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UndoAnswer {
     /// The keys that got their previous value back.
     pub put: Vec<String>,

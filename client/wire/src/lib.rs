@@ -7,6 +7,8 @@
 //! - [`leases`]: leases and locks
 //! - [`access`]: authentication and role-based access control (RBAC)
 //! - [`history`]: compaction and watch events
+//! - [`revisions`]: sets of revisions
+//! - [`time`], [`zone`]: times, and those that are typed without a zone
 //! - [`cluster`]: cluster status and membership changes
 //! - [`verdict`]: the health assessment derived from the cluster status
 //! - [`recent`]: a node's recent load, latency and events
@@ -41,6 +43,7 @@ pub mod percent;
 pub mod problem;
 pub mod recent;
 pub mod repair;
+pub mod revisions;
 pub mod secrets;
 pub mod setting;
 pub mod text;
@@ -48,3 +51,4 @@ pub mod time;
 pub mod txn;
 pub mod usage;
 pub mod verdict;
+pub mod zone;

@@ -1,13 +1,15 @@
-//! Conversion between text and Unix time in milliseconds. All times are in UTC.
+//! Conversion between text and Unix time in milliseconds. Times are shown in UTC, and read in UTC by default.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use jiff::tz::Offset;
+use jiff::tz::{Offset, TimeZone};
 use std::fmt;
 use std::str::FromStr;
 
 /// The amount by which a time may lie in the future, because clocks differ.
-const SKEW_MS: u64 = 60_000;
+pub const SKEW_MS: u64 = 60_000;
+
+static UTC: TimeZone = TimeZone::UTC;
 
 /// A point in a cluster's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,19 +21,22 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Parses a revision, a time of today, an age, or a date with an optional time. Without an offset, a time is in UTC.
-    fn parse(text: &str, now_ms: u64) -> Result<Moment, String> {
+    /// Parses a revision, a time of today, an age, or a date with an optional time. Without an offset, a time is in `zone`.
+    pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<Moment, String> {
         if let Ok(revision) = text.trim().parse() {
             return Ok(Moment::Revision(revision));
         }
         let text = text.trim().to_uppercase();
-        let text = text.trim_end_matches("UTC").trim_end();
+        let (text, zone) = split_utc(&text, zone);
         let ms = match text.split_once(':') {
             _ if text == "NOW" => Some(now_ms),
             Some((hour, rest)) if hour.len() <= 2 => {
-                instant(&format!("{}T{hour:0>2}:{rest}", timestamp(now_ms).strftime("%F")))
+                let today = if rest.contains(['Z', '+', '-']) { &UTC } else { zone }
+                    .to_datetime(timestamp(now_ms))
+                    .date();
+                instant(&format!("{today}T{hour:0>2}:{rest}"), zone)
             }
-            _ => age_ms(text).map(|age_ms| now_ms.saturating_sub(age_ms)).or_else(|| instant(text)),
+            _ => age_ms(text).map(|age_ms| now_ms.saturating_sub(age_ms)).or_else(|| instant(text, zone)),
         };
         match ms {
             Some(ms) if ms <= now_ms + SKEW_MS => Ok(Moment::Time(ms)),
@@ -52,7 +57,7 @@ impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Moment, String> {
-        Moment::parse(text, u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0))
+        Moment::parse(text, now_ms(), &UTC)
     }
 }
 
@@ -65,6 +70,15 @@ impl fmt::Display for Moment {
     }
 }
 
+pub(crate) fn now_ms() -> u64 {
+    u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0)
+}
+
+/// Removes a trailing `UTC`, which overrides `zone`.
+fn split_utc<'a>(text: &'a str, zone: &'a TimeZone) -> (&'a str, &'a TimeZone) {
+    text.strip_suffix("UTC").map_or((text, zone), |text| (text.trim_end(), &UTC))
+}
+
 /// Parses an age such as `1h`, `90 min ago` or `2 days ago`.
 fn age_ms(text: &str) -> Option<u64> {
     let span: jiff::Span = text.to_lowercase().trim_end_matches("ago").trim_end().parse().ok()?;
@@ -73,18 +87,22 @@ fn age_ms(text: &str) -> Option<u64> {
 }
 
 /// Parses a date with an optional time and offset.
-fn instant(text: &str) -> Option<u64> {
+fn instant(text: &str, zone: &TimeZone) -> Option<u64> {
     let text = text.replace(" +", "+").replace(" -", "-");
-    let in_utc = || Offset::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
-    u64::try_from(text.parse::<Timestamp>().ok().or_else(in_utc)?.as_millisecond()).ok()
+    let in_zone = || zone.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    u64::try_from(text.parse::<Timestamp>().ok().or_else(in_zone)?.as_millisecond()).ok()
 }
 
 /// Parses the time that selects a backup: a date and time, in UTC unless it has an offset. A time without a fraction means the end
 /// of its second, so that the time that is listed for a backup selects that backup.
 pub fn parse(text: &str) -> Result<u64, String> {
-    let text = text.trim().trim_end_matches("UTC").trim_end();
+    parse_in(text, &UTC)
+}
+
+pub(crate) fn parse_in(text: &str, zone: &TimeZone) -> Result<u64, String> {
+    let (text, zone) = split_utc(text.trim(), zone);
     let has_time = text.contains(['T', 't', ' ']);
-    match instant(text).filter(|_| has_time) {
+    match instant(text, zone).filter(|_| has_time) {
         Some(ms) if text.contains('.') => Ok(ms),
         Some(ms) => Ok(ms + 999),
         None => {
@@ -137,7 +155,8 @@ mod tests {
     #[test]
     fn moments_are_read_as_people_type_them() {
         let read = |text: &str| {
-            Moment::parse(text, instant("2026-03-01 15:02").unwrap()).map(|moment| moment.to_string())
+            Moment::parse(text, instant("2026-03-01 15:02", &UTC).unwrap(), &UTC)
+                .map(|moment| moment.to_string())
         };
         for text in [
             "14:02",

@@ -1,6 +1,7 @@
 //! Requests and responses for transactions and key ranges.
 
 use crate::kv::{Item, present};
+use crate::revisions::Revisions;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -220,8 +221,22 @@ pub struct Folder {
 pub type RangeItem = Item;
 
 /// The response to `DELETE /v1/kv`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RangeDeleteAnswer))]
+#[non_exhaustive]
+pub struct RangeDeletion {
+    /// The number of keys that were deleted.
+    pub deleted: u64,
+    /// The store's revision after the range delete. The revision is unchanged if nothing was deleted.
+    pub revision: u64,
+    /// The revisions of all batches, as in `2-4,7`, which `POST /v1/undo` reverts; absent if nothing was deleted.
+    #[serde(default, skip_serializing_if = "Revisions::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub revisions: Revisions,
+}
+
+/// A [`RangeDeletion`] without its revisions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RangeDeleteAnswer {
     /// The number of keys that were deleted.
     pub deleted: u64,

@@ -30,10 +30,10 @@ pub struct SourceArgs {
     /// zip or tar
     pub file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
-    #[arg(long = "at", value_name = "TIME", value_parser = balsa_wire::time::parse)]
+    #[arg(long = "at", value_name = "TIME", value_parser = balsa_wire::zone::choose_backup_time)]
     pub at_ms: Option<u64>,
     /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the first backup after it
-    #[arg(long, value_name = "WHEN", conflicts_with = "at_ms")]
+    #[arg(long, value_name = "WHEN", conflicts_with = "at_ms", value_parser = balsa_wire::zone::choose_moment)]
     pub rewind_to: Option<Moment>,
     /// Use the scheduled backups of this cluster, if the destination holds those of clusters that have forked
     #[arg(long, value_name = "ID", value_parser = balsa_backup::parse_cluster)]

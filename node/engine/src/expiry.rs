@@ -15,6 +15,7 @@ use super::Engine;
 use super::event::Tickets;
 use balsa_raft::Index;
 use balsa_store::command::{Expire, Operation};
+use balsa_store::{FIRST_LEVEL, LeaderHints};
 
 /// The maximum number of leases that one `Expire` command expires, and of attached keys that it deletes.
 const EXPIRE_BATCH: u32 = 128;
@@ -39,15 +40,21 @@ impl<T: Tickets> Engine<T> {
         self.expiry.proposed = None;
     }
 
-    /// As leader, proposes an `Expire` command if the deadline of a lease or lock wait has passed, or if the log's
-    /// newest timestamp is too old.
+    /// As leader, proposes an `Expire` command if the deadline of a lease or lock wait has passed, if the log's
+    /// newest timestamp is too old, or if an idle store keeps expired replies.
     pub(super) fn maybe_expire(&mut self) {
         if !self.raft.is_leader() || self.expiry.proposed.is_some() {
             return;
         }
-        let Some(due_ms) = self.leader_hints().due_ms else { return };
-        let now_ms = self.now_ms;
-        if self.clock.stamp(now_ms) >= due_ms || self.clock.unlogged_ms(now_ms) >= UNLOGGED_MS {
+        let (LeaderHints { due_ms, cleanup_ms, feature_level, .. }, now_ms) =
+            (*self.leader_hints(), self.now_ms);
+        // Clients' writes normally do the cleanup. The first feature level has no command for it.
+        let cleanup_ms =
+            cleanup_ms.filter(|_| feature_level > FIRST_LEVEL).map(|ms| ms.saturating_add(UNLOGGED_MS));
+        let Some(next_ms) = due_ms.into_iter().chain(cleanup_ms).min() else { return };
+        if self.clock.stamp(now_ms) >= next_ms
+            || due_ms.is_some() && self.clock.unlogged_ms(now_ms) >= UNLOGGED_MS
+        {
             self.expiry.proposed = self.propose_own(Operation::Expire(Expire { limit: EXPIRE_BATCH }));
         }
     }

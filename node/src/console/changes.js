@@ -1,39 +1,34 @@
-/** The Changes view: revisions with their authors and times, and reverting a revision after a preview. */
+/** The Changes view: revisions with their authors, times and values, and reverting a revision after a preview. */
 import { html, useEffect, useState } from './preact.js';
-import { Wrong, ask, askPerson, count, permittedPrefixes, toast, visible } from './kit.js';
-import { revisions, when } from './store.js';
+import { Difference } from './history.js';
+import { Wrong, askPerson, count, permittedPrefixes, plain, toast, visible } from './kit.js';
+import { read, revert, revisions, when } from './store.js';
 
 /** @typedef {import('./store.js').Summary} Summary */
-/** The number of keys and the first few, for each list in the response of `POST /v1/undo`. @typedef {Record<string, { count: number, first: string[] }>} Totals */
+/** @typedef {import('./store.js').Item} Item */
 
-const PAGE = 50, NAMED = 5;
+const PAGE = 50;
 const OUTCOMES = { put: 'Get their previous value back', deleted: 'Are deleted', changed_since: 'Stay, because they were changed since', leased: 'Stay, because they had a lease', already_reverted: 'Are already reverted' };
-
-/** Reverts a revision batch by batch, or previews that. @param {number} revision @param {string} prefix @param {boolean} dry_run @returns {Promise<Totals>} */
-async function revert(revision, prefix, dry_run) {
-  /** @type {Totals} */
-  const totals = Object.fromEntries(Object.keys(OUTCOMES).map(name => [name, { count: 0, first: [] }]));
-  for (let cursor, done = 0; ;) {
-    const answer = await ask('v1/undo', { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ revision, prefix, cursor, dry_run }) });
-    if (answer.status !== 200) throw new Error(answer.problem?.detail ?? 'The request failed.');
-    const batch = JSON.parse(answer.text);
-    for (const [name, total] of Object.entries(totals)) {
-      total.count += batch[name].length;
-      total.first = [...total.first, ...batch[name]].slice(0, NAMED);
-      done += batch[name].length;
-    }
-    if (!batch.cursor) return totals;
-    cursor = batch.cursor;
-    toast(`${dry_run ? 'Checked' : 'Handled'} ${count(done)} keys …`);
-  }
-}
 
 /** @param {string[]} first @param {number} all */
 const names = (first, all) => visible(first.join(', ') + (all > first.length ? ', …' : ''));
 
+/** Shows how a revision changed its first keys. @param {{ summary: Summary }} props */
+function Values({ summary: { revision, keys, put, deleted } }) {
+  const [found, setFound] = useState(/** @type {(Item | null)[][] | null} */ (null)), [why, setWhy] = useState('');
+  useEffect(() => {
+    const at = (/** @type {string} */ key, /** @type {number} */ revision) => (revision ? read(key, String(revision)).then(({ item }) => item) : null);
+    Promise.all(keys.map(key => Promise.all([at(key, revision - 1), at(key, revision)]))).then(setFound, error => setWhy(error.message));
+  }, [revision]);
+  const more = put + deleted - keys.length;
+  return html`<${Wrong} why=${why} />${found?.map(([old, now], at) => html`<p class="mono">${visible(keys[at])}</p><${Difference} old=${old} now=${now} />`)}
+    ${more > 0 && html`<p class="soft">To see the other ${count(more)} keys, narrow the prefix.</p>`}`;
+}
+
 export function Changes() {
   const [prefix, setPrefix] = useState(''), [onlyDeletes, setOnlyDeletes] = useState(false), [wanted, setWanted] = useState(PAGE);
   const [found, setFound] = useState(/** @type {Summary[] | null} */ (null)), [why, setWhy] = useState(''), [reverts, setReverts] = useState(0);
+  const [opened, setOpened] = useState(0), [rights, setRights] = useState({ read: [''], write: /** @type {string[]} */ ([]) });
   useEffect(() => {
     const stop = new AbortController();
     setFound(null);
@@ -41,23 +36,51 @@ export function Changes() {
     revisions({ prefix, ...(onlyDeletes && { events: 'delete' }) }, wanted, stop.signal).then(setFound, error => stop.signal.aborted || setWhy(error.message));
     return () => stop.abort();
   }, [prefix, onlyDeletes, wanted, reverts]);
-  useEffect(() => { permittedPrefixes(['read']).then(([first]) => first && setPrefix(first), () => {}); }, []);
-  const preview = (/** @type {number} */ revision) => revert(revision, prefix, true).then(totals => askPerson({
-    title: `Revert revision ${count(revision)}?`, action: totals.put.count + totals.deleted.count ? 'Revert' : undefined,
-    text: Object.entries(OUTCOMES).filter(([name]) => totals[name].count).map(([name, text]) => html`<p class="said">${text}: ${count(totals[name].count)} (${names(totals[name].first, totals[name].count)})</p>`),
-    onYes: () => revert(revision, prefix, false).then(done => {
-      toast(`${count(done.put.count + done.deleted.count)} keys reverted.`);
-      setReverts(reverts + 1);
-    }, error => setWhy(`${error.message} Revert again to continue.`)),
-  }), error => setWhy(error.message));
+  useEffect(() => {
+    Promise.all([permittedPrefixes(['read']), permittedPrefixes(['write'])]).then(([read, write]) => {
+      setRights({ read, write });
+      if (read[0]) setPrefix(read[0]);
+    }, () => {});
+  }, []);
+  const mayRevert = (/** @type {Summary} */ one) => one.keys.every(key => rights.write.some(allowed => key.startsWith(allowed)));
+  const progress = (/** @type {string} */ verb) => (/** @type {number} */ keys) => toast(`${verb} ${count(keys)} keys …`);
+
+  /** Previews a revert with all keys that the user may read, whatever prefix the list shows. @param {number} revision */
+  const preview = async revision => {
+    const scope = rights.read.find(allowed => prefix.startsWith(allowed)) ?? prefix;
+    let set = String(revision), { totals, related } = await revert(set, scope, true, progress('Checked'));
+    const ask = () => askPerson({
+      title: `Revert revision ${set.replaceAll(',', ', ')}?`, action: totals.put.count + totals.deleted.count ? 'Revert' : undefined,
+      text: [
+        related && html`<p class="old">This is only a part of an operation, which seems to include revision ${related.replaceAll(',', ', ')}. <button type="button" class="button" onClick=${() => widen().catch(error => setWhy(error.message))}>Include them</button></p>`,
+        scope && html`<p class="old">This reverts only the keys under ${plain(scope)}, because you may not read all keys.</p>`,
+        scope !== prefix && html`<p class="old">This also reverts the revision's keys outside ${plain(prefix)}.</p>`,
+        ...Object.entries(OUTCOMES).filter(([name]) => totals[name].count).map(([name, text]) => html`<p class="said">${text}: ${count(totals[name].count)} (${names(totals[name].first, totals[name].count)})</p>`),
+      ],
+      onYes: () => revert(set, scope, false, progress('Handled')).then(done => {
+        toast(`${count(done.totals.put.count + done.totals.deleted.count)} keys reverted.`);
+        setReverts(reverts + 1);
+      }, error => setWhy(`${error.message} Revert again to continue.`)),
+    });
+    const widen = async () => {
+      const wider = `${set},${related}`;
+      ({ totals, related } = await revert(wider, scope, true, progress('Checked')));
+      set = wider;
+      ask();
+    };
+    ask();
+  };
   return html`<h1 class="spaced">Changes</h1>
     <div class="row"><label>Prefix <input class="field mono" value=${prefix} onChange=${(/** @type {any} */ event) => setPrefix(event.target.value)} /></label>
       <label><input type="checkbox" checked=${onlyDeletes} onChange=${() => setOnlyDeletes(!onlyDeletes)} /> Only deletions</label></div>
     <${Wrong} why=${why} />
     ${!found?.length ? !why && html`<p class="soft">${found ? 'The history has no such changes.' : 'Reading the history …'}</p>`
-      : html`<table class="list"><thead><tr>${['Revision', 'When and who', 'Change', 'Keys'].map(text => html`<th>${text}</th>`)}<th><span class="vh">Action</span></th></tr></thead>
-        <tbody>${found.map(one => html`<tr key=${one.revision}><td class="nums">${count(one.revision)}</td><td>${visible(when(one))}</td>
+      : html`<table class="list"><thead><tr>${['Revision', 'When (UTC) and who', 'Change', 'Keys'].map(text => html`<th>${text}</th>`)}<th><span class="vh">Actions</span></th></tr></thead>
+        <tbody>${found.flatMap(one => [html`<tr key=${one.revision}><td class="nums">${count(one.revision)}</td><td>${visible(when(one))}</td>
           <td>${[one.put && `${count(one.put)} put`, one.deleted && `${count(one.deleted)} deleted`].filter(Boolean).join(', ')}</td>
-          <td class="mono">${names(one.keys, one.put + one.deleted)}</td><td><button class="button" onClick=${() => preview(one.revision)}>Revert…</button></td></tr>`)}</tbody></table>`}
+          <td class="mono">${names(one.keys, one.put + one.deleted)}</td>
+          <td><button class="button" aria-expanded=${String(opened === one.revision)} onClick=${() => setOpened(opened === one.revision ? 0 : one.revision)}>Values</button>
+            ${' '}${mayRevert(one) && html`<button class="button" onClick=${() => preview(one.revision).catch(error => setWhy(error.message))}>Revert…</button>`}</td></tr>`,
+        opened === one.revision && html`<tr key=${-one.revision}><td colspan="5"><${Values} summary=${one} /></td></tr>`])}</tbody></table>`}
     ${found?.length === wanted && html`<button class="button" onClick=${() => setWanted(2 * wanted)}>Show more</button>`}`;
 }

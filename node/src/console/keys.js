@@ -1,7 +1,7 @@
 /** The Keys view: a tree of all keys at the current or a past revision, loaded one level at a time. */
 import { html, useEffect, useRef, useState } from './preact.js';
 import { parts } from './json.js';
-import { bringBack, readKeys } from './store.js';
+import { readKeys, revert } from './store.js';
 import { Key, askForKey } from './value.js';
 import { Wrong, ask, askPerson, count, go, permittedPrefixes, plain, send, setPage, toast, useTicking, visible, write } from './kit.js';
 
@@ -138,14 +138,15 @@ export function Keys({ place }) {
   const clear = (/** @type {string} */ prefix) => askPerson({
     title: `Delete ${plain(prefix)}?`, text: 'This deletes all keys with this prefix. They can be restored until the history is compacted. Type the prefix to confirm.', field: { label: 'Folder' }, expect: prefix, action: 'Delete all keys',
     onYes: async () => {
-      const before = await ask(`v1/kv?${new URLSearchParams({ prefix, limit: '1' })}&keys_only`);
       toast('Deleting …');
       const done = await write(`v1/kv?${new URLSearchParams({ prefix })}`, { method: 'DELETE' }).catch(error => ({ status: 0, text: '', problem: { detail: error.message } }));
       if (done.status !== 200) return setWhy(done.problem?.detail ?? 'The request failed.');
-      const { deleted } = JSON.parse(done.text);
+      const { deleted, revisions } = JSON.parse(done.text);
       go({ key: '' });
       load(search);
-      toast(`${count(deleted)} keys deleted.`, 'Restore them', () => bringBack(prefix, JSON.parse(before.text).revision).then(number => { toast(`${count(number)} keys restored.`); load(search); }, error => setWhy(error.message)));
+      const restore = () => revert(revisions, prefix, true, () => {}).then(() => revert(revisions, prefix, false, keys => toast(`Handled ${count(keys)} keys …`)))
+        .then(({ totals }) => { toast(`${count(totals.put.count)} keys restored.`); load(search); }, error => setWhy(error.message));
+      toast(`${count(deleted)} keys deleted.`, revisions && 'Restore them', restore);
     },
   });
   return html`<div class=${'keys' + (key ? ' has-key' : '')}>

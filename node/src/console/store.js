@@ -98,33 +98,35 @@ export async function set(key, content, revision) {
 /** Restores an earlier value of a key, overwriting the current value. @param {string} key @param {Content} content */
 export const putBack = async (key, content) => set(key, content, (await read(key, '')).item?.revision ?? 0);
 
-/** Creates those of `keys` that do not exist, and returns their number. A batch that is too large or hits an existing key is split in half and retried.
- * @param {{ key: string, put: string }[]} keys @returns {Promise<number>} */
-async function create(keys) {
-  const conditions = keys.map(({ key }) => `{"key":${key},"exists":false}`), then = keys.map(({ put }) => put);
-  const done = await write('v1/txn', { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: `{"if":[${conditions}],"then":[${then}]}` });
-  if (done.status === 200 && JSON.parse(done.text).succeeded) return keys.length;
-  if (keys.length > 1) return await create(keys.slice(0, keys.length / 2)) + await create(keys.slice(keys.length / 2));
-  if (done.status === 200) return 0;
-  throw failed(done);
-}
+/** The response of `POST /v1/undo` lists keys under these names. */
+const REVERT_LISTS = /** @type {const} */ (['put', 'deleted', 'changed_since', 'leased', 'already_reverted']);
+/** The number of keys that a total names. */
+const NAMED = 5;
+/** The number of keys and the first few, for each list. @typedef {Record<string, { count: number, first: string[] }>} Totals */
 
-/** Restores the keys that a folder had at a revision, except those that were attached to a lease. @param {string} prefix @param {number} revision */
-export async function bringBack(prefix, revision) {
-  let cursor = '', number = 0;
-  do {
-    const answer = await ask(`v1/kv?${new URLSearchParams({ prefix, revision: String(revision), limit: '128', ...(cursor && { cursor }) })}`);
+/**
+ * Reverts revisions batch by batch, or previews that. `related` has other revisions that seem to belong to the same operation.
+ * @param {string} revisions @param {string} prefix @param {boolean} dry_run @param {(keys: number) => void} onProgress
+ * @returns {Promise<{ totals: Totals, related?: string }>}
+ */
+export async function revert(revisions, prefix, dry_run, onProgress) {
+  /** @type {Totals} */
+  const totals = Object.fromEntries(REVERT_LISTS.map(name => [name, { count: 0, first: [] }]));
+  for (let cursor, related, done = 0; ;) {
+    const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ revisions, prefix, cursor, dry_run }) };
+    const answer = await (dry_run ? ask : write)('v1/undo', request);
     if (answer.status !== 200) throw failed(answer);
-    const members = Object.fromEntries(parts(answer.text));
-    const keys = parts(members.items).flatMap(([, one]) => {
-      const { key, key_base64, lease } = Object.fromEntries(parts(one));
-      if (key_base64) throw new Error(`The key ${key} is not UTF-8, so the console cannot restore it. Use etcdctl for it.`);
-      return lease ? [] : [{ key, put: putOperation(JSON.parse(key), item(one)) }];
-    });
-    if (keys.length) number += await create(keys);
-    cursor = members.more === 'true' ? JSON.parse(members.cursor) : '';
-  } while (cursor);
-  return number;
+    const batch = JSON.parse(answer.text);
+    for (const [name, total] of Object.entries(totals)) {
+      total.count += batch[name].length;
+      total.first = [...total.first, ...batch[name]].slice(0, NAMED);
+      done += batch[name].length;
+    }
+    related ??= batch.related;
+    if (!batch.cursor) return { totals, related };
+    cursor = batch.cursor;
+    onProgress(done);
+  }
 }
 
 /** @typedef {{ revision: number, time_ms?: number, author?: string, put: number, deleted: number, keys: string[] }} Summary */
@@ -144,5 +146,5 @@ export async function revisions(query, limit, signal) {
   }
 }
 
-/** Formats a revision's time and author. The time is in UTC, as on the command line. @param {Summary} [summary] */
-export const when = summary => (summary?.time_ms === undefined ? 'unknown' : `${new Date(summary.time_ms).toISOString().slice(0, 19).replace('T', ' ')} UTC by ${summary.author}`);
+/** Formats a revision's time and author. The time is in UTC and has milliseconds, so that the command line selects this revision by it. @param {Summary} [summary] */
+export const when = summary => (summary?.time_ms === undefined ? 'unknown' : `${new Date(summary.time_ms).toISOString().slice(0, 23).replace('T', ' ')} UTC by ${summary.author}`);

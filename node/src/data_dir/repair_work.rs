@@ -1,6 +1,7 @@
 //! Marker files and temporary files of an unfinished [repair](crate::repair).
 
 use super::random_id;
+use crate::repair::temporary;
 use balsa_engine::boot;
 use balsa_log::{Disk, DiskDir, Log, RealDisk, durable_file};
 use std::path::{Path, PathBuf};
@@ -102,7 +103,7 @@ impl ScratchDir {
     pub(crate) fn create(data: &Path) -> io::Result<ScratchDir> {
         let created = data.ancestors().take_while(|path| !path.exists()).map(Path::to_owned).collect();
         let scratch = ScratchDir { path: data.join(format!("{SCRATCH}{:016x}", random_id())), created };
-        RealDisk.create_dir_all(&scratch.path)?;
+        temporary::create(&scratch.path, || RealDisk.create_dir_all(&scratch.path))?;
         Ok(scratch)
     }
 

@@ -27,7 +27,7 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     let span = match (&key, prefix) {
         (Some(key), None) => {
             context.check_key(key)?;
-            KeyInterval { start: key.clone().into(), end: Some(format!("{key}\0").into()) }
+            KeyInterval::of_key(key)
         }
         (None, prefix) => KeyInterval::from_prefix(&prefix.unwrap_or_default()),
         (Some(_), Some(_)) => return Err(HttpError::Parameters("use either `key` or `prefix`")),

@@ -3,7 +3,7 @@
 use super::error::HttpError;
 use super::query::Query;
 use crate::service::RequestContext;
-use crate::timeline::coverage;
+use crate::timeline;
 use balsa_store::Stamp;
 use balsa_wire::time::Moment;
 
@@ -23,10 +23,7 @@ pub(super) async fn revision_to_read(
 
 pub(super) async fn stamp_at(context: &RequestContext, unix_ms: u64) -> Result<Stamp, HttpError> {
     let view = context.view();
-    let position = view.position();
-    let found = context.read_history(move || Ok(view.revision_at(unix_ms)?)).await?;
-    found.ok_or_else(|| HttpError::TimeNotCovered {
-        coverage: coverage(&position),
-        oldest: position.compacted,
-    })
+    let oldest = view.compacted_revision();
+    let found = context.read_history(move || Ok(timeline::stamp_at(&view, unix_ms)?)).await?;
+    found.map_err(|coverage| HttpError::TimeNotCovered { coverage, oldest })
 }

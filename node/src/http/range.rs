@@ -22,9 +22,9 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_engine::request::WriteError;
 use balsa_store::access::{Scope, end_of_prefix};
-use balsa_store::command::{DeleteRange, IdempotencyKey, Operation, Permission, RangeDeleted, RequestId};
+use balsa_store::command::{DeleteRange, Operation, Permission, RANGE_DELETE_KEYS, RangeDeleted};
 use balsa_store::{KeyRange, Order, Page, Scan, Values};
-use balsa_wire::kv::ClearAnswer;
+use balsa_wire::txn::RangeDeletion;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -38,8 +38,6 @@ const COUNT_MAX: u64 = 100_000;
 /// A search for a range's first existing key counts as slow above this duration, because repeating it while the delete
 /// is applied would hold up other writes.
 const SLOW_SEARCH: Duration = Duration::from_millis(5);
-/// Maximum number of keys that a range delete removes in one batch, at one revision.
-const BATCH_KEYS: u32 = 1_000;
 
 /// A range of keys, with an inclusive start and an exclusive end. Without an end, it includes all later keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,6 +51,11 @@ impl KeyInterval {
     pub(super) fn from_prefix(prefix: &str) -> KeyInterval {
         let prefix = prefix.as_bytes();
         KeyInterval { start: Bytes::copy_from_slice(prefix), end: end_of_prefix(prefix) }
+    }
+
+    /// Returns the range that has only `key`.
+    pub(super) fn of_key(key: &str) -> KeyInterval {
+        KeyInterval { start: key.to_owned().into(), end: Some(format!("{key}\0").into()) }
     }
 
     /// Returns the key range that the query parameters describe, or `None` if they conflict.
@@ -225,11 +228,14 @@ pub(super) async fn delete(
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     body::parse::<body::Empty>(&write.body, "empty")?;
 
-    let (mut rest, mut total, mut all_replayed) = (skip_tombstones(&context, span).await?, 0, true);
+    let (mut rest, mut all_replayed) = (skip_tombstones(&context, span).await?, true);
+    let mut response = RangeDeletion::default();
     for batch in 0.. {
-        let range = DeleteRange { start: rest.start.clone(), end: rest.end.clone(), limit: BATCH_KEYS };
-        let id = write.request_id.as_ref().map(|request| batch_request_id(request, batch));
-        let (done, replayed) = match write.execute_as::<RangeDeleted>(id, Operation::DeleteRange(range)).await
+        let range =
+            DeleteRange { start: rest.start.clone(), end: rest.end.clone(), limit: RANGE_DELETE_KEYS };
+        let (done, replayed) = match write
+            .execute_part::<RangeDeleted>(batch, Operation::DeleteRange(range), None)
+            .await
         {
             Ok(written) => written,
             Err(error) if batch == 0 => return Err(error.into()),
@@ -239,13 +245,16 @@ pub(super) async fn delete(
                 return Err(Error::from(WriteError::Unknown { why }).into());
             }
         };
-        total += done.deleted;
+        (response.deleted, response.revision) = (response.deleted + done.deleted, done.revision);
+        if done.deleted > 0 {
+            response.revisions.insert(done.revision);
+            context.note_revision(done.revision);
+        }
         all_replayed &= replayed;
         if let Some(next) = done.next {
             rest.start = next;
             continue;
         }
-        let response = ClearAnswer { deleted: total, revision: done.revision };
         return Ok((Revision(done.revision), Replayed(all_replayed), Json(response)).into_response());
     }
     Err(Error::UnexpectedReply.into())
@@ -268,19 +277,6 @@ async fn skip_tombstones(context: &RequestContext, span: KeyInterval) -> Result<
         Ok(if begun.elapsed() < SLOW_SEARCH { span } else { span.beginning_at(first) })
     };
     context.read_history(find).await
-}
-
-/// Returns the request ID for a batch of a range delete after the first batch: an idempotency key that no client can
-/// send.
-fn batch_request_id(request: &RequestId, batch: u64) -> RequestId {
-    let (name, fingerprint) = match request {
-        _ if batch == 0 => return request.clone(),
-        RequestId::Key(id) => (id.key.clone(), id.fingerprint.clone()),
-        RequestId::Session(id) => {
-            (format!("session\0{}:{}", id.session, id.sequence), id.fingerprint.clone())
-        }
-    };
-    RequestId::Key(IdempotencyKey { key: format!("{name}\0{batch}"), fingerprint })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use super::request_id;
 use crate::service::{Error, RequestContext, WriteOptions, WritePermit, WriteResult};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use balsa_store::command::{Operation, RequestId};
+use balsa_store::command::{IdempotencyKey, Operation, RequestId};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
@@ -50,6 +50,30 @@ impl AdmittedWrite<'_> {
     ) -> impl Future<Output = Result<(T, bool), Error>> {
         self.context.write(operation, WriteOptions { request_id, permit: Some(&self.permit), reverts: None })
     }
+
+    /// Executes one of the several operations of this request, counted from 0. A retry of the request replays the results of
+    /// the finished ones. `reverts` is the oldest revision that the rest of a revert needs.
+    pub(super) fn execute_part<T: WriteResult>(
+        &self,
+        part: u64,
+        operation: Operation,
+        reverts: Option<u64>,
+    ) -> impl Future<Output = Result<(T, bool), Error>> {
+        let request_id = self.request_id.as_ref().map(|request| id_of_part(request, part));
+        self.context.write(operation, WriteOptions { request_id, permit: Some(&self.permit), reverts })
+    }
+}
+
+/// Returns the ID for a part of a request. After the first part, it is an idempotency key that no client can send.
+fn id_of_part(request: &RequestId, part: u64) -> RequestId {
+    let (name, fingerprint) = match request {
+        _ if part == 0 => return request.clone(),
+        RequestId::Key(id) => (id.key.clone(), id.fingerprint.clone()),
+        RequestId::Session(id) => {
+            (format!("session\0{}:{}", id.session, id.sequence), id.fingerprint.clone())
+        }
+    };
+    RequestId::Key(IdempotencyKey { key: format!("{name}\0{part}"), fingerprint })
 }
 
 /// Passes a write through admission control and reads its body of at most `limit_bytes`. Memory for a large body is

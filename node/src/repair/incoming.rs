@@ -1,8 +1,8 @@
 //! Spools a backup or an etcd snapshot from a pipe or an archive to a temporary file in the data directory, because a restore reads it
 //! more than once.
 
-use super::RepairError;
 use super::backup_file::explained;
+use super::{RepairError, temporary};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::repair_work::INCOMING;
@@ -71,7 +71,7 @@ impl Incoming {
         check(config)?;
         let incoming = Incoming { path: config.data.join(INCOMING) };
         let unreadable = |error: io::Error| RepairError::BackupFile { path: name.into(), error };
-        let mut file = File::create(&incoming.path)?;
+        let mut file = temporary::create(&incoming.path, || File::create(&incoming.path))?;
         let start = read_start(&mut *input).map_err(unreadable)?;
         let mut input = start.as_slice().chain(input);
         if needs_unpacking(&start, skip_hash_check) {

@@ -2,7 +2,7 @@
 
 use super::{RepairError, backup_file};
 use crate::data_dir::repair_work::ScratchDir;
-use crate::timeline::coverage;
+use crate::timeline::{coverage, stamp_at};
 use balsa_store::{DiskRows, SnapshotSink, Store, StoreConfig, StoreError, View};
 use balsa_wire::backup::Origin;
 use balsa_wire::time::{Moment, format_exactly};
@@ -30,7 +30,7 @@ pub struct RewindReport {
     pub revision: u64,
     /// The number of restored keys.
     pub keys: u64,
-    /// The number of keys that are omitted because their lease has ended.
+    /// The number of keys that are omitted because their lease has ended or their lock was released.
     pub omitted: u64,
     /// A description that includes the revision's time and the first omitted keys.
     pub text: String,
@@ -55,14 +55,13 @@ impl Past {
         let known_ms = origin.map(|origin| origin.time_ms).max(position.timeline.map(|times| times.last_ms));
         let moment = moment.unwrap_or(Moment::Revision(position.revision));
         let revision = match moment {
-            Moment::Revision(revision) => {
-                (position.compacted..=position.revision).contains(&revision).then_some(revision)
+            Moment::Revision(revision) if (position.compacted..=position.revision).contains(&revision) => {
+                Ok(revision)
             }
-            Moment::Time(ms) if Some(ms) > known_ms => None,
-            Moment::Time(ms) => view.revision_at(ms)?.map(|stamp| stamp.revision),
+            Moment::Time(ms) if Some(ms) <= known_ms => stamp_at(&view, ms)?.map(|stamp| stamp.revision),
+            _ => Err(coverage(&position)),
         };
-        let revision =
-            revision.ok_or_else(|| RepairError::NotCovered(format!("{moment}: {}", coverage(&position))))?;
+        let revision = revision.map_err(|why| RepairError::NotCovered(format!("{moment}: {why}")))?;
         let time =
             view.stamp(revision)?.map_or("time unknown".to_owned(), |stamp| format_exactly(stamp.unix_ms));
         Ok(Past {
@@ -84,8 +83,10 @@ impl Past {
                 .iter()
                 .map(|key| format!("{:.NAME_CHARS$}", key.escape_ascii().to_string()));
             let names = names.collect::<Vec<_>>().join(", ");
-            text +=
-                &format!("; omitted because their lease is gone: {} keys, such as {names}", rewound.omitted);
+            text += &format!(
+                "; omitted because their lease or lock is gone: {} keys, such as {names}",
+                rewound.omitted
+            );
         }
         Ok(RewindReport { revision: self.revision, keys: rewound.keys, omitted: rewound.omitted, text })
     }

@@ -251,6 +251,12 @@ pub(super) fn restore_file(
             };
             clock_warning = clock::warning(&verified.position, origin.as_ref().map(|origin| origin.time_ms));
             ancestry = verified.child(origin);
+            // After a rewind, only the old cluster's backups have the later writes.
+            if let Some((origin, past)) = ancestry.origins.last_mut().zip(past.as_ref())
+                && past.revision < origin.revision
+            {
+                (origin.revision, origin.skipped_ms) = (past.revision, Vec::new());
+            }
             (verified.header, verified.bytes, token_owners, None)
         }
         Source::Etcd(etcd) => {

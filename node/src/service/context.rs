@@ -99,6 +99,18 @@ impl RequestContext {
         self.trace.notes().change = Some(change);
     }
 
+    /// Adds a revision that the request wrote to its line in the audit log, if it gets one.
+    pub(crate) fn note_revision(&self, revision: u64) {
+        self.trace.notes().revisions.insert(revision);
+    }
+
+    /// Records a batch of an import or an undo in the audit log.
+    pub(crate) fn audit_batch(&self, operation: &str, revision: u64) {
+        self.audit();
+        self.audit_change(operation.to_owned());
+        self.note_revision(revision);
+    }
+
     /// Checks that the caller has a permission. Before rejecting the request, this node catches up with the cluster,
     /// because the permission may just have been granted.
     pub(crate) async fn authorize(&self, can: Permission, over: Scope<'_>) -> Result<(), Error> {

@@ -341,6 +341,7 @@ impl Service {
                 why: why.as_deref(),
                 change: notes.change.as_deref(),
                 deletion: notes.deletion.as_ref(),
+                revisions: &notes.revisions,
             };
             self.audit.record(&self.metrics, &entry);
         }

@@ -22,7 +22,7 @@ pub(crate) struct WriteOptions<'a> {
     pub(crate) request_id: Option<RequestId>,
     /// The permit of a write that was admitted before its body was read.
     pub(crate) permit: Option<&'a WritePermit<'a>>,
-    /// The revision that the write reverts.
+    /// The oldest revision that the rest of a revert needs.
     pub(crate) reverts: Option<u64>,
 }
 
@@ -114,6 +114,11 @@ impl RequestContext {
                 .and_then(|priority| self.service.admission.admit_reserved(self.trace.holder(), priority))
                 .ok_or(error)
         })
+    }
+
+    /// Fails if the caller may not execute an operation.
+    pub(crate) async fn check_write(&self, operation: &Operation) -> Result<(), Error> {
+        self.authorize_write(operation).await.map(drop)
     }
 
     /// Authorizes an operation, and returns the caller to record in its log entry.

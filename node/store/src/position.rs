@@ -44,6 +44,26 @@ pub struct Timeline {
     /// The time of the last revision.
     #[prost(uint64, tag = "3")]
     pub last_ms: u64,
+    /// The period in which times cannot be trusted. It only restricts reads, so it needs no feature level: older builds ignore it.
+    #[prost(message, optional, tag = "4")]
+    pub doubt: Option<ClockDoubt>,
+}
+
+/// The largest difference between two clocks that casts no doubt on them.
+pub(crate) const SKEW_MS: u64 = 60_000;
+
+/// A period that covers all steps back of the leader's clock. The times before a step, or those after it, are wrong.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct ClockDoubt {
+    /// The lowest time to which the clock stepped back.
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    /// The time from which the clock last stepped back.
+    #[prost(uint64, tag = "2")]
+    pub until_ms: u64,
+    /// The last revision that was written while the clock was behind.
+    #[prost(uint64, tag = "3")]
+    pub last_revision: u64,
 }
 
 impl Position {

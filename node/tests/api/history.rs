@@ -36,10 +36,25 @@ async fn history_and_undo_stay_within_the_callers_rights() {
         (&web, "GET", "/v1/kv/a/1?at=1970-01-01T00:00:09Z", "", 404),
         (&web, "POST", "/v1/undo", r#"{"revision":3,"dry_run":true}"#, 403),
         (&viewer, "POST", "/v1/undo", r#"{"revision":3,"prefix":"a/"}"#, 403),
+        (&viewer, "POST", "/v1/undo", r#"{"revisions":"3","prefix":"a/","dry_run":true}"#, 403),
+        (&web, "POST", "/v1/undo", r#"{"revisions":"2-3","key":"secret"}"#, 403),
         (&web, "POST", "/v1/undo", r#"{"revision":3,"prefix":"a/"}"#, 200),
         (&web, "GET", "/v1/kv/a/1", "", 200),
         (&closed.admin, "GET", "/v1/kv/secret", "", 404),
     ] {
         assert_eq!(send(caller, method, target, body).await.status, status, "{target} {body}");
+    }
+}
+
+#[tokio::test]
+async fn a_retried_undo_reports_what_its_first_attempt_wrote() {
+    let closed = SecureServer::start().await;
+    closed.server.apply(Operation::SetFeatureLevel(SetFeatureLevel { level: 5 })).await;
+    closed.as_admin("PUT", "/v1/kv/a", r#"{"value":1}"#).await;
+    let headers = [&*closed.admin, "Idempotency-Key: undo"];
+    for _ in 0..3 {
+        let done: Value =
+            closed.server.send("POST", "/v1/undo", &headers, r#"{"revisions":"1"}"#).await.json();
+        assert_eq!((&done["deleted"], &done["revisions"]), (&json!(["a"]), &json!("2")), "{done}");
     }
 }

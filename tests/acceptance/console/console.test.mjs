@@ -139,12 +139,30 @@ test('a deletion shows its author, and is reverted after a preview', async () =>
   await fetch(cluster.url(0, 'v1/kv?prefix=gone/'), { method: 'DELETE' });
   await cluster.put('gone/b', 'new');
   const page = await open(`${cluster.url(0)}#/changes`), value = async key => (await (await fetch(cluster.url(0, `v1/kv/${key}`))).json()).value;
-  await page.click('tr:has-text("2 deleted"):has-text("gone/a"):has-text("UTC by anonymous") button');
+  const row = page.locator('tr:has-text("2 deleted"):has-text("gone/a"):has-text("UTC by anonymous")');
+  await row.locator('text=Values').click();
+  await page.waitForSelector('.diff:has-text("old")');
+  await page.fill('input.field', 'gone/a');
+  await page.press('input.field', 'Enter');
+  await page.click('tr:has-text("1 deleted") button:has-text("Revert")');
+  await page.waitForSelector("text=also reverts the revision's keys outside gone/a");
   await page.waitForSelector('text=changed since: 1 (gone/b)');
   assert.equal(await value('gone/a'), undefined);
   await page.click('dialog button:text-is("Revert")');
   await until('the key is back', async () => await value('gone/a') === 'old');
   assert.equal(await value('gone/b'), 'new');
+  await close(page);
+});
+
+test('the revert of one batch offers the whole prefix deletion', async () => {
+  await cluster.fill('batches/', 1500);
+  await fetch(cluster.url(0, 'v1/kv?prefix=batches/'), { method: 'DELETE' });
+  const page = await open(`${cluster.url(0)}#/changes`);
+  await page.click('tr:has-text("500 deleted") button:has-text("Revert")');
+  await page.click('dialog button:text-is("Include them")');
+  await page.waitForSelector('text=previous value back: 1,500');
+  await page.click('dialog button:text-is("Revert")');
+  await page.waitForSelector('text=1,500 keys reverted');
   await close(page);
 });
 

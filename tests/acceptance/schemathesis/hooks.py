@@ -68,6 +68,12 @@ def map_case(context, case):
                 query[name] = MOMENTS[len(str(query[name])) % len(MOMENTS)]
         if path == "/v1/undo" and isinstance(case.body, dict):
             case.body.pop("cursor", None)  # only valid with the revision that it came from
+            if "revision" in case.body:
+                case.body.pop("revisions", None)
+            else:
+                case.body.pop("along_with", None)
+                case.body["revisions"] = "1-2"  # a generated range may run backwards
+            case.body.pop("key" if case.body.get("prefix") or not case.body.get("key") else "prefix", None)
         if path == "/v1/watch" and "key" not in query and "prefix" not in query:
             query["prefix"] = ""
         if path == "/v1/kv":

@@ -133,6 +133,9 @@ enum Suite {
     K8sOperator,
     /// Undoes a clear by the runbook, and then restores the moment before it. Quick: fewer keys and writes.
     Accident,
+    /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a tight quota. Quick:
+    /// fewer rounds, and no timing.
+    Undo(suites::undo::Arguments),
     /// Among 20 callers, `balsa top` names the one that rewrites a large key and the one that lists a large prefix
     NoisyClient,
     /// Kills the leader's process and force-deletes its Pod under load.
@@ -193,6 +196,7 @@ fn main() -> ExitCode {
         Suite::K8sUpgrade => run(suites::k8s_upgrade::run(quick)),
         Suite::K8sOperator => run(suites::k8s_operator::run(quick)),
         Suite::Accident => run(suites::accident::run(quick)),
+        Suite::Undo(arguments) => run(suites::undo::run(&arguments, quick)),
         Suite::NoisyClient => run(suites::noisy_client::run(quick)),
         Suite::K8sFailover(arguments) => run(suites::k8s_failover::run(&arguments, quick)),
     };

@@ -111,14 +111,14 @@ fn arbitrary_value(random: &mut Random, way: Way) -> Stored {
 }
 
 /// One node that serves both APIs, and a directory in which scripts run.
-struct Store {
+pub(super) struct Store {
     cluster: Cluster,
-    client: Client,
+    pub(super) client: Client,
     directory: TempDir,
 }
 
 impl Store {
-    async fn start(settings: &[&str]) -> Outcome<Store> {
+    pub(super) async fn start(settings: &[&str]) -> Outcome<Store> {
         let cluster = Cluster::start(1, &[&["--etcd-listen", OWN_ADDRESS], settings].concat()).await?;
         let client = Client::connect(&format!("http://{}", cluster.address(0))).context("connect")?;
         Ok(Store { cluster, client, directory: tempfile::tempdir().context("create a directory")? })
@@ -136,11 +136,15 @@ impl Store {
     }
 
     /// Runs a script that must succeed, and returns its standard output and standard error.
-    async fn sh(&self, script: &str, argument: &str) -> Outcome<(String, String)> {
+    pub(super) async fn sh(&self, script: &str, argument: &str) -> Outcome<(String, String)> {
         let output = self.try_sh(script, argument).await?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         assert!(output.status.success(), "{script} with {argument:?}: {}", text(&output.stderr));
         Ok((text(&output.stdout), text(&output.stderr)))
+    }
+
+    pub(super) fn log(&mut self) -> String {
+        self.cluster.process(0).log()
     }
 
     fn save(&self, bytes: impl AsRef<[u8]>) -> Outcome<()> {
@@ -349,11 +353,11 @@ async fn edit_and_undo_keep_the_lease_of_an_etcd_value() -> Outcome<()> {
     let item: Item = serde_json::from_str(&store.sh(script, "").await?.0).context("parse an item")?;
     assert_eq!((item.json::<String>().unwrap().as_str(), item.content_type.as_deref()), ("[a]", Some("")));
     assert!(item.lease.is_some());
-    let (item, note) =
+    let (item, _) =
         store.sh("$balsa put k 2 --ttl 10m >&2; $balsa undo k >&2; $balsa -o json get k", "").await?;
     assert!(
-        item.contains("[a]") && item.contains("ttl_ms") && note.contains("to keep its lease"),
-        "{item}{note}"
+        item.contains("[a]") && item.contains("ttl_ms") && item.contains(r#""content_type":"""#),
+        "{item}"
     );
     Ok(())
 }
@@ -363,7 +367,7 @@ async fn a_shell_reads_an_env_export_as_it_was_stored() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     let text = FRAGMENTS.concat() + "\n";
     store.client.put("v/TEXT", &text).await.context("put")?;
-    let script = r#"$balsa export v/ --format env >env; . ./env; printf %s "$TEXT"; $balsa import copy/ env >/dev/null"#;
+    let script = r#"$balsa export v/ --format env >env; . ./env; printf %s "$TEXT"; $balsa import copy/ env &>/dev/null"#;
     assert_eq!(store.sh(script, "").await?, (text.clone(), String::new()));
     store.assert_state("copy/", &store.state(PREFIX).await?, "export and import").await?;
     assert_eq!(store.sh("$balsa get v/TEXT --exact", "").await?.0, text);

@@ -11,7 +11,7 @@ pub fn notes(catalog: &Catalog, cluster: u64, ancestry: &Ancestry, now_ms: u64) 
     let held = catalog.of(cluster).filter_map(|backup| {
         let until = time::format(backup.held_until_ms.filter(|until_ms| *until_ms > now_ms)?);
         Some(format!(
-            "the number of keys fell by more than half after {}, which is kept until {until}",
+            "the number of keys fell by more than half after {}, which is kept until {until} with the next backup",
             backup.name
         ))
     });
@@ -23,14 +23,14 @@ pub fn notes(catalog: &Catalog, cluster: u64, ancestry: &Ancestry, now_ms: u64) 
                 let (other, count, time) =
                     (newest.cluster, catalog.of(newest.cluster).count(), time::format(newest.time_ms));
                 let relation = if ancestry.continues(cluster, other, catalog) {
-                    "this cluster continues them"
+                    format!("this cluster continues them; `balsa backup --delete-cluster {other:016x} DESTINATION` deletes them")
                 } else {
-                    "this cluster does not continue them, so a restore may need a cluster ID"
+                    format!(
+                        "this cluster does not continue them, so they may have the only copy of some writes, and a restore may need \
+                         a cluster ID (theirs is {other:016x})"
+                    )
                 };
-                format!(
-                    "another cluster has backups here ({count}, the newest from {time}); {relation}; \
-             `balsa backup --delete-cluster {other:016x} DESTINATION` deletes them"
-                )
+                format!("another cluster has backups here ({count}, the newest from {time}); {relation}")
             },
         );
     held.take(NOTES_MAX).chain(others.take(NOTES_MAX)).collect()

@@ -25,7 +25,7 @@ pub struct Retention {
     hourly: u32,
     daily: u32,
     weekly: u32,
-    /// The number of days for which to keep the last backup before the number of keys fell by more than half.
+    /// The number of days for which to keep the backups before and after the number of keys fell by more than half.
     drop_days: u32,
 }
 
@@ -114,6 +114,7 @@ impl Retention {
         keys: impl Fn(&BackupName) -> Option<u64>,
     ) -> (HashSet<BackupName>, Vec<Hold>) {
         let (mut holds, mut kept) = (Vec::new(), HashSet::from([taken]));
+        let mut before_drops = HashSet::new();
         let counted: Vec<(&Backup, u64)> = self
             .recent(backups, taken)
             .iter()
@@ -122,7 +123,7 @@ impl Retention {
         for (position, (_, after)) in counted.iter().enumerate() {
             let before = counted[position..].iter().find(|(_, before)| *before > after.saturating_mul(2));
             if let Some((Backup { name, held_until_ms: None, .. }, _)) = before
-                && kept.insert(*name)
+                && before_drops.insert(*name)
             {
                 holds.push(Hold {
                     time_ms: name.time_ms,
@@ -141,9 +142,13 @@ impl Retention {
         let now_ms = backups.iter().take(2).map(|backup| backup.name.time_ms).min();
         let mut held: Vec<BackupName> =
             backups.iter().filter(|backup| backup.held_until_ms > now_ms).map(|backup| backup.name).collect();
-        kept.extend(held.iter().take(HOLDS_MAX));
+        before_drops.extend(held.iter().take(HOLDS_MAX));
         held.sort_by_key(|name| std::cmp::Reverse(keys(name).unwrap_or(u64::MAX)));
-        kept.extend(held.iter().take(HOLDS_MAX));
+        before_drops.extend(held.iter().take(HOLDS_MAX));
+        // The backup after a drop has the last writes before it in its history.
+        let pairs = backups.windows(2).filter(|pair| before_drops.contains(&pair[1].name));
+        kept.extend(pairs.map(|pair| pair[0].name));
+        kept.extend(before_drops);
         // A backup that this node cannot read, as during a key rotation, may be the last one before a drop.
         kept.extend(
             self.recent(backups, taken).iter().map(|backup| backup.name).find(|name| keys(name).is_none()),

@@ -15,7 +15,9 @@ mod names;
 
 pub use names::{ignore_name_service_modules, lookup_host};
 use os::times_blocked;
-pub use os::{disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct};
+pub use os::{
+    disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct, terminate_with_parent,
+};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::cell::Cell;
 use std::mem::MaybeUninit;

@@ -34,3 +34,6 @@ pub fn preallocate(_file: &File, _len_bytes: u64) -> io::Result<()> {
 pub(crate) fn times_blocked() -> u64 {
     0
 }
+
+/// Does nothing, because only Linux can signal the end of the parent.
+pub fn terminate_with_parent() {}

@@ -20,7 +20,7 @@ pub(super) use tree::{
     DiffArgs, ExportArgs, FileFormat, HistoryArgs, ImportArgs, LsArgs, SyncArgs, UndoArgs, WaitArgs,
 };
 
-use balsa_wire::time::Moment;
+use balsa_wire::zone::TypedMoment;
 use clap::{Parser, Subcommand, ValueEnum};
 use duration::duration;
 use std::ffi::OsString;
@@ -83,6 +83,12 @@ pub struct Args {
 }
 
 impl Args {
+    /// Returns the endpoints if they differ from those that the next command would use without `--endpoints`.
+    pub(super) fn explicit_endpoints(&self) -> Option<String> {
+        let implied = std::env::var("BALSA_ENDPOINTS").unwrap_or_else(|_| ENDPOINTS.to_owned());
+        (self.endpoints != implied).then(|| self.endpoints.clone())
+    }
+
     /// Returns whether the command is CPU-intensive, and should run at low priority in case a node shares the machine.
     pub fn is_heavy(&self) -> bool {
         matches!(self.command, Command::Backup(_) | Command::Check { .. })
@@ -183,7 +189,7 @@ and keys. They are separated by tabs.")]
     #[command(after_help = "\
 Examples:
   balsa undo app/config                      write the previous value back, as a new revision
-  balsa undo --revision 193608               revert a clear or any other revision, and keep later writes
+  balsa undo --revision 2-4,7                revert a clear, an import or any other revisions, and keep other writes
   balsa undo --prefix app/ --to 14:02        also recreates deleted keys and deletes newer ones")]
     Undo(UndoArgs),
     /// Export the keys with a prefix to a human-readable file
@@ -243,7 +249,7 @@ it needs were compacted. A line `progress N` means that every change up to revis
     /// Discard the history before a revision; older revisions can no longer be read, and watches must start after it
     Compact {
         /// The oldest revision or time to keep readable
-        revision: Moment,
+        revision: TypedMoment,
     },
     /// Set the value of a key
     #[command(

@@ -1,7 +1,9 @@
 //! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `import`, `sync` and `wait`.
 
 use super::duration::duration;
+use balsa_wire::revisions::Revisions;
 use balsa_wire::time::Moment;
+use balsa_wire::zone::TypedMoment;
 use clap::{Args as ClapArgs, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -69,10 +71,10 @@ pub struct UndoArgs {
     pub prefix: Option<String>,
     /// Restore the key or prefix to this revision or time, such as 14:02 (UTC) or "1h ago". Later writes are reverted too
     #[arg(long, value_name = "WHEN", group = "target")]
-    pub to: Option<Moment>,
-    /// Revert only these revisions. Keys that were written since are listed and left alone
-    #[arg(long, value_name = "N", group = "target", num_args = 1.., value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
-    pub revision: Vec<u64>,
+    pub to: Option<TypedMoment>,
+    /// Revert only these revisions, such as 7 or 2-4,7. Keys that were written since are listed and left alone
+    #[arg(long, value_name = "N", group = "target", num_args = 1..)]
+    pub revision: Vec<Revisions>,
     /// Only show which keys would be written or deleted
     #[arg(long)]
     pub dry_run: bool,

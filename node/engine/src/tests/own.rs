@@ -8,6 +8,7 @@ use super::*;
 const RAISED: LeaderHints = LeaderHints {
     feature_level: 2,
     due_ms: None,
+    cleanup_ms: None,
     wants_compaction: None,
     extra_history: None,
     half_of_history: None,
@@ -38,6 +39,19 @@ fn expiry_is_proposed_once_until_applied() {
     node.all_respond(&[2]);
     node.give(Event::Tick);
     assert_eq!(last(&node), before + 2, "there is more that is due");
+}
+
+#[test]
+fn an_idle_leader_writes_only_when_recorded_replies_have_expired() {
+    let mut node = leading(LeaderHints { cleanup_ms: Some(5_000), ..RAISED });
+    let (before, start_ms) = (last(&node), node.now_ms);
+    while last(&node) == before {
+        assert!(node.now_ms < start_ms + 7_000, "nothing was proposed");
+        node.now_ms += 100;
+        node.give(Event::Tick);
+        node.all_respond(&[2]);
+    }
+    assert!(node.now_ms >= start_ms + 5_000, "at {}", node.now_ms);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The audit log: rejected callers, range deletions, and requests that change or copy the whole cluster. It never contains
+//! The audit log: rejected callers, range deletions, imports, undos, and requests that change or copy the whole cluster. It never contains
 //! a value or a secret.
 //!
 //! It is part of the node's log, with the target `audit`, so `log_filter` can turn it off. Clients control its volume, so it is
@@ -8,6 +8,7 @@
 use crate::metrics::Metrics;
 use crate::service::connection::ConnectionInfo;
 use balsa_store::command::{CommandResult, EtcdOp, EtcdOpKind, EtcdOpResult, EtcdOpResultKind, Operation};
+use balsa_wire::revisions::Revisions;
 use balsa_wire::secrets::masked;
 use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +16,8 @@ use std::time::Instant;
 
 /// Maximum number of audit log lines per second. Rejections, range deletions and other audited requests each have this budget.
 const LINES_PER_SECOND: u64 = 100;
+/// The budget for the batches of imports and undos, which is more than one client can write.
+const BATCH_LINES_PER_SECOND: u64 = 2_000;
 /// The maximum length of each audit log field whose content an unauthenticated client can choose.
 const FIELD_BYTES_MAX: usize = 400;
 /// The maximum length of the audit log's description of a role or token change.
@@ -32,6 +35,8 @@ pub(in crate::service) struct Entry<'a> {
     /// How a role or token was changed.
     pub(in crate::service) change: Option<&'a str>,
     pub(in crate::service) deletion: Option<&'a Deletion>,
+    /// The revisions that the request wrote.
+    pub(in crate::service) revisions: &'a Revisions,
 }
 
 /// The effect of a clear, or of a range deletion that deleted something.
@@ -81,8 +86,8 @@ fn deleted_ranges<'a>(steps: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(
 pub(in crate::service) struct AuditLog {
     since: Instant,
     /// Rate limit counters: the current second in the upper 32 bits, and the number of lines logged in that second in
-    /// the lower 32. Each of the three budgets has one.
-    second_and_lines: [AtomicU64; 3],
+    /// the lower 32. Each budget has one.
+    second_and_lines: [AtomicU64; 4],
 }
 
 impl AuditLog {
@@ -95,7 +100,8 @@ impl AuditLog {
         if !self.within_budget(entry, self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
         }
-        let Entry { caller, connection, method, path, status, why, change, deletion } = entry;
+        let Entry { caller, connection, method, path, status, why, change, deletion, revisions } = entry;
+        let revisions = (!revisions.is_empty()).then(|| revisions.to_string());
         let (deleted, revision) = deletion.map(|deletion| (deletion.keys, deletion.revision)).unzip();
         let from = connection.peer_address.map(tracing::field::display);
         let short = |text: &str| field(text, FIELD_BYTES_MAX);
@@ -103,20 +109,21 @@ impl AuditLog {
         let change = change.map(|change| field(change, CHANGE_BYTES_MAX));
         let range_start =
             deletion.and_then(|deletion| Some(short(&String::from_utf8_lossy(deletion.start.as_ref()?))));
-        tracing::info!(target: "audit", caller, from, %method, path, status, why, change, range_start, deleted, revision, "audit");
+        tracing::info!(target: "audit", caller, from, %method, path, status, why, change, range_start, deleted, revision, revisions, "audit");
     }
 
     fn within_budget(&self, entry: &Entry<'_>, second: u64) -> bool {
         let is_rejection = entry.why.is_some() || (400..500).contains(&entry.status);
-        let [changes, rejections, range_deletions] = &self.second_and_lines;
-        let lines = match entry.deletion {
-            Some(Deletion { start: Some(_), .. }) => range_deletions,
-            _ if is_rejection => rejections,
-            _ => changes,
+        let [changes, rejections, range_deletions, batches] = &self.second_and_lines;
+        let (lines, budget) = match entry.deletion {
+            Some(Deletion { start: Some(_), .. }) => (range_deletions, LINES_PER_SECOND),
+            _ if is_rejection => (rejections, LINES_PER_SECOND),
+            None if !entry.revisions.is_empty() => (batches, BATCH_LINES_PER_SECOND),
+            _ => (changes, LINES_PER_SECOND),
         };
         let next = |seen: u64| if seen >> 32 == second { seen + 1 } else { second << 32 | 1 };
         let seen = lines.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |seen| Some(next(seen)));
-        next(seen.unwrap_or_default()) & u64::from(u32::MAX) <= LINES_PER_SECOND
+        next(seen.unwrap_or_default()) & u64::from(u32::MAX) <= budget
     }
 }
 
@@ -147,6 +154,7 @@ mod tests {
                 why: None,
                 change: None,
                 deletion: None,
+                revisions: &Revisions::default(),
             };
             (0..1_000).filter(|_| audit.within_budget(&entry, second)).count() as u64
         };

@@ -81,6 +81,8 @@ pub(in crate::service) struct Notes {
     /// A description of how the request changed a role or token.
     pub(in crate::service) change: Option<String>,
     pub(in crate::service) deletion: Option<super::audit::Deletion>,
+    /// The revisions that a range deletion, an import or an undo wrote.
+    pub(in crate::service) revisions: balsa_wire::revisions::Revisions,
 }
 
 /// A description of a finished request, which the HTTP API or the etcd API provides for the metrics and the logs.

@@ -158,7 +158,7 @@ pub struct Provenance {
     /// The author, if that is not just the name of the command's caller.
     #[prost(string, optional, tag = "2")]
     pub author: Option<String>,
-    /// The revision that the command helps to revert. Automatic compaction spares it for a while.
+    /// The oldest revision that an unfinished revert needs. Automatic compaction spares it for a while.
     #[prost(uint64, optional, tag = "3")]
     pub reverts: Option<u64>,
 }

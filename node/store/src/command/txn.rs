@@ -9,6 +9,9 @@ use super::{Nothing, Value};
 /// The maximum number of conditions in a transaction, and of operations in each of its branches.
 pub const TXN_OPS_MAX: usize = 128;
 
+/// The number of keys that one batch of a range deletion deletes.
+pub const RANGE_DELETE_KEYS: u32 = 1_000;
+
 /// The approximate maximum size of all keys and values read by one transaction, in bytes. The limit exists because the
 /// reply is kept for retries.
 pub const TXN_RESULT_BYTES_MAX: usize = 2 << 20;

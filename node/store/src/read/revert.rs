@@ -1,147 +1,300 @@
-//! Planning the revert of one revision, in batches that each fit into a transaction.
+//! Planning the revert of a set of revisions, in batches that each fit into one write.
+//!
+//! A key is reverted if its newest change is in the set. It returns to its state before the *run* that ends with this change: the
+//! changes of the key that are in the set and follow each other. So a write by another client stays, whether it came later or in
+//! between. The set is read from old to new, and a key is handled at the first change of a run.
 //!
 //! A batch is computed from the current state alone, so a revert can be interrupted and repeated.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::history::{HistoryError, Scan};
+use super::history::HistoryError;
+use super::versions::Version;
 use super::view::View;
-use crate::command::{TXN_OPS_MAX, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnTest, Value};
-use crate::error::StoreError;
-use crate::format::rows::{self, ChangeAt, KeyRange, TABLE_HISTORY};
-use crate::mvcc::layers::{self, Values};
-use crate::mvcc::overlay::Ordered;
-use crate::row_store::RowSnapshot;
+use crate::command::{
+    Condition, ConditionKind, Operation, Put, TXN_OPS_MAX, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut,
+    TxnTest, Value,
+};
+use crate::format::rows::{INLINE_VALUE_BYTES_MAX, KeyRange};
 
 /// The maximum size of the keys and values in a batch, unless it has only one key.
-const BATCH_BYTES: usize = 512 << 10;
+const BATCH_BYTES: usize = 1 << 20;
+/// The number of versions after which a batch ends, even if it has no keys.
+const BATCH_STEPS: usize = 20_000;
+/// The number of changes that are searched at once for the next revisions that concern the keys.
+const SEARCH_CHANGES: usize = 256;
+/// The approximate size of a key's two rows, without the key and the value.
+const ROW_BYTES: usize = 64;
 
-/// The treatment of a key that the reverted revision changed.
+/// What to revert.
+#[derive(Debug, Clone, Copy)]
+pub struct Revert<'a> {
+    /// The revisions, as ascending ranges that do not overlap. There is at least one, and none is 0.
+    pub revisions: &'a [RangeInclusive<u64>],
+    /// If set, only the keys of this revision are reverted, and only if it is their newest change.
+    pub only: Option<u64>,
+    /// The keys.
+    pub keys: KeyRange<'a>,
+    /// The treatment of keys with a lease.
+    pub leased: LeasedKeys,
+}
+
+/// How a revert treats keys with a lease, which may stand for a lock or a live process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeasedKeys {
+    /// They are neither deleted nor created. One that still has the same lease gets its previous value back.
+    Spare,
+    /// Existing keys are reverted like others, and keep their current lease. Deleted ones stay deleted.
+    Revert,
+    /// Like `Revert`, but deleted keys are created again, without a lease.
+    Recreate,
+}
+
+/// The treatment of a key that the reverted revisions changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RevertAction {
     /// The key gets its previous value back.
     Put,
-    /// The key is deleted, because the revision created it.
+    /// The key is deleted, because the revisions created it.
     Delete,
     /// The key already has its previous state.
-    AlreadyReverted,
+    AlreadyReverted {
+        /// The revision that gave it this state.
+        revision: u64,
+        /// Whether the key exists.
+        exists: bool,
+    },
     /// The key is left alone, because it was written again.
     ChangedSince,
-    /// The key is left alone, because it had a lease or was created with one. It may stand for a lock or a live process.
+    /// The key is left alone, because of its lease.
     Leased,
+}
+
+/// The place at which a batch begins. The default is the start of the revert.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RevertPosition {
+    /// The oldest revision that has changed one of the keys, or 0 if none was found yet. The revert needs the history from
+    /// there on.
+    pub oldest: u64,
+    /// The next revision to handle.
+    pub revision: u64,
+    /// The next key of that revision, or empty for its first.
+    pub key: Bytes,
 }
 
 /// One step of a revert.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct RevertBatch {
-    /// The keys in ascending order.
+    /// The keys, in the order of the history.
     pub keys: Vec<(Bytes, RevertAction)>,
-    /// The transaction that reverts the keys, unless one of them changes first.
-    pub txn: Txn,
-    /// The size of the keys and their previous values.
-    bytes: usize,
-    /// Whether the revision changed further keys.
-    pub more: bool,
+    /// The write that reverts the keys, unless one of them changes first: a transaction, or a put that keeps a lease.
+    pub write: Option<Operation>,
+    /// The approximate space that the write takes in the store.
+    pub stored_bytes: u64,
+    /// The number of changes in the part of the history that the batch covers.
+    pub changes: u64,
+    /// The start of the next batch, or `None` after the last one.
+    pub next: Option<RevertPosition>,
 }
 
-type Keys<'a> = Box<dyn Iterator<Item = Result<Bytes, StoreError>> + 'a>;
+impl Revert<'_> {
+    /// Returns the first revision of the range that has `revision`, or `None` if the set does not have it.
+    fn range_start(&self, revision: u64) -> Option<u64> {
+        let range = self.revisions.get(self.revisions.partition_point(|range| *range.end() < revision))?;
+        range.contains(&revision).then_some(*range.start())
+    }
+
+    fn has(&self, revision: u64) -> bool {
+        self.range_start(revision).is_some()
+    }
+}
 
 impl View {
-    /// Plans the revert of the first keys in a range that `revision` changed. `along_with` lists earlier revisions that
-    /// are reverted too. No revision may be 0.
+    /// Plans the batch of a revert that begins at `from`.
     pub fn plan_revert(
         &self,
-        revision: u64,
-        along_with: &[u64],
-        keys: KeyRange<'_>,
+        revert: Revert<'_>,
+        from: &RevertPosition,
     ) -> Result<RevertBatch, HistoryError> {
-        self.check_readable(revision - 1)?;
-        let (mut batch, last_clear) = (RevertBatch::default(), self.position().last_clear);
-        for key in self.keys_changed_by(revision, keys)? {
-            let key = Bytes::copy_from_slice(&key?);
-            let before = self.value_before_all(&key, revision, along_with)?;
-            let bytes = 2 * key.len() + before.as_ref().map_or(0, |before| before.value.len());
-            if batch.keys.len() == TXN_OPS_MAX || batch.bytes > 0 && batch.bytes + bytes > BATCH_BYTES {
-                batch.more = true;
-                break;
-            }
-            let newest = self.state.layers.at(&key, self.revision(), Values::Wanted)?;
-            let is_changed = newest.as_ref().is_some_and(|row| {
-                let was_cleared_since = row.revision == revision && !row.deleted && last_clear > revision;
-                row.revision > revision || was_cleared_since
-            });
-            let now = newest.filter(|row| row.is_live(last_clear)).map(|row| row.into_value());
-            let content = |value: &Value| (value.value.clone(), value.content_type.clone(), value.lease);
-            let (action, write) = match before {
-                _ if before.as_ref().map(content) == now.as_ref().map(content) => {
-                    (RevertAction::AlreadyReverted, None)
-                }
-                _ if is_changed => (RevertAction::ChangedSince, None),
-                None if now.as_ref().is_some_and(|now| now.lease != 0) => (RevertAction::Leased, None),
-                None => (RevertAction::Delete, Some(TxnOpKind::Delete(key.clone()))),
-                Some(Value { value, content_type, lease: 0, .. }) => (
-                    RevertAction::Put,
-                    Some(TxnOpKind::Put(TxnPut { key: key.clone(), value, content_type, lease: 0 })),
-                ),
-                Some(_) => (RevertAction::Leased, None),
-            };
-            if write.is_some() {
-                let test = now.map_or(TxnTest::Exists(false), |now| TxnTest::Revision(now.revision));
-                batch.txn.conditions.push(TxnCondition { subject: key.clone(), test: Some(test) });
-                batch.txn.then.push(TxnOp { kind: write });
-            }
-            batch.bytes += bytes;
-            batch.keys.push((key, action));
+        if from.oldest > 0 {
+            self.check_readable(from.oldest - 1)?;
         }
-        Ok(batch)
-    }
-
-    /// Returns a key's value before `revision`, and before the changes directly preceding it that are in `along_with`.
-    fn value_before_all(
-        &self,
-        key: &[u8],
-        mut revision: u64,
-        along_with: &[u64],
-    ) -> Result<Option<Value>, HistoryError> {
-        loop {
-            let clear = self.read_point(revision - 1)?.clear;
-            let row = self.state.layers.at(key, revision - 1, Values::Wanted)?;
-            revision = row.as_ref().map_or(clear, |row| row.revision.max(clear));
-            if !along_with.contains(&revision) {
-                return Ok(row.filter(|row| row.is_live(clear)).map(|row| row.into_value()));
-            }
-        }
-    }
-
-    /// Returns the keys in a range that `revision` changed, in ascending order.
-    fn keys_changed_by<'a>(&'a self, revision: u64, keys: KeyRange<'a>) -> Result<Keys<'a>, HistoryError> {
-        if self.read_point(revision)?.clear == revision {
-            let scan = Scan { values: Values::LeftOut, ..Scan::new(keys.0, keys.1) };
-            return Ok(Box::new(self.scan_at(revision - 1, scan)?.map(|item| Ok(item?.0))));
-        }
-        let (layers, is_in_range) =
-            (&self.state.layers, move |key: &Bytes| RangeBounds::<[u8]>::contains(&keys, key));
-        if revision > layers.flushed_through(self.revision()) {
-            let later = layers.overlays().flat_map(move |overlay| overlay.changes_for(keys, revision - 1));
-            let changed = later.map_while(move |change| match change {
-                Ordered::Key { key, revision: at } if *at == revision => Some(key),
-                _ => None,
-            });
-            return Ok(Box::new(changed.filter(move |key| is_in_range(key)).cloned().map(Ok)));
-        }
-        if let Some(only) = layers::history_row(&*layers.row_store, revision)? {
-            return Ok(Box::new([only.key].into_iter().filter(is_in_range).map(Ok)));
-        }
-        let (prefix, end) =
-            (rows::number_key(TABLE_HISTORY, revision), rows::number_key(TABLE_HISTORY, revision + 1));
-        let start = match keys.0 {
-            Bound::Unbounded => Bound::Included(prefix.clone()),
-            start => start.map(|key| rows::history_key(ChangeAt { revision, shared: true }, key)),
+        let mut planner = Planner {
+            view: self,
+            revert,
+            batch: RevertBatch::default(),
+            oldest: from.oldest,
+            steps: 0,
+            bytes: 0,
         };
-        let rows = layers.row_store.scan(start.as_ref().map(|key| &key[..]), Bound::Excluded(&end));
-        let changed = rows.map(move |row| Ok(row?.0.slice(prefix.len()..)));
-        Ok(Box::new(changed.take_while(move |key| key.as_ref().map_or(true, is_in_range))))
+        let next = planner.fill(from)?;
+        let next = next.map(|(revision, key)| RevertPosition { oldest: planner.oldest, revision, key });
+        Ok(RevertBatch { next, ..planner.batch })
     }
+}
+
+/// A batch under construction.
+struct Planner<'a> {
+    view: &'a View,
+    revert: Revert<'a>,
+    batch: RevertBatch,
+    oldest: u64,
+    steps: usize,
+    /// The size of the listed keys and their previous values.
+    bytes: usize,
+}
+
+impl Planner<'_> {
+    /// Fills the batch, and returns the revision and the key that no longer fit.
+    fn fill(&mut self, from: &RevertPosition) -> Result<Option<(u64, Bytes)>, HistoryError> {
+        let (view, Revert { revisions, only, keys, .. }) = (self.view, self.revert);
+        let only = only.map(|revision| [revision..=revision]);
+        for range in only.as_ref().map_or(revisions, |only| only) {
+            let mut next = from.revision.max(*range.start());
+            while next <= *range.end() {
+                if self.steps >= BATCH_STEPS {
+                    return Ok(Some((next, Bytes::new())));
+                }
+                let is_begun = next == from.revision && !from.key.is_empty();
+                let (found, through) = if is_begun || next == *range.end() {
+                    (vec![next], next)
+                } else {
+                    self.search(next..=*range.end())?
+                };
+                let start = if is_begun { Bound::Included(&from.key[..]) } else { keys.0 };
+                for revision in found {
+                    for change in view.replaced_by(revision, (start, keys.1))? {
+                        let (key, before) = change?;
+                        // A copy does not keep the key's block in memory.
+                        let key = Bytes::copy_from_slice(&key);
+                        if self.steps >= BATCH_STEPS || !self.add(revision, &key, before)? {
+                            return Ok(Some((revision, key)));
+                        }
+                        (self.batch.changes, self.steps) = (self.batch.changes + 1, self.steps + 1);
+                    }
+                }
+                (next, self.steps) = (through + 1, self.steps + 1);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the first of `revisions` that may have changed the keys, and the last revision that was searched.
+    fn search(&mut self, revisions: RangeInclusive<u64>) -> Result<(Vec<u64>, u64), HistoryError> {
+        let (after, last) = (revisions.start() - 1, *revisions.end());
+        let page = self.view.changes_until(after, last, self.revert.keys, SEARCH_CHANGES, BATCH_BYTES)?;
+        let mut found: Vec<u64> = page.items.iter().map(|change| change.revision).collect();
+        found.dedup();
+        self.steps += SEARCH_CHANGES - found.len().min(SEARCH_CHANGES);
+        Ok((found, page.through))
+    }
+
+    /// Handles the change of `key` at `revision`, which replaced `before`. Returns `false` if the batch has no room for it.
+    fn add(&mut self, revision: u64, key: &Bytes, mut before: Version) -> Result<bool, HistoryError> {
+        let (view, revert) = (self.view, self.revert);
+        if self.oldest == 0 {
+            self.oldest = revision;
+        }
+        while revert.has(before.revision) {
+            if revert.only.is_none() {
+                return Ok(true);
+            }
+            self.steps += 1;
+            before = view.previous_version(key, before)?;
+        }
+        let newest = view.version_at(key, view.revision())?;
+        let is_last_run =
+            newest.revision == revision || revert.only.is_none() && self.is_run(key, revision, &newest)?;
+        if !is_last_run && revert.only.is_none() && revert.has(newest.revision) {
+            return Ok(true);
+        }
+        let (written_at, before, now) = (newest.revision, before.into_value(), newest.into_value());
+        let action = match choose(before.as_ref(), now.as_ref(), revert.leased) {
+            None => RevertAction::AlreadyReverted { revision: written_at, exists: now.is_some() },
+            Some(_) if !is_last_run => RevertAction::ChangedSince,
+            Some(action) => action,
+        };
+        let bytes = 2 * key.len() + before.as_ref().map_or(0, |before| before.value.len());
+        if self.batch.keys.len() == TXN_OPS_MAX || self.bytes > 0 && self.bytes + bytes > BATCH_BYTES {
+            return Ok(false);
+        }
+        if matches!(action, RevertAction::Put | RevertAction::Delete) && !self.add_write(key, before, now) {
+            return Ok(false);
+        }
+        self.bytes += bytes;
+        self.batch.keys.push((key.clone(), action));
+        Ok(true)
+    }
+
+    /// Returns whether all changes of a key from `revision` to `newest` are in the set.
+    fn is_run(&mut self, key: &[u8], revision: u64, newest: &Version) -> Result<bool, HistoryError> {
+        let mut version = newest.clone();
+        loop {
+            match self.revert.range_start(version.revision) {
+                None => return Ok(false),
+                Some(start) if start <= revision => return Ok(true),
+                Some(_) => version = self.view.previous_version(key, version)?,
+            }
+            self.steps += 1;
+        }
+    }
+
+    /// Adds the write that turns `now` into `before`. Returns `false` if it needs another batch: only a single put can keep a
+    /// key's lease.
+    fn add_write(&mut self, key: &Bytes, before: Option<Value>, now: Option<Value>) -> bool {
+        let (key, revision) = (key.clone(), now.as_ref().map_or(0, |now| now.revision));
+        let stored_bytes = before.as_ref().map_or(0, |before| {
+            let copies = if before.value.len() <= INLINE_VALUE_BYTES_MAX { 2 } else { 1 };
+            3 * key.len() + copies * before.value.len() + ROW_BYTES
+        });
+        let keeps_lease = now.as_ref().zip(before.as_ref()).is_some_and(|(now, before)| {
+            now.lease != 0 && (self.revert.leased != LeasedKeys::Spare || now.lease == before.lease)
+        });
+        match (&mut self.batch.write, before) {
+            (write @ None, Some(Value { value, content_type, .. })) if keeps_lease => {
+                let condition = Some(Condition { kind: Some(ConditionKind::Revision(revision)) });
+                let put = Put { key, value, content_type, condition, keep_lease: true, ..Put::default() };
+                *write = Some(Operation::Put(put));
+            }
+            _ if keeps_lease => return false,
+            (write, before) => {
+                let Operation::Txn(txn) = write.get_or_insert_with(|| Operation::Txn(Txn::default())) else {
+                    return false;
+                };
+                txn.conditions
+                    .push(TxnCondition { subject: key.clone(), test: Some(TxnTest::Revision(revision)) });
+                txn.then.push(TxnOp {
+                    kind: Some(match before {
+                        Some(Value { value, content_type, .. }) => {
+                            TxnOpKind::Put(TxnPut { key, value, content_type, lease: 0 })
+                        }
+                        None => TxnOpKind::Delete(key),
+                    }),
+                });
+            }
+        }
+        self.batch.stored_bytes += stored_bytes as u64;
+        true
+    }
+}
+
+/// Returns the action that takes a key from `now` back to `before`, or `None` if there is nothing to change.
+fn choose(before: Option<&Value>, now: Option<&Value>, leased: LeasedKeys) -> Option<RevertAction> {
+    let spares = leased == LeasedKeys::Spare;
+    Some(match (before, now) {
+        (None, None) => return None,
+        (None, Some(now)) if spares && now.lease != 0 => RevertAction::Leased,
+        (None, Some(_)) => RevertAction::Delete,
+        (Some(before), None) if before.lease != 0 && leased != LeasedKeys::Recreate => RevertAction::Leased,
+        (Some(_), None) => RevertAction::Put,
+        (Some(before), Some(now)) => {
+            let has_other_lease = spares && before.lease != now.lease;
+            if !has_other_lease && (&before.value, &before.content_type) == (&now.value, &now.content_type) {
+                return None;
+            }
+            if has_other_lease && before.lease != 0 { RevertAction::Leased } else { RevertAction::Put }
+        }
+    })
 }

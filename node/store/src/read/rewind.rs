@@ -2,12 +2,16 @@
 //!
 //! The keys keep their revisions and versions. Everything else stays as it is, including the store's revision, so that no
 //! revision or fencing token is used twice. The copy has no history.
+//!
+//! A key with a lease may stand for a lock, which must not return to an earlier holder. So a leased key that was created after the
+//! revision stays, unless it has replaced a permanent one. The key of an etcd lock that was released does not come back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
 use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::history::{HistoryError, Scan};
 use super::view::View;
@@ -30,10 +34,33 @@ const NAMED_KEYS: usize = 10;
 pub struct Rewound {
     /// The number of keys in the copy.
     pub keys: u64,
-    /// The number of keys that were omitted because their lease has ended.
+    /// The number of keys that were omitted because their lease has ended or their lock was released.
     pub omitted: u64,
     /// The first few of the omitted keys.
     pub first_omitted: Vec<Bytes>,
+}
+
+/// The keys that were copied so far.
+#[derive(Default)]
+struct CopiedKeys {
+    report: Rewound,
+    /// The rows that attach keys to leases, with the revisions of the keys.
+    attachments: BTreeMap<Bytes, u64>,
+    /// The revision and a hash of each key. A collision only keeps one history row too many.
+    versions: HashSet<(u64, u64)>,
+}
+
+impl CopiedKeys {
+    fn omit(&mut self, key: Bytes) {
+        self.report.omitted += 1;
+        self.report.first_omitted.extend((self.report.first_omitted.len() < NAMED_KEYS).then_some(key));
+    }
+}
+
+/// Returns whether a key is a place in the queue of an etcd lock or election, whose name ends with its lease in hexadecimal.
+fn is_etcd_lock(key: &[u8], lease: u64) -> bool {
+    let id = lease.cast_signed();
+    key.ends_with(format!("/{}{:x}", if id < 0 { "-" } else { "" }, id.unsigned_abs()).as_bytes())
 }
 
 impl View {
@@ -47,27 +74,35 @@ impl View {
         mut sink: SnapshotSink,
     ) -> Result<(StagedSnapshot, Rewound), HistoryError> {
         assert_eq!(self.stats().durable_index, self.applied_index(), "the state is not flushed");
-        let (mut report, mut attachments) = (Rewound::default(), BTreeMap::new());
-        for item in self.scan_at(revision, Scan::new(Bound::Unbounded, Bound::Unbounded))? {
-            let (key, change) = item?;
-            let Resolved { lease, revision, .. } = change;
-            if self.has_ended(lease) {
-                report.omitted += 1;
-                report.first_omitted.extend((report.first_omitted.len() < NAMED_KEYS).then_some(key));
-                continue;
+        let all = Scan::new(Bound::Unbounded, Bound::Unbounded);
+        let leased = self
+            .scan_at(self.revision(), all)?
+            .filter(|item| item.as_ref().map_or(true, |(_, now)| now.lease != 0));
+        let (mut leased, mut keys) = (leased.peekable(), CopiedKeys::default());
+        for item in self.scan_at(revision, all)? {
+            let ((key, then), mut now) = (item?, None);
+            while let Some(item) = leased.next_if(|item| item.as_ref().map_or(true, |(next, _)| *next <= key))
+            {
+                match item? {
+                    (same, change) if same == key => now = Some(change),
+                    (earlier, change) => self.copy_key(earlier, change, &mut keys, &mut sink)?,
+                }
             }
-            if lease != 0 {
-                attachments.insert(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, &key)), revision);
+            match now {
+                _ if then.lease == 0 => self.copy_key(key, then, &mut keys, &mut sink)?,
+                Some(now) if (now.create_revision, now.lease) != (then.create_revision, then.lease) => {
+                    self.copy_key(key, now, &mut keys, &mut sink)?;
+                }
+                None if is_etcd_lock(&key, then.lease) => keys.omit(key),
+                _ => self.copy_key(key, then, &mut keys, &mut sink)?,
             }
-            report.keys += 1;
-            let row = if change.value.len() <= INLINE_VALUE_BYTES_MAX {
-                KeyRow { value: Some(change.value.clone()), value_bytes: None, ..change.into_row() }
-            } else {
-                change.into_row()
-            };
-            sink.add_row(rows::row_key(TABLE_KEYS, &key), row.encode_to_vec().into())?;
         }
-        self.copy_versions(revision, self.read_point(revision)?.clear, &mut sink)?;
+        for item in leased {
+            let (key, change) = item?;
+            self.copy_key(key, change, &mut keys, &mut sink)?;
+        }
+        let CopiedKeys { report, attachments, versions } = keys;
+        self.copy_versions(&versions, self.read_point(revision)?.clear, &mut sink)?;
         self.copy_tables(TABLE_HISTORY + 1, TABLE_LEASE_KEYS, &mut sink)?;
         for (key, revision) in attachments {
             sink.add_row(key, Bytes::copy_from_slice(&revision.to_be_bytes()))?;
@@ -82,23 +117,47 @@ impl View {
         Ok((sink.stage_at(position.applied_index)?, report))
     }
 
-    fn has_ended(&self, lease: u64) -> bool {
-        lease != 0 && self.lease(lease).is_none()
+    /// Copies one version of a key into the table of keys, unless its lease has ended.
+    fn copy_key(
+        &self,
+        key: Bytes,
+        change: Resolved,
+        keys: &mut CopiedKeys,
+        sink: &mut SnapshotSink,
+    ) -> Result<(), StoreError> {
+        let Resolved { lease, revision, .. } = change;
+        if lease != 0 {
+            if self.lease(lease).is_none() {
+                keys.omit(key);
+                return Ok(());
+            }
+            keys.attachments.insert(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, &key)), revision);
+        }
+        keys.report.keys += 1;
+        keys.versions.insert((revision, xxh3_64(&key)));
+        let row = if change.value.len() <= INLINE_VALUE_BYTES_MAX {
+            KeyRow { value: Some(change.value.clone()), value_bytes: None, ..change.into_row() }
+        } else {
+            change.into_row()
+        };
+        sink.add_row(rows::row_key(TABLE_KEYS, &key), row.encode_to_vec().into())
     }
 
-    /// Copies the history row of each key's version at `revision`. `clear` is the last clear (delete-all) up to it.
-    fn copy_versions(&self, revision: u64, clear: u64, sink: &mut SnapshotSink) -> Result<(), StoreError> {
-        let layers = &self.state.layers;
-        let (start, end) =
-            (rows::number_key(TABLE_HISTORY, clear), rows::number_key(TABLE_HISTORY, revision + 1));
-        for row in layers.row_store.scan(Bound::Excluded(&start), Bound::Excluded(&end)) {
+    /// Copies the history rows of `versions`, which are all newer than the revision `after`.
+    fn copy_versions(
+        &self,
+        versions: &HashSet<(u64, u64)>,
+        after: u64,
+        sink: &mut SnapshotSink,
+    ) -> Result<(), StoreError> {
+        let start = rows::number_key(TABLE_HISTORY, after);
+        for row in
+            self.state.layers.row_store.scan(Bound::Excluded(&start), Bound::Excluded(&[TABLE_HISTORY + 1]))
+        {
             let (row_key, row) = row?;
             let (at, change) =
                 (rows::parse_history_key(&row_key)?, rows::decode::<HistoryRow>(&row_key, row.clone())?);
-            let version = layers.at(&change.key, revision, Values::LeftOut)?;
-            if version.is_some_and(|version| {
-                version.at() == at && !version.deleted && !self.has_ended(version.lease)
-            }) {
+            if versions.contains(&(at.revision, xxh3_64(&change.key))) {
                 sink.add_row(row_key, row)?;
             }
         }

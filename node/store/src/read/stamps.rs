@@ -6,6 +6,7 @@ use super::view::View;
 use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_STAMPS};
 use crate::format::stamps::{Stamp, StampBlock};
+use crate::position::SKEW_MS;
 use crate::row_store::RowSnapshot;
 
 impl View {
@@ -30,6 +31,18 @@ impl View {
             }
         }
         Ok(found)
+    }
+
+    /// Returns whether a wrong clock may have made [`View::revision_at`] choose `found`. `now_ms` is the reader's clock.
+    pub fn is_in_doubt(&self, found: &Stamp, now_ms: u64) -> Result<bool, StoreError> {
+        let Some(timeline) = self.position().timeline else { return Ok(false) };
+        let next_ms = self.stamp(found.revision + 1)?.map(|next| next.unix_ms);
+        // If no clock has come back to the time before a large step, that time was the wrong one. It is not in the timeline.
+        let doubt = timeline.doubt.filter(|doubt| doubt.until_ms <= timeline.last_ms.max(now_ms));
+        let overlaps = doubt.is_some_and(|doubt| {
+            found.unix_ms <= doubt.until_ms && next_ms.is_none_or(|next_ms| next_ms > doubt.from_ms)
+        });
+        Ok(overlaps || next_ms.is_some_and(|next_ms| next_ms > now_ms + SKEW_MS))
     }
 
     /// Returns the stamp of a revision. `block` caches the last block that was read.

@@ -13,6 +13,9 @@ pub struct LeaderHints {
     /// The next deadline of a lease or waiting lock request, in milliseconds of cluster time. The leader should propose
     /// an expiry at that time.
     pub due_ms: Option<u64>,
+    /// The cluster time at which a recorded reply, a session or a hold on the history ends. Only a log entry ends them, so an
+    /// idle leader should propose an expiry then.
+    pub cleanup_ms: Option<u64>,
     /// History has exceeded its limit: the leader should propose to compact up to this revision.
     pub wants_compaction: Option<u64>,
     /// If space is getting scarce, the leader should propose to compact up to this revision, regardless of the minimum age.
@@ -27,6 +30,7 @@ impl Default for LeaderHints {
         LeaderHints {
             feature_level: FIRST_LEVEL,
             due_ms: None,
+            cleanup_ms: None,
             wants_compaction: None,
             extra_history: None,
             half_of_history: None,
@@ -34,51 +38,67 @@ impl Default for LeaderHints {
     }
 }
 
-/// How long automatic compaction spares a revision after a batch of its revert.
-const REVERT_GRACE_MS: u64 = 5 * 60_000;
+/// How long automatic compaction spares the history of a revert after each of its batches.
+const HOLD_MS: u64 = 5 * 60_000;
+/// How long reverts may hold the history without a pause.
+const HOLD_MS_MAX: u64 = 3_600_000;
+/// The pause after the longest hold, in which compaction catches up.
+const PAUSE_MS: u64 = 60_000;
 
-/// The oldest revision that is being reverted. The revert's own writes must not push it out of the history.
+/// The oldest revision that unfinished reverts need. Their own writes must not push it out of the history.
 #[derive(Default)]
-pub(super) struct Reverting {
+pub(super) struct Hold {
     revision: u64,
     until_ms: u64,
+    /// The latest time to which the hold can be extended.
+    limit_ms: u64,
 }
 
-impl Reverting {
+impl Hold {
     pub(super) fn extend(&mut self, revision: u64, now_ms: u64) {
-        if now_ms >= self.until_ms || revision <= self.revision {
-            *self = Reverting { revision, until_ms: now_ms + REVERT_GRACE_MS };
+        let is_paused =
+            self.until_ms > 0 && self.until_ms == self.limit_ms && now_ms < self.limit_ms + PAUSE_MS;
+        if now_ms >= self.until_ms && !is_paused {
+            *self = Hold { revision, until_ms: 0, limit_ms: now_ms + HOLD_MS_MAX };
         }
-    }
-
-    /// Returns the highest revision that may be compacted.
-    fn limit(&self, now_ms: u64) -> u64 {
-        if now_ms < self.until_ms { self.revision.saturating_sub(1) } else { u64::MAX }
+        self.revision = self.revision.min(revision);
+        self.until_ms = self.limit_ms.min(now_ms + HOLD_MS);
     }
 }
 
 impl Store {
     /// Returns the facts about the applied state that tell a leader when to propose an expiry or a compaction.
     pub fn leader_hints(&self) -> LeaderHints {
+        let Position { revision, compacted, time_ms, .. } = self.position;
+        let hold_ms = Some(self.hold.until_ms).filter(|until_ms| *until_ms > time_ms);
         LeaderHints {
             feature_level: self.position.level(),
             due_ms: self.leases.next_due_ms(),
+            cleanup_ms: [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms]
+                .into_iter()
+                .flatten()
+                .min(),
             wants_compaction: self.wants_compaction(),
-            extra_history: self.extra_history(),
-            half_of_history: self.half_of_history(),
+            extra_history: self.allowed(self.extra_history()),
+            half_of_history: self.allowed(Some(compacted + (revision - compacted).div_ceil(2))),
         }
     }
 
     /// Returns the revision to which the leader should propose a compaction, if history exceeds its limits.
     pub fn wants_compaction(&self) -> Option<u64> {
-        let Position { compacted, time_ms, .. } = self.position;
+        let time_ms = self.position.time_ms;
         let mut by_count = self.extra_history();
         if by_count.is_some() && self.config.history_min_age_ms > 0 && self.position.level() >= STAMPS_LEVEL {
             by_count = by_count.min(periods::releasable(&self.durable.periods, time_ms, &self.config));
         }
-        by_count
-            .max(self.ages.old(time_ms, self.config.history_age_ms))
-            .filter(|revision| *revision > compacted)
+        self.allowed(by_count.max(self.ages.old(time_ms, self.config.history_age_ms)))
+    }
+
+    /// Returns how far an automatic compaction towards `wanted` may go, or `None` if it would discard nothing.
+    fn allowed(&self, wanted: Option<u64>) -> Option<u64> {
+        let is_held = self.position.time_ms < self.hold.until_ms;
+        let limit = if is_held { self.hold.revision.saturating_sub(1) } else { u64::MAX };
+        wanted.map(|revision| revision.min(limit)).filter(|revision| *revision > self.position.compacted)
     }
 
     /// Returns the oldest revision within `history_revisions`, if history exceeds that limit by a fifth. The limit is
@@ -87,13 +107,6 @@ impl Store {
         let Position { revision, compacted, time_ms, client_compacts_until_ms, .. } = self.position;
         let kept = self.config.history_revisions;
         (time_ms >= client_compacts_until_ms && revision - compacted > kept + kept / 5)
-            .then(|| self.reverting.limit(time_ms).min(revision - kept))
-            .filter(|revision| *revision > compacted)
-    }
-
-    /// Returns the revision in the middle of the history, or `None` if there is no history.
-    fn half_of_history(&self) -> Option<u64> {
-        let Position { revision, compacted, .. } = self.position;
-        (revision > compacted).then(|| compacted + (revision - compacted).div_ceil(2))
+            .then(|| revision - kept)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The time is the leader's wall clock, but never less than the previous revision's, so that a binary search finds the
 //! revision for a time. After a large step back, one of the two times must be wrong. The [`Timeline`] then starts again,
-//! so that a clock that was once far ahead does not freeze all later times.
+//! so that a clock that was once far ahead does not freeze all later times. Either way, the timeline records the period in doubt.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::command::{Caller, Operation, Provenance};
 use crate::error::StoreError;
 use crate::format::stamps::{EXPIRY_AUTHOR, Stamp};
 use crate::level::STAMPS_LEVEL;
-use crate::position::Timeline;
+use crate::position::{ClockDoubt, SKEW_MS, Timeline};
 
 /// The largest step back of the wall clock that the timeline absorbs.
 const STEP_BACK_MAX_MS: u64 = 2 * 3_600_000;
@@ -30,11 +30,18 @@ impl Store {
             self.position.timeline = None;
             return overlay.push_stamp(None);
         };
+        let doubt = self.position.timeline.and_then(|old| {
+            if old.last_ms.saturating_sub(clock_ms) <= SKEW_MS {
+                return old.doubt;
+            }
+            let from_ms = old.doubt.map_or(clock_ms, |doubt| doubt.from_ms.min(clock_ms));
+            Some(ClockDoubt { from_ms, until_ms: old.last_ms, last_revision: revision })
+        });
         let timeline = match self.position.timeline {
             Some(old) if old.last_ms.saturating_sub(clock_ms) <= STEP_BACK_MAX_MS => {
-                Timeline { last_ms: old.last_ms.max(clock_ms), ..old }
+                Timeline { last_ms: old.last_ms.max(clock_ms), doubt, ..old }
             }
-            _ => Timeline { first_revision: revision, first_ms: clock_ms, last_ms: clock_ms },
+            _ => Timeline { first_revision: revision, first_ms: clock_ms, last_ms: clock_ms, doubt },
         };
         self.position.timeline = Some(timeline);
 
@@ -58,8 +65,9 @@ impl Store {
         let first_revision = self.position.compacted;
         if let Some(old) = self.position.timeline.filter(|old| old.first_revision < first_revision) {
             let first = self.applied_view().stamp(first_revision)?;
+            let doubt = old.doubt.filter(|doubt| doubt.last_revision >= first_revision);
             self.position.timeline =
-                first.map(|first| Timeline { first_revision, first_ms: first.unix_ms, ..old });
+                first.map(|first| Timeline { first_revision, first_ms: first.unix_ms, doubt, ..old });
         }
         Ok(())
     }

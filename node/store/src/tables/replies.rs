@@ -84,6 +84,11 @@ impl Replies {
         Ok(())
     }
 
+    /// Returns the time at which the oldest reply expires.
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        self.order.front().map(|(recorded_ms, _)| recorded_ms.saturating_add(self.ttl_ms))
+    }
+
     /// Returns whether there are expired replies to remove.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.order.front().is_some_and(|(recorded_ms, _)| self.is_expired(*recorded_ms, now_ms))

@@ -108,6 +108,11 @@ impl Sessions {
         Ok(())
     }
 
+    /// Returns the time at which the least recently used session expires.
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        self.order.first().map(|(used_ms, _)| used_ms.saturating_add(self.limits.ttl_ms))
+    }
+
     /// Returns whether there are expired sessions to remove.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.order.first().is_some_and(|(used_ms, _)| self.is_expired(*used_ms, now_ms))

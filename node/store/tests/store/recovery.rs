@@ -1,9 +1,12 @@
 //! Recovery from mistakes: the cost of stamps, history by age and size, and rewinding the keys.
 
 use balsa_store::command::{
-    self, Clear, Command, Compact, GrantLease, Operation, Provenance, Put, RevokeLease, SetFeatureLevel,
+    self, Clear, Command, Compact, Delete, DeleteRange, GrantLease, Operation, Provenance, Put, RevokeLease,
+    SetFeatureLevel,
 };
-use balsa_store::{MemoryRows, STAMPS_LEVEL, Store, StoreConfig};
+use balsa_store::{
+    ALL_KEYS, LeasedKeys, MemoryRows, Revert, RevertPosition, STAMPS_LEVEL, Store, StoreConfig,
+};
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
@@ -35,8 +38,13 @@ fn apply(store: &mut Store, time_ms: u64, operation: Operation) -> u64 {
     index
 }
 
-fn put(key: &'static str, bytes: usize, lease: u64) -> Operation {
-    Operation::Put(Put { key: key.into(), value: vec![b'1'; bytes].into(), lease, ..Put::default() })
+fn put(key: &str, bytes: usize, lease: u64) -> Operation {
+    Operation::Put(Put {
+        key: key.to_owned().into(),
+        value: vec![b'1'; bytes].into(),
+        lease,
+        ..Put::default()
+    })
 }
 
 fn stored_bytes(store: &mut Store) -> usize {
@@ -115,37 +123,118 @@ fn a_rewind_restores_exact_keys_with_their_surviving_leases() {
 }
 
 #[test]
-fn revisions_that_wrote_the_same_key_are_reverted_together() {
+fn a_rewind_leaves_an_etcd_lock_with_its_last_holder() {
     let mut store = at_level(STAMPS_LEVEL);
-    for bytes in 1..=3 {
-        apply(&mut store, 0, put("key", bytes, 0));
-    }
-    store.publish();
-    let batch = store.reader().view().plan_revert(3, &[2], (Unbounded, Unbounded)).unwrap();
-    apply(&mut store, 0, Operation::Txn(batch.txn));
-    store.publish();
-    let view = store.reader().view();
-    assert_eq!(view.get(b"key").unwrap().unwrap().value, "1");
-    assert_eq!(
-        view.plan_revert(2, &[], (Unbounded, Unbounded)).unwrap().keys[0].1,
-        balsa_store::RevertAction::AlreadyReverted
-    );
+    let [first, second] = [(); 2]
+        .map(|()| apply(&mut store, 0, Operation::GrantLease(GrantLease { ttl_ms: HOUR_MS, number: 0 })));
+    let [old, new] = [first, second].map(|lease| format!("job/{lease:x}"));
+    apply(&mut store, 0, put(&old, 0, first));
+    apply(&mut store, 0, Operation::Delete(Delete { key: old.clone().into(), ..Delete::default() }));
+    apply(&mut store, 0, put(&new, 0, second));
+    store.flush().unwrap();
+
+    let mut restored = at_level(1);
+    let (staged, report) = store.reader().view().rewind(1, restored.begin_install().unwrap()).unwrap();
+    restored.install_snapshot(staged).unwrap();
+    let keys = restored.reader().view().range(Unbounded, Unbounded, 10, usize::MAX).unwrap().items;
+    assert_eq!((keys.len(), &keys[0].0, report.first_omitted), (1, &new.into(), vec![old.into()]));
 }
 
 #[test]
-fn compaction_spares_a_revision_while_it_is_reverted() {
+fn any_number_of_revisions_is_reverted_to_the_original_values() {
+    for only in [false, true] {
+        let mut store = at_level(STAMPS_LEVEL);
+        for (round, key) in (1..=3).flat_map(|round| (0..600).map(move |key| (round, key))) {
+            apply(&mut store, 0, put(&key.to_string(), round, 0));
+            if key == 300 {
+                store.flush().unwrap();
+            }
+        }
+        // Requests in the form of 0.3 revert one revision each, from new to old.
+        let requests = if only { (601..=1800).rev().map(Some).collect() } else { vec![None] };
+        for only in requests {
+            let revisions = [601..=only.unwrap_or(1800)];
+            let revert = Revert { revisions: &revisions, only, keys: ALL_KEYS, leased: LeasedKeys::Spare };
+            let mut next = Some(RevertPosition::default());
+            while let Some(from) = next {
+                store.publish();
+                let batch = store.reader().view().plan_revert(revert, &from).unwrap();
+                if let Some(write) = batch.write {
+                    apply(&mut store, 0, write);
+                }
+                next = batch.next;
+            }
+        }
+        store.publish();
+        let items = store.reader().view().range(Unbounded, Unbounded, 1_000, usize::MAX).unwrap().items;
+        assert_eq!(items.iter().filter(|(_, value)| value.value == "1").count(), 600);
+    }
+}
+
+#[test]
+fn the_batches_of_a_range_deletion_are_recognized_between_other_writes() {
     let mut store = at_level(STAMPS_LEVEL);
+    let unnamed = |store: &mut Store, operation| {
+        let entry = command::with_wall_clock(&command::encode(&Command::of(operation)), 1 << 40);
+        store.apply(store.applied_index() + 1, &entry).unwrap();
+    };
+    (0..2_500).for_each(|key| unnamed(&mut store, put(&format!("shop/{key:04}"), 1, 0)));
+    for _ in 0..3 {
+        let range = DeleteRange { start: "shop/".into(), end: Some("shop/x".into()), limit: 1_000 };
+        unnamed(&mut store, Operation::DeleteRange(range));
+        unnamed(&mut store, put("shop/z", 1, 0));
+    }
+    store.publish();
+    let related = |revision| store.reader().view().related_revisions(revision, revision, ALL_KEYS).unwrap();
+    assert_eq!([2_501, 2_503, 2_505].map(related), [[2_503, 2_505], [2_501, 2_505], [2_503, 2_501]]);
+    assert!([2_500, 2_502, 2_506].map(related).iter().all(Vec::is_empty));
+}
+
+#[test]
+fn no_automatic_compaction_passes_an_unfinished_revert_for_up_to_an_hour() {
+    let mut store =
+        Store::open(Arc::new(MemoryRows::new()), StoreConfig { history_age_ms: 1_000, ..config() }).unwrap();
     for _ in 0..1_000 {
         apply(&mut store, 0, put("key", 1, 0));
     }
-    let provenance = Some(Provenance { reverts: Some(7), ..Provenance::default() });
-    store
-        .apply(
-            store.applied_index() + 1,
-            &command::encode(&Command { provenance, ..Command::of(put("key", 1, 0)) }),
-        )
-        .unwrap();
-    assert_eq!(store.leader_hints().extra_history, Some(6));
-    apply(&mut store, 300_000, put("key", 1, 0));
-    assert!(store.leader_hints().extra_history > Some(7));
+    let mut limits = |time_ms, reverts| {
+        let provenance = Some(Provenance { reverts, ..Provenance::default() });
+        let entry = command::encode(&Command { provenance, ..Command::of(put("key", 1, 0)) });
+        store.apply(store.applied_index() + 1, &command::stamp(entry, time_ms)).unwrap();
+        let hints = store.leader_hints();
+        (hints.wants_compaction.max(hints.extra_history).max(hints.half_of_history), hints.cleanup_ms)
+    };
+    assert_eq!(limits(0, Some(7)), (Some(6), Some(300_000)));
+    assert_eq!(limits(200_000, Some(500)), (Some(6), Some(500_000)));
+    assert!(limits(500_000, None).0 > Some(900));
+    for minute in 10..70 {
+        assert_eq!(limits(minute * 60_000, Some(7)).0, Some(6));
+    }
+    assert!(limits(70 * 60_000, Some(7)).0 > Some(900));
+}
+
+#[test]
+fn times_around_a_wrong_clock_are_in_doubt() {
+    let minute = |number: i64| ((1 << 40) + number * 60_000) as u64;
+    // The second write has a wrong clock.
+    for (error, doubted) in [(0, vec![]), (50, vec![1, 11, 21, 31]), (-30, vec![1, 11]), (-180, vec![1, 11])]
+    {
+        let mut store = at_level(STAMPS_LEVEL);
+        for clock in [0, 10 + error, 20, 30, 100] {
+            let entry =
+                command::with_wall_clock(&command::encode(&Command::of(put("key", 1, 0))), minute(clock));
+            store.apply(store.applied_index() + 1, &entry).unwrap();
+        }
+        store.publish();
+        let view = store.reader().view();
+        for (at, revision) in [(1, 1), (11, 2), (21, 3), (31, 4), (101, 5)] {
+            let found = view.revision_at(minute(at)).unwrap().unwrap();
+            assert_eq!(
+                view.is_in_doubt(&found, minute(200)).unwrap(),
+                doubted.contains(&at),
+                "{error}, {at}"
+            );
+            assert!(doubted.contains(&at) || found.revision == revision, "{error}, {at}");
+        }
+    }
 }

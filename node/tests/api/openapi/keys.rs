@@ -147,7 +147,7 @@ fn delete_range() -> Operation {
         .query(query::RANGE_DELETE)
         .writes()
         .fails(&[Code::FeatureLevel])
-        .response("The keys were deleted", "RangeDeleteAnswer", json!({ "deleted": 2, "revision": 19 }))
+        .response("The keys were deleted", "RangeDeleteAnswer", json!({ "deleted": 2, "revision": 19, "revisions": "19" }))
         .with_headers(&["Idempotency-Replayed"])
 }
 
@@ -278,13 +278,13 @@ fn usage() -> [Operation; 3] {
 }
 
 fn undo() -> Operation {
-    let example = json!({ "put": ["a"], "deleted": [], "already_reverted": [], "changed_since": ["b"], "leased": [], "revision": 18 });
+    let example = json!({ "put": ["a"], "deleted": [], "already_reverted": [], "changed_since": ["b"], "leased": [], "revision": 18, "revisions": "18" });
     let description = "Handles up to 128 keys atomically. Send the request again with `cursor` until there is none. Repeating a request is safe.";
-    Operation::new("POST", Route::Undo, "History", "undo", "Revert a revision, and keep later writes")
+    Operation::new("POST", Route::Undo, "History", "undo", "Revert revisions, and keep other writes")
         .description(description)
-        .body("UndoRequest", true, &[("preview", json!({ "revision": 2, "dry_run": true }))])
+        .body("UndoRequest", true, &[("preview", json!({ "revisions": "1-2", "dry_run": true }))])
         .reads()
-        .changes()
+        .writes()
         .needs_space()
         .response("The keys of this batch", "UndoAnswer", example)
         .fails(PAST)

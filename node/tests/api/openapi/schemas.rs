@@ -25,6 +25,7 @@ const REQUESTS: &[&str] = &[
     "RangeOp",
     "TransferLeadership",
     "TxnRequest",
+    "UndoRequest",
 ];
 
 /// Returns all JSON schemas of the OpenAPI document, keyed by name.
@@ -38,7 +39,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<txn::TxnRequest>(&mut all);
     derive::<txn::TxnAnswer>(&mut all);
     derive::<txn::RangeAnswer>(&mut all);
-    derive::<txn::RangeDeleteAnswer>(&mut all);
+    derive::<txn::RangeDeletion>(&mut all);
     derive::<leases::GrantLease>(&mut all);
     derive::<leases::LeaseAnswer>(&mut all);
     derive::<leases::LeaseState>(&mut all);
@@ -60,8 +61,8 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<usage::NodeTraffic>(&mut all);
     derive::<usage::Traffic>(&mut all);
     derive::<usage::Load>(&mut all);
-    derive::<history::UndoRequest>(&mut all);
-    derive::<history::UndoAnswer>(&mut all);
+    derive::<history::RevertRequest>(&mut all);
+    derive::<history::RevertAnswer>(&mut all);
     derive::<cluster::FeatureLevel>(&mut all);
     derive::<history::CompactRequest>(&mut all);
     derive::<history::CompactAnswer>(&mut all);
@@ -100,6 +101,8 @@ pub(super) fn all() -> Map<String, Value> {
     for pointer in ["/properties/revision", "/properties/along_with/items"] {
         all["UndoRequest"].pointer_mut(pointer).unwrap()["minimum"] = json!(1);
     }
+    all["UndoRequest"]["properties"]["revisions"]["pattern"] =
+        json!("^[1-9][0-9]*(-[1-9][0-9]*)?(,[1-9][0-9]*(-[1-9][0-9]*)?)*$");
     all["FeatureLevel"]["properties"]["level"]["minimum"] = json!(balsa_store::FIRST_LEVEL);
     all["FeatureLevel"]["properties"]["level"]["maximum"] = json!(balsa_store::FEATURE_LEVEL);
     for (name, member, of) in [

@@ -95,11 +95,18 @@ async fn scenario(cluster: &mut Cluster, work: &Path, keys: usize, writes: usize
     let restore =
         [&backups, "--rewind-to", &moment, "--advertise", &address, "--peer-advertise", &peer, "--yes"];
     let restored = cluster.repair(0, "restore", &restore).await?;
-    ensure(restored.contains("lease is gone: 1 keys, such as presence"), || restored.clone())?;
+    ensure(restored.contains("lease or lock is gone: 1 keys, such as presence"), || restored.clone())?;
     cluster.restart(0)?;
     cluster.wait_until_ready(0).await?;
     ensure(sh("balsa -o json range ''").await? == before, || {
         "the restored keys or their revisions differ".into()
+    })?;
+    let note = async || {
+        Ok(sh("balsa status").await.ok().filter(|status| status.contains("another cluster has backups")))
+    };
+    let status = eventually("a note on the old backups", 2 * WAIT_TIMEOUT, note).await?;
+    ensure(status.contains("does not continue them") && !status.contains("--delete-cluster"), || {
+        status.clone()
     })?;
     Ok(format!(
         "a clear of {keys} keys was found behind {writes} writes in {searched:.1?} and reverted in {reverted:.1?}, with 2 \

@@ -47,5 +47,6 @@ pub(crate) mod seed_curl;
 pub(crate) mod slow_follower;
 pub(crate) mod soak;
 pub(crate) mod ttl_churn;
+pub(crate) mod undo;
 pub(crate) mod user_input;
 pub(crate) mod watch;

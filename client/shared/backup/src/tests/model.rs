@@ -8,12 +8,13 @@ mod store;
 use super::*;
 use balsa_random::Random;
 use balsa_wire::backup::Origin;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use store::{Fault, Store};
 
 const FAULTS: [Fault; 4] = [Fault::Rejected, Fault::ResponseLost, Fault::Outage, Fault::Corrupted];
 const HOUR_MS: u64 = 3_600_000;
 const NODES: usize = 3;
+const NO_HOLDS: &str = "last=1,hourly=2,daily=0,weekly=0,drop_days=0";
 
 struct Cluster {
     ancestry: Ancestry,
@@ -34,18 +35,18 @@ struct World {
     running: Vec<u64>,
     /// The contents that each backup should have.
     written: BTreeMap<String, Vec<u8>>,
+    key_counts: HashMap<BackupName, u64>,
     /// The numbers of restores that followed a chain, and that met a fork.
     chains: u64,
     forks: u64,
+    /// The number of times that a hold was checked.
+    holds: u64,
 }
 
 impl World {
     fn new(seed: u64) -> World {
         let mut random = Random::new(seed);
-        let retention = random
-            .pick(&["", "last=1,hourly=0,daily=0,weekly=0", "last=1,hourly=2,daily=0,weekly=0,drop_days=0"])
-            .parse()
-            .unwrap();
+        let retention = random.pick(&["", "last=1,hourly=0,daily=0,weekly=0", NO_HOLDS]).parse().unwrap();
         let mut world = World {
             random,
             store: Store::default(),
@@ -54,8 +55,10 @@ impl World {
             clusters: BTreeMap::new(),
             running: Vec::new(),
             written: BTreeMap::new(),
+            key_counts: HashMap::new(),
             chains: 0,
             forks: 0,
+            holds: 0,
         };
         world.start(Ancestry::default(), HashSet::new(), 0);
         world
@@ -110,11 +113,25 @@ impl World {
             after.backups.iter().all(|backup| !backup.is_verified || self.is_intact(backup)),
             "a bad backup counts as verified"
         );
+        self.check_holds(id, &before, &after);
         let own = format!("Z-{id:016x}-");
         assert!(
             files.keys().all(|name| name.contains(&own) || self.store.0.borrow().files.contains_key(name)),
             "another cluster's file is gone"
         );
+    }
+
+    /// Checks that the backups on both sides of a drop survive until their hold ends by any clock.
+    fn check_holds(&mut self, id: u64, before: &Catalog, after: &Catalog) {
+        let now_ms =
+            self.now_ms + self.clusters[&id].nodes.iter().map(|(skew_ms, _)| *skew_ms).max().unwrap_or(0);
+        let verified: Vec<&Backup> = before.of(id).filter(|backup| backup.is_verified).collect();
+        for pair in verified.windows(2).filter(|pair| pair[1].held_until_ms > Some(now_ms)) {
+            self.holds += 1;
+            for Backup { name, .. } in pair {
+                assert!(after.of(id).any(|backup| backup.name == *name), "{name} is gone despite a hold");
+            }
+        }
     }
 
     /// Takes the steps of a node's scheduler.
@@ -133,13 +150,25 @@ impl World {
         if schedule.due_ms(&catalog, time_ms, |_| true) <= time_ms {
             let bytes = contents_of(revision, cluster.keys, &cluster.ancestry, VALUE.into());
             self.written.insert(BackupName { revision, ..backup(id, time_ms) }.to_string(), bytes.clone());
+            self.key_counts.insert(BackupName { revision, ..backup(id, time_ms) }, cluster.keys);
             let new = NewBackup {
                 claim: ClaimName { time_ms, cluster: id, node },
                 revision,
                 ..new_backup(id, time_ms)
             };
             let taken = destination.write(&new, [Ok(bytes)].into_iter(), verify)?;
+            let previous = catalog.of(id).find(|backup| backup.is_verified).map(|backup| backup.name);
+            let is_drop = previous.is_some_and(|name| {
+                (name.revision, name.time_ms) < (revision, time_ms)
+                    && self.key_counts[&name] > 2 * cluster.keys
+            });
             let _ = destination.prune(taken, self.retention, None, drop);
+            if is_drop && self.retention != NO_HOLDS.parse().unwrap() {
+                assert!(
+                    self.catalog().of(id).any(|backup| Some(backup.name) == previous),
+                    "the backup before a drop is gone"
+                );
+            }
         }
         Ok(())
     }
@@ -218,7 +247,7 @@ fn seeds() -> u64 {
 
 #[test]
 fn histories_with_many_failures_keep_the_guarantees() {
-    let (mut chains, mut forks) = (0, 0);
+    let (mut chains, mut forks, mut holds) = (0, 0, 0);
     for seed in 0..seeds() {
         println!("seed {seed}");
         let mut world = World::new(seed);
@@ -228,9 +257,9 @@ fn histories_with_many_failures_keep_the_guarantees() {
                 world.random.chance(500).then(|| (call, *world.random.pick(&FAULTS)));
             world.step();
         }
-        (chains, forks) = (chains + world.chains, forks + world.forks);
+        (chains, forks, holds) = (chains + world.chains, forks + world.forks, holds + world.holds);
     }
-    assert!(chains > 0 && forks > 0, "{chains} chains, {forks} forks");
+    assert!(chains > 0 && forks > 0 && holds > 0, "{chains} chains, {forks} forks, {holds} holds");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::ops::Bound;
 use balsa_store::command::Value;
 use balsa_store::model::Model;
 use balsa_store::{
-    ALL_KEYS, Change, Changed, HistoryError, LeaseInfo, LeaseKind, LockStatus, Order, RevertAction, Scan,
-    Store, View,
+    ALL_KEYS, Change, Changed, HistoryError, LeaseInfo, LeaseKind, LeasedKeys, LockStatus, Order, Revert,
+    RevertAction, RevertPosition, Scan, Store, View,
 };
 use bytes::Bytes;
 
@@ -70,6 +70,7 @@ pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
 /// Checks that a view shows the keys of the model, by key and by range.
 pub(crate) fn check_view(view: &View, model: &Model) {
     check_stamps(view, model);
+    super::recovery::check_revert(view, model);
     assert_eq!(view.revision(), model.revision);
     assert_eq!(*view.access().roles(), model.roles);
     assert!(view.access().tokens().keys().eq(model.tokens.keys()));
@@ -254,12 +255,23 @@ fn check_stamps(view: &View, model: &Model) {
             .filter(|(at, key)| *at == revision && key[..] > b"a"[..])
             .map(|(_, key)| key)
             .collect();
-        let planned = view.plan_revert(revision, &[], keys).unwrap().keys;
+        let revert = Revert {
+            revisions: &[revision..=revision],
+            only: Some(revision),
+            keys,
+            leased: LeasedKeys::Spare,
+        };
+        let (mut planned, mut next) = (Vec::new(), Some(RevertPosition::default()));
+        while let Some(from) = next {
+            let batch = view.plan_revert(revert, &from).unwrap();
+            planned.extend(batch.keys);
+            next = batch.next;
+        }
         assert!(planned.iter().map(|(key, _)| key).eq(changed.iter().copied()), "{planned:?}, {changed:?}");
         for (key, action) in planned {
             let is_newest = model.past[&key].keys().last() == Some(&revision);
             assert!(
-                action == RevertAction::AlreadyReverted
+                matches!(action, RevertAction::AlreadyReverted { .. })
                     || is_newest != (action == RevertAction::ChangedSince)
             );
         }

@@ -4,6 +4,7 @@ pub(crate) mod compare;
 pub(crate) mod histories;
 pub(crate) mod probe;
 pub(crate) mod real_disk;
+mod recovery;
 pub(crate) mod rig;
 
 use balsa_store::StoreConfig;

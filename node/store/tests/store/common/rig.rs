@@ -264,6 +264,9 @@ impl<D: Disk> Rig<D> {
     pub(crate) fn restart(&mut self) {
         self.step(Step::Flush);
         self.store().flush().unwrap();
+        if self.store().applied_index() > 0 {
+            super::recovery::check_rewinds(&self.store().reader().view(), &self.model);
+        }
         let durable = self.stop();
         self.start(durable);
     }

@@ -1,0 +1,116 @@
+//! Assertions that compare reverts and rewinds with the model's history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Unbounded;
+use std::sync::Arc;
+
+use balsa_random::Random;
+use balsa_store::command::{Operation, TxnOpKind, Value};
+use balsa_store::model::Model;
+use balsa_store::{ALL_KEYS, LeasedKeys, MemoryRows, Revert, RevertPosition, Store, StoreConfig, View};
+use bytes::Bytes;
+
+/// A value with its content type and lease.
+type Content = (Bytes, Option<String>, u64);
+
+fn content(value: &Value) -> Content {
+    (value.value.clone(), value.content_type.clone(), value.lease)
+}
+
+/// Plans the revert of a random set of revisions, and compares the keys that it would leave with the model's.
+pub(crate) fn check_revert(view: &View, model: &Model) {
+    let mut random = Random::new(view.applied_index());
+    let recent =
+        model.compacted.max(model.revision.saturating_sub(random.between(1, 20))) + 1..=model.revision;
+    let set: BTreeSet<u64> = recent.filter(|_| random.chance(700)).collect();
+    let all = Vec::from_iter(set.iter().copied());
+    let revisions: Vec<_> =
+        all.chunk_by(|one, next| one + 1 == *next).map(|run| run[0]..=run[run.len() - 1]).collect();
+    let leased = *random.pick(&[LeasedKeys::Spare, LeasedKeys::Revert, LeasedKeys::Recreate]);
+
+    let mut keys: BTreeMap<Bytes, Content> =
+        model.keys.iter().map(|(key, value)| (key.clone(), content(value))).collect();
+    let (mut listed, mut changes) = (BTreeSet::new(), 0);
+    let mut next = (!set.is_empty()).then(RevertPosition::default);
+    while let Some(from) = next {
+        let batch = view
+            .plan_revert(Revert { revisions: &revisions, only: None, keys: ALL_KEYS, leased }, &from)
+            .unwrap();
+        match batch.write {
+            Some(Operation::Put(put)) => {
+                assert!(put.keep_lease && put.condition.is_some());
+                keys.insert(put.key.clone(), (put.value, put.content_type, keys[&put.key].2));
+            }
+            Some(Operation::Txn(txn)) => {
+                assert_eq!((txn.check(), txn.conditions.len()), (Ok(()), txn.then.len()));
+                for op in txn.then {
+                    match op.kind.unwrap() {
+                        TxnOpKind::Put(put) => keys.insert(put.key, (put.value, put.content_type, put.lease)),
+                        TxnOpKind::Delete(key) => keys.remove(&key),
+                        other => panic!("{other:?}"),
+                    };
+                }
+            }
+            other => assert_eq!(other, None),
+        }
+        listed.extend(batch.keys.into_iter().map(|(key, _)| key));
+        (changes, next) = (changes + batch.changes, batch.next);
+    }
+
+    let changed =
+        model.changes_above(model.compacted).into_keys().filter(|(revision, _)| set.contains(revision));
+    let changed: Vec<Bytes> = changed.map(|(_, key)| key).collect();
+    assert_eq!((changes, listed), (changed.len() as u64, BTreeSet::from_iter(changed)), "{set:?}");
+    for (key, past) in &model.past {
+        let now = model.keys.get(key).map(content);
+        let kept = past.iter().rev().find(|(revision, _)| !set.contains(revision));
+        let before = kept.and_then(|(_, value)| value.as_ref()).map(content);
+        let expected = match (before, now.clone(), leased) {
+            (before, ..) if before == now => before,
+            (None, Some((.., 1..)), LeasedKeys::Spare) => now,
+            (None, ..) => None,
+            (Some((.., 1..)), None, LeasedKeys::Spare | LeasedKeys::Revert) => None,
+            (Some((value, kind, _)), None, _) => Some((value, kind, 0)),
+            (Some((.., lease @ 1..)), Some((.., other)), LeasedKeys::Spare) if lease != other => now,
+            (before, _, LeasedKeys::Spare) => before,
+            (Some((value, kind, _)), Some((.., lease)), _) => Some((value, kind, lease)),
+        };
+        assert_eq!(keys.get(key), expected.as_ref(), "{key:?} after reverting {set:?} with {leased:?}");
+    }
+}
+
+/// Rewinds a flushed store to random revisions, and compares the copies with the model.
+pub(crate) fn check_rewinds(view: &View, model: &Model) {
+    let mut random = Random::new(view.applied_index());
+    for _ in 0..4 {
+        let revision = random.between(model.compacted, model.revision);
+        let mut copy = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
+        let (staged, report) = view.rewind(revision, copy.begin_install().unwrap()).unwrap();
+        copy.install_snapshot(staged).unwrap();
+        let expected = model.past.keys().filter_map(|key| {
+            let value =
+                match (model.value_at(key, revision), model.keys.get(key).filter(|now| now.lease != 0)) {
+                    (Some(then), Some(now))
+                        if then.lease != 0
+                            && (then.lease, then.create_revision) != (now.lease, now.create_revision) =>
+                    {
+                        now
+                    }
+                    (then, now) => then.or(now)?,
+                };
+            let has_ended =
+                value.lease != 0 && model.leases.get(&value.lease).is_none_or(|lease| lease.ended);
+            (!has_ended).then(|| (key.clone(), value.clone()))
+        });
+        let (expected, copy) = (Vec::from_iter(expected), copy.reader().view());
+        assert_eq!(
+            copy.range(Unbounded, Unbounded, 100, usize::MAX).unwrap().items,
+            expected,
+            "at {revision}"
+        );
+        assert_eq!((report.keys, copy.revision()), (expected.len() as u64, model.revision));
+        for (key, value) in expected.iter().filter(|(_, value)| value.lease != 0) {
+            assert!(copy.keys_of_lease(value.lease, 100).contains(key), "{key:?} at {revision}");
+        }
+    }
+}
