@@ -130,7 +130,7 @@ enum Suite {
     /// Runs a rolling restart and upgrades under load, the last one to a higher feature level. Quick: one image upgrade.
     K8sUpgrade,
     /// Manages a cluster with the operator, under load and with faults. Quick: the installation and one rollout.
-    K8sOperator,
+    K8sOperator(suites::k8s_operator::Arguments),
     /// Undoes a clear by the runbook, and then restores the moment before it. Quick: fewer keys and writes.
     Accident,
     /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a tight quota. Quick:
@@ -194,7 +194,7 @@ fn main() -> ExitCode {
         Suite::K8sHeal => run(suites::k8s_heal::run(quick)),
         Suite::K8sQuorumLoss => run(suites::k8s_quorum_loss::run(quick)),
         Suite::K8sUpgrade => run(suites::k8s_upgrade::run(quick)),
-        Suite::K8sOperator => run(suites::k8s_operator::run(quick)),
+        Suite::K8sOperator(arguments) => run(suites::k8s_operator::run(&arguments, quick)),
         Suite::Accident => run(suites::accident::run(quick)),
         Suite::Undo(arguments) => run(suites::undo::run(&arguments, quick)),
         Suite::NoisyClient => run(suites::noisy_client::run(quick)),

@@ -21,7 +21,7 @@ use crate::format::rows::{
     self, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY, TABLE_KEYS, TABLE_LEASE_KEYS,
     TABLE_STAMPS,
 };
-use crate::mvcc::layers::{Resolved, Values};
+use crate::mvcc::layers::Resolved;
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
 use crate::snapshot::{SnapshotSink, StagedSnapshot};

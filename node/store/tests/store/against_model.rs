@@ -26,6 +26,7 @@ fn a_store_in_memory_matches_the_model() {
             operations.set(operations.get() + u64::from(matches!(step, Step::Apply { .. })));
             rig.step(step);
         }
+        rig.restart();
         Ok(())
     });
     println!("operations: {}", operations.get());
@@ -43,5 +44,6 @@ proptest! {
         for step in steps {
             rig.step(step);
         }
+        rig.restart();
     }
 }

@@ -146,7 +146,12 @@ async fn stalled_clients_are_cancelled_and_release_their_permits() {
     }
     // All permits were taken, so this response begins only after a stalled one has been cancelled.
     assert!(finish_range(start_range(&server, 0).await).await.kvs == items);
-    assert!(stalled.swap_remove(0).into_body().collect().await.is_err());
+    // Every stream must end, because h2 asserts that none is open when the runtime stops.
+    let mut cancelled = 0;
+    for response in stalled {
+        cancelled += usize::from(response.into_body().collect().await.is_err());
+    }
+    assert!(cancelled > 0);
 }
 
 #[derive(Clone, PartialEq, Message)]

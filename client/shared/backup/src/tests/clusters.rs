@@ -21,11 +21,11 @@ fn write_of(
 }
 
 #[test]
-fn the_last_backup_before_most_keys_were_deleted_is_kept_for_a_week() {
+fn the_backups_around_a_deletion_of_most_keys_are_kept_for_a_week() {
     let cases: [(&[u64], &[u64]); 4] = [
-        (&[90, 100, 100, 0, 0, 0, 100], &[3]),
-        (&[100, 100, 90, 80, 70, 60, 50, 49, 100], &[2]),
-        (&[100, 0, 10, 0, 100], &[3, 1]),
+        (&[90, 100, 100, 0, 0, 0, 100], &[4, 3]),
+        (&[100, 100, 90, 80, 70, 60, 50, 49, 100], &[3, 2]),
+        (&[100, 0, 10, 0, 100], &[4, 3, 2, 1]),
         (&[100, 50, 100], &[]),
     ];
     for (counts, held) in cases {
@@ -43,7 +43,7 @@ fn the_last_backup_before_most_keys_were_deleted_is_kept_for_a_week() {
             held,
             "{counts:?}"
         );
-        assert_eq!(notes(&catalog, OWN, &Ancestry::default(), WEEK_MS).len(), held.len());
+        assert_eq!(notes(&catalog, OWN, &Ancestry::default(), WEEK_MS).len(), held.len() / 2);
         (100..103).for_each(|later_ms| drop(back_up(WEEK_MS + later_ms, 100)));
         assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
     }
@@ -97,5 +97,5 @@ fn the_number_of_held_backups_is_bounded() {
     backups.iter_mut().for_each(|backup| backup.held_until_ms = Some(WEEK_MS));
     let expired =
         Retention::default().plan(&backups, backups[0].name, |name| Some(1_000 - name.time_ms)).expired;
-    assert!(expired.iter().map(|name| name.time_ms).eq((25..=126).rev()), "{expired:?}");
+    assert!(expired.iter().map(|name| name.time_ms).eq((26..=126).rev()), "{expired:?}");
 }

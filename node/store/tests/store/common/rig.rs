@@ -260,7 +260,7 @@ impl<D: Disk> Rig<D> {
         self.start(durable);
     }
 
-    /// Flushes, closes and reopens the store, as a graceful restart does.
+    /// Flushes, closes and reopens the store, as a graceful restart does. Also checks rewinds, which need a flushed store.
     pub(crate) fn restart(&mut self) {
         self.step(Step::Flush);
         self.store().flush().unwrap();

@@ -26,20 +26,39 @@ const PROTECTION: [&str; 3] = [
     "argocd.argoproj.io/compare-options",
 ];
 
+const PARTS: [&str; 5] = ["objects", "changes", "releases", "gitops", "losses"];
+const QUICK_PARTS: usize = 3;
+
+/// The arguments of `k8s-operator`.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// Run only these parts.
+    #[arg(value_parser = PARTS)]
+    parts: Vec<String>,
+}
+
 /// Runs the `k8s-operator` test, and returns its measurements.
-pub(crate) async fn run(quick: bool) -> Outcome<String> {
-    let mut figures = vec![
-        Namespace::with("balsa-objects", async |it| objects::run(it, quick).await).await?,
-        Namespace::with("balsa-changes", async |it| changes::run(it, quick).await).await?,
-        Namespace::with("balsa-releases", releases::run).await?,
-    ];
-    if !quick {
-        figures.push(Namespace::with("balsa-gitops", gitops::run).await?);
-        let losses = Namespace::with("balsa-s3", async |namespace| {
-            let store = &S3Store::start(namespace).await?;
-            Namespace::with("balsa-losses", async |it| losses::run(it, store).await).await
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let mut parts: Vec<&str> = arguments.parts.iter().map(String::as_str).collect();
+    if parts.is_empty() {
+        parts.extend(if quick { &PARTS[..QUICK_PARTS] } else { &PARTS });
+    }
+    let mut figures = Vec::new();
+    for part in parts {
+        let name = format!("balsa-{part}");
+        let outcome = Namespace::with(&name, async |namespace| match part {
+            "objects" => objects::run(namespace, quick).await,
+            "changes" => changes::run(namespace, quick).await,
+            "releases" => releases::run(namespace).await,
+            "gitops" => gitops::run(namespace).await,
+            _ => {
+                Namespace::with("balsa-s3", async |it| {
+                    losses::run(namespace, &S3Store::start(it).await?).await
+                })
+                .await
+            }
         });
-        figures.push(losses.await?);
+        figures.push(outcome.await?);
     }
     Ok(figures.join("; "))
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use balsa_harness::failure::ensure;
-use balsa_harness::k8s::deploy;
+use balsa_harness::{binary, k8s::run_command};
 
 /// The name of the release `orders`' StatefulSet.
 const SET: &str = "orders-balsa";
@@ -18,6 +18,11 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     let balsa = async |arguments: &[&str]| {
         namespace.kubectl(&[&["exec", &format!("{SET}-0"), "--", "/balsa"], arguments].concat()).await
     };
+    let status = async || {
+        let mut command = namespace.lab().command(binary::text(&binary::deploy()?)?)?;
+        command.args(["--namespace", namespace.name(), "--name", SET, "status"]);
+        run_command(command, "", LIMIT).await
+    };
 
     // The resource comes first. Rendered manifests bypass the chart's check, so both sides report the collision.
     apply(namespace, "orders", json!({"replicaCount": 1})).await?;
@@ -26,7 +31,7 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     let rendered = helm(namespace, &["template", "orders", &chart, &values], "").await?;
     namespace.lab().call("kubectl", &["apply", "--filename=-"], &rendered, LIMIT).await?;
     wait_for_cluster(namespace, "orders", "NameConflict", &format!("the StatefulSet {SET}")).await?;
-    ensure_fails(deploy(namespace, &["--name", SET, "status"]).await, "the Pods of the StatefulSet orders")?;
+    ensure_fails(status().await, "the Pods of the StatefulSet orders")?;
     namespace
         .lab()
         .call("kubectl", &["delete", "--cascade=foreground", "--filename=-"], &rendered, LIMIT)
@@ -56,7 +61,7 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     )?;
     namespace.kubectl(&["delete", "pod", &format!("{SET}-check-settings")]).await?;
     balsa(&["role", "put", "shop", "--allow", "shop/=read", "--member", "web"]).await?;
-    ensure_contains(&deploy(namespace, &["--name", SET, "status"]).await?, "not in security.roles: shop.")?;
+    ensure_contains(&status().await?, "not in security.roles: shop.")?;
 
     // The steps of "Move a Helm release to the operator" in the manual.
     helm(namespace, &["uninstall", "orders", "--cascade=foreground", "--wait"], "").await?;
