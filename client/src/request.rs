@@ -239,17 +239,23 @@ impl Put {
     }
 }
 
+impl Put {
+    /// Sends the request. `operation` names the command that it is a part of, for the audit log.
+    pub(crate) async fn send(self, operation: Option<&str>) -> Result<PutAnswer, WriteError> {
+        let mut request = self.change.request(Method::PUT)?;
+        request.body = self.body.map_err(WriteError::NotApplied)?;
+        request.headers.push(("content-type", self.content_type));
+        request.headers.extend(operation.map(|name| (balsa_wire::header::OPERATION, name.to_owned())));
+        self.change.client.write(&request).await
+    }
+}
+
 impl IntoFuture for Put {
     type Output = Result<PutAnswer, WriteError>;
     type IntoFuture = RequestFuture<Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let mut request = self.change.request(Method::PUT)?;
-            request.body = self.body.map_err(WriteError::NotApplied)?;
-            request.headers.push(("content-type", self.content_type));
-            self.change.client.write(&request).await
-        })
+        Box::pin(self.send(None))
     }
 }
 

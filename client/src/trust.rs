@@ -3,7 +3,7 @@
 //! The CA file is read again for each new connection, so that a client keeps working across a key rotation.
 
 use crate::error::{InvalidCa, SetupError};
-use balsa_wire::{base64, secrets};
+use balsa_wire::{base64, ca_variables, secrets};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
@@ -26,13 +26,14 @@ pub(crate) struct TrustRoots {
 impl TrustRoots {
     /// Loads the system's trust store, or the one that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, and `CURL_CA_BUNDLE`.
     pub(crate) fn of_system() -> Result<TrustRoots, SetupError> {
-        let pem = |der: &CertificateDer<'_>| {
+        let pem = |der: &[u8]| {
             format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", base64::encode(der))
         };
         let mut certificates: String =
-            rustls_native_certs::load_native_certs().certs.iter().map(pem).collect();
-        certificates
-            .extend(std::env::var_os("CURL_CA_BUNDLE").and_then(|file| fs::read_to_string(file).ok()));
+            rustls_native_certs::load_native_certs().certs.iter().map(|der| pem(der)).collect();
+        certificates.extend(
+            ca_variables::certificates(&["SSL_CERT_FILE", "CURL_CA_BUNDLE"]).iter().map(|der| pem(der)),
+        );
         if certificates.is_empty() {
             return Err(SetupError::NoCa);
         }

@@ -16,6 +16,7 @@ use kube::{Client, Config, Resource, ResourceExt, config::KubeConfigOptions};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::fmt::Display;
+use std::net::ToSocketAddrs as _;
 use std::time::{Duration, Instant};
 
 /// The timeout for an API server request, including retries. A request that times out may still take effect, so callers
@@ -80,6 +81,15 @@ impl Context {
         // Disable the `kube` crate's own retries, which would repeat non-idempotent requests too, and hide their
         // errors.
         config.default_retry = false;
+        // The crate resolves names through the C library alone, which may not know `*.localhost` in a static binary.
+        let url = config.cluster_url.clone();
+        if let Some(host) =
+            url.host().filter(|host| balsa_sys::is_local_name(host) && (*host, 0).to_socket_addrs().is_err())
+        {
+            config.tls_server_name.get_or_insert_with(|| host.to_owned());
+            config.cluster_url =
+                url.to_string().replacen(host, "127.0.0.1", 1).parse().unwrap_or(config.cluster_url);
+        }
         let client =
             Client::try_from(config).map_err(|error| failed("create a Kubernetes client", &error))?;
         Ok(Context { client, namespace, name, port, token: None, api_timeout: API_TIMEOUT })

@@ -60,10 +60,16 @@ fn connector() -> Result<&'static TlsConnector, &'static SetupError> {
 
 async fn dial(endpoint: &str) -> io::Result<Stream> {
     let address = endpoint.strip_prefix(HTTPS);
-    let stream = TcpStream::connect(address.unwrap_or(endpoint)).await?;
+    let (host, port) = balsa_wire::address::host_and_port(address.unwrap_or(endpoint))
+        .map(|(host, port)| (host.to_owned(), port))
+        .ok_or_else(|| io::Error::other(format!("{endpoint} is not HOST:PORT")))?;
+    let name = host.clone();
+    let found = tokio::task::spawn_blocking(move || balsa_sys::lookup_host(&name, port)).await??;
+    let stream = TcpStream::connect(&found[..]).await?;
     stream.set_nodelay(true)?;
-    let Some(address) = address else { return Ok(Box::new(stream)) };
-    let host = balsa_wire::address::host_and_port(address).map_or(address, |(host, _)| host).to_owned();
+    if address.is_none() {
+        return Ok(Box::new(stream));
+    }
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
     let connector = connector().map_err(io::Error::other)?;
     Ok(Box::new(connector.connect(name, stream).await?))

@@ -256,7 +256,7 @@ async fn write_batch(
             client.put_raw(put.key.as_str(), put.content_type.as_deref().unwrap_or(OCTET_STREAM), bytes)
         }
     };
-    match request.if_revision(change.revision).keep_lease().await {
+    match request.if_revision(change.revision).keep_lease().send(operation).await {
         Ok(done) => Ok(Some(done.revision)),
         Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
         Err(error) => Err(error),

@@ -21,9 +21,15 @@ pub(super) fn how_to_undo_part(output: &Output, revisions: &Revisions, is_known:
 
 /// Prints the command that saves the keys of `revision` without writing to the cluster.
 pub(super) fn how_to_export(output: &Output, prefix: &str, revision: u64) {
-    let command =
-        format!("export {} keys.jsonl --format items --at {revision}", quoted(printable(output, prefix)));
-    suggest(output, "to save the old values while the history has them", &command);
+    let command = format!(
+        "export {} keys-{revision}.jsonl --format items --at {revision}",
+        quoted(printable(output, prefix))
+    );
+    suggest(
+        output,
+        &format!("to save the keys as they were at revision {revision}, without any later write"),
+        &command,
+    );
 }
 
 /// Returns ` --prefix PREFIX`, or nothing for an empty prefix.

@@ -10,7 +10,7 @@ use super::signals::ShutdownSignals;
 use super::tree::DELIMITER;
 use super::{hints, revisions};
 use crate::Client;
-use balsa_wire::history::{LeasedKeys, RevertAnswer, RevertRequest};
+use balsa_wire::history::{RevertAnswer, RevertRequest, RevisionTime};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
 use serde::Serialize;
@@ -62,20 +62,19 @@ pub(super) async fn run(client: &Client, output: &Output, args: UndoArgs) -> Res
     (request.prefix, request.key) = (args.prefix.unwrap_or_default(), args.key);
     request.revisions = args.revision.iter().flat_map(|set| set.ranges().iter().cloned()).collect();
     if !request.revisions.is_empty() {
-        return Undo { client, output, request }.revert(args.dry_run).await;
+        return Undo { client, output, request, is_relative: false }.revert(args.dry_run).await;
     }
-    request.leased = LeasedKeys::Revert;
     request.revisions = match (args.to, &request.key) {
         (Some(to), _) => after(client, revisions::resolve_typed(client, output, to).await?).await?,
         (None, key) => last_change(client, output, key.as_deref().unwrap_or_default()).await?,
     };
-    Undo { client, output, request }.restore(args.to.is_some(), args.dry_run).await
+    Undo { client, output, request, is_relative: true }.restore(args.to.is_some(), args.dry_run).await
 }
 
 /// Returns the revisions after `revision`, which must exist.
 async fn after(client: &Client, revision: u64) -> Result<Revisions, CliError> {
     client.revision_at(&revision.to_string()).await?;
-    let newest = client.read::<balsa_wire::history::RevisionTime>("/v1/revision".to_owned()).await?.revision;
+    let newest = client.read::<RevisionTime>("/v1/revision".to_owned()).await?.revision;
     Ok([revision + 1..=newest].into_iter().collect())
 }
 
@@ -105,6 +104,8 @@ struct Undo<'a> {
     client: &'a Client,
     output: &'a Output,
     request: RevertRequest,
+    /// Whether the same arguments may select other revisions later.
+    is_relative: bool,
 }
 
 impl Undo<'_> {
@@ -135,36 +136,33 @@ impl Undo<'_> {
 
     /// Runs `undo KEY` and `undo --to`.
     async fn restore(mut self, has_target: bool, dry_run: bool) -> Result<(), CliError> {
-        let (output, mut put, mut deleted, mut writes) = (self.output, Vec::new(), Vec::new(), 0);
-        let preview = self.preview(|batch| {
-            put.append(&mut batch.put);
-            deleted.append(&mut batch.deleted);
-            writes += batch.writes.unwrap_or_default();
-            true
-        });
-        let leased = preview.await?.leased;
+        let (output, mut plan) = (self.output, self.plan().await?);
         match self.request.key.clone() {
-            Some(key) if writes == 0 && key.ends_with(DELIMITER) => return Err(no_change(output, &key)),
-            Some(key) if leased > 0 => {
-                output.note("the key had a TTL or lease; it is restored without one and will not expire");
-                self.request.leased = LeasedKeys::Recreate;
-                self.preview(|_| true).await?;
-                put.push(key);
+            Some(key) if plan.writes.unwrap_or_default() == 0 && key.ends_with(DELIMITER) => {
+                return Err(no_change(output, &key));
+            }
+            Some(_) if !plan.leased.is_empty() => {
+                self.request.include_leased = true;
+                plan = self.plan().await?;
+                if !plan.put.is_empty() {
+                    output.note("the key had a TTL or lease, which is not restored; unless it has one now, it will not expire");
+                }
             }
             Some(_) => {}
             None => {
-                if leased > 0 {
-                    output.note(&format!("{leased} deleted keys had a TTL or lease, and are not restored"));
-                }
-                deleted.sort_unstable();
-                warn_about_siblings(output, &self.request.prefix, deleted.iter().map(String::as_str));
+                output.warn_about(
+                    plan.leased.iter(),
+                    "left alone because of a TTL or lease; `balsa undo KEY` reverts such a key",
+                );
+                warn_about_siblings(output, &self.request.prefix, plan.deleted.iter().map(String::as_str));
             }
         }
+        let RevertAnswer { put, deleted, writes, .. } = plan;
+        let writes = writes.unwrap_or_default();
         if has_target && writes > 0 {
             output.note(&format!("this reverts {writes} later writes, whoever made them"));
         }
         if dry_run {
-            put.sort_unstable();
             print_planned(output, put.iter().map(String::as_str), deleted.iter().map(String::as_str));
             return Ok(());
         }
@@ -176,6 +174,22 @@ impl Undo<'_> {
             hints::how_to_undo(output, "to undo this", &totals.revisions, &self.request.prefix);
         }
         Ok(())
+    }
+
+    /// Returns the sorted keys and the number of writes of a whole dry run.
+    async fn plan(&self) -> Result<RevertAnswer, CliError> {
+        let mut plan = RevertAnswer::default();
+        self.preview(|batch| {
+            plan.put.append(&mut batch.put);
+            plan.deleted.append(&mut batch.deleted);
+            plan.leased.append(&mut batch.leased);
+            *plan.writes.get_or_insert(0) += batch.writes.unwrap_or_default();
+            true
+        })
+        .await?;
+        plan.put.sort_unstable();
+        plan.deleted.sort_unstable();
+        Ok(plan)
     }
 
     /// Makes a dry run, and passes each batch to `visit` until that returns `false`.
@@ -229,14 +243,21 @@ impl Undo<'_> {
 
     /// Reports an undo that ended early. `is_known` is false if one more batch may have been applied.
     fn stopped(&self, totals: &Totals, is_known: bool, why: CliError) -> CliError {
-        self.output.note(&format!("stopped after {}. Run the command again to continue", totals.text()));
+        let target =
+            if self.is_relative { format!(" with --to {}", self.revision_before()) } else { String::new() };
+        self.output
+            .note(&format!("stopped after {}. To continue, run the command again{target}", totals.text()));
         hints::how_to_undo_part(self.output, &totals.revisions, is_known, &self.request.prefix);
         CliError::Indeterminate(Box::new(why))
     }
 
+    fn revision_before(&self) -> u64 {
+        self.request.revisions.ranges().first().map_or(0, |first| first.start() - 1)
+    }
+
     /// Prints what the user can do about an error.
     fn explain(&self, error: CliError) -> CliError {
-        let (output, RevertRequest { revisions, prefix, key, .. }) = (self.output, &self.request);
+        let (output, RevertRequest { prefix, key, .. }) = (self.output, &self.request);
         match error.problem() {
             Some(problem) if problem.status == 403 && prefix.is_empty() && key.is_none() => {
                 output.note(
@@ -244,8 +265,7 @@ impl Undo<'_> {
                 );
             }
             Some(problem) if problem.code == Code::StorageFull => {
-                let before = revisions.ranges().first().map_or(0, |first| first.start() - 1);
-                hints::how_to_export(output, key.as_ref().unwrap_or(prefix), before);
+                hints::how_to_export(output, key.as_ref().unwrap_or(prefix), self.revision_before());
             }
             Some(problem) if problem.status == 400 && problem.detail.contains("unknown field") => {
                 output.note("this undo needs nodes of 0.4 or later; until they are upgraded, use the balsa of their version");

@@ -83,29 +83,15 @@ pub struct RevertRequest {
     /// Reverts only this key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The treatment of keys with a TTL or a lease.
+    /// Also reverts the keys that are otherwise listed as `leased`. No lease is restored: a key keeps its current one, if any.
     #[serde(default)]
-    pub leased: LeasedKeys,
+    pub include_leased: bool,
     /// The `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
     /// Returns the planned changes without applying them. Fails if the permissions or the space would not suffice.
     #[serde(default)]
     pub dry_run: bool,
-}
-
-/// How a revert treats keys with a TTL or a lease, which may stand for a lock or a live process.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum LeasedKeys {
-    /// They are neither deleted nor created. One that still has the same lease gets its previous value back.
-    #[default]
-    Spare,
-    /// Existing keys are reverted like others, and keep their current lease. Deleted ones stay deleted.
-    Revert,
-    /// Like `revert`, but deleted keys are created again, without a lease.
-    Recreate,
 }
 
 /// The response to `POST /v1/undo`, which covers up to 128 keys.
@@ -121,7 +107,7 @@ pub struct RevertAnswer {
     pub already_reverted: Vec<String>,
     /// The keys that were left alone, because another revision wrote them later.
     pub changed_since: Vec<String>,
-    /// The keys that were left alone, because of a TTL or a lease.
+    /// The keys that were left alone, because they were created, deleted or handed over with a TTL or a lease.
     pub leased: Vec<String>,
     /// The position at which the next request continues; absent after the last key.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,8 @@
 //! Conversion between text and Unix time in milliseconds. Times are shown in UTC, and read in UTC by default.
 
 use jiff::Timestamp;
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime};
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, TimeZone};
 use std::fmt;
 use std::str::FromStr;
@@ -31,10 +32,13 @@ impl Moment {
         let ms = match text.split_once(':') {
             _ if text == "NOW" => Some(now_ms),
             Some((hour, rest)) if hour.len() <= 2 => {
-                let today = if rest.contains(['Z', '+', '-']) { &UTC } else { zone }
-                    .to_datetime(timestamp(now_ms))
-                    .date();
-                instant(&format!("{today}T{hour:0>2}:{rest}"), zone)
+                let on = |date| format!("{date}T{hour:0>2}:{}", rest.replace(' ', ""));
+                // "Today" is the date in the zone of the time.
+                let offset =
+                    Pieces::parse(&on(Date::ZERO)).ok().and_then(|pieces| pieces.to_numeric_offset());
+                let today =
+                    offset.unwrap_or(zone.to_offset(timestamp(now_ms))).to_datetime(timestamp(now_ms)).date();
+                instant(&on(today), zone)
             }
             _ => age_ms(text).map(|age_ms| now_ms.saturating_sub(age_ms)).or_else(|| instant(text, zone)),
         };
@@ -175,6 +179,7 @@ mod tests {
             assert_eq!(read(text).as_deref(), Ok("2026-03-01T14:02:00.000Z"), "{text}");
         }
         assert_eq!(read("2 days ago").unwrap(), "2026-02-27T15:02:00.000Z");
+        assert_eq!(read("00:01+09:00").unwrap(), "2026-03-01T15:01:00.000Z", "it is already 2 March there");
         assert_eq!(read("1402").unwrap(), "1402");
         assert!(read("16:02").unwrap_err().contains("future"));
         for text in ["", "25:00", "2:02 pm", "14:02 CET", "-5", "ago"] {

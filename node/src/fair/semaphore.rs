@@ -36,12 +36,21 @@ impl FairSemaphore {
 
     /// Waits for a permit. Cancel-safe.
     pub(crate) async fn acquire(&self, holder: Holder) -> FairPermit {
+        self.wait(holder, true).await
+    }
+
+    /// Waits for a permit without making the semaphore [contended](FairSemaphore::is_contended). Cancel-safe.
+    pub(crate) async fn acquire_patiently(&self, holder: Holder) -> FairPermit {
+        self.wait(holder, false).await
+    }
+
+    async fn wait(&self, holder: Holder, contends: bool) -> FairPermit {
         let acquire = |semaphore: Arc<Semaphore>| async {
             semaphore.acquire_owned().await.expect("the semaphore is never closed")
         };
         let [connection, client] = self.shares_of(holder);
         let (connection, client) = (acquire(connection).await, acquire(client).await);
-        let _waiting = Arc::clone(&self.waiting);
+        let _waiting = contends.then(|| Arc::clone(&self.waiting));
         FairPermit { _permits: [connection, client, acquire(Arc::clone(&self.common)).await] }
     }
 

@@ -80,6 +80,11 @@ impl FromRequestParts<RouteState> for RequestHead {
 }
 
 impl RequestHead {
+    /// Returns whether the client has marked the request as a batch of an import.
+    pub(super) fn is_import(&self) -> bool {
+        self.headers.get(balsa_wire::header::OPERATION).is_some_and(|name| name == "import")
+    }
+
     /// Returns the variable part of the request path, such as the key, without percent-decoding it.
     pub(super) fn path_parameter(&self) -> &str {
         let (before, after) = self.route.around_variable();

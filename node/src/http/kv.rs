@@ -138,6 +138,9 @@ pub(super) async fn put(
         keep_lease: query.keep_lease,
     };
     let (done, replayed) = write.execute::<PutDone>(Operation::Put(put)).await?;
+    if head.is_import() {
+        context.audit_batch("import", done.revision);
+    }
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
     let response = PutResponse { key, revision: done.revision, prev };
     Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), Json(response)).into_response())

@@ -18,8 +18,8 @@ use balsa_store::command::{
     Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnDone, TxnItem, TxnOp, TxnOpKind, TxnPut, TxnRange,
     TxnRejected, TxnResult, TxnResultKind, TxnTest, TxnValue,
 };
+use balsa_wire::base64;
 use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, RangeOp};
-use balsa_wire::{base64, header};
 use bytes::Bytes;
 use prost::Message;
 use serde::de::DeserializeOwned;
@@ -73,10 +73,7 @@ pub(super) async fn post(
     let only_reads = !txn.changes();
     let request_id = write.request_id.clone().filter(|_| !only_reads);
     let (done, replayed) = write.execute_as::<TxnDone>(request_id, Operation::Txn(txn)).await?;
-    if done.succeeded
-        && !only_reads
-        && head.headers.get(header::OPERATION).is_some_and(|name| name == "import")
-    {
+    if done.succeeded && !only_reads && head.is_import() {
         context.audit_batch("import", done.revision);
     }
     let branch = if done.succeeded { &ops.0 } else { &ops.1 };

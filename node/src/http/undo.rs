@@ -12,7 +12,7 @@ use balsa_engine::request::WriteError;
 use balsa_store::access::Scope;
 use balsa_store::command::{CommandResult, Operation, Permission, Txn};
 use balsa_store::{Revert, RevertAction, RevertBatch, RevertPosition};
-use balsa_wire::history::{LeasedKeys, RevertAnswer, RevertRequest};
+use balsa_wire::history::{RevertAnswer, RevertRequest};
 use balsa_wire::revisions::Revisions;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ struct Undo {
     only: Option<u64>,
     span: KeyInterval,
     is_one_key: bool,
-    leased: balsa_store::LeasedKeys,
+    include_leased: bool,
     is_first: bool,
     from: RevertPosition,
     /// In a dry run, the space that the earlier batches would have taken.
@@ -96,7 +96,7 @@ impl Undo {
             along_with,
             prefix,
             key,
-            leased,
+            include_leased,
             cursor,
             dry_run,
             ..
@@ -127,13 +127,8 @@ impl Undo {
                 })
                 .ok_or(HttpError::Parameters("invalid `cursor`; use the one from the previous response"))?,
         };
-        let leased = match leased {
-            LeasedKeys::Spare => balsa_store::LeasedKeys::Spare,
-            LeasedKeys::Revert => balsa_store::LeasedKeys::Revert,
-            LeasedKeys::Recreate => balsa_store::LeasedKeys::Recreate,
-        };
         let (is_one_key, is_first) = (key.is_some(), cursor.is_none());
-        Ok(Undo { revisions, only, span, is_one_key, leased, is_first, from, planned_bytes, dry_run })
+        Ok(Undo { revisions, only, span, is_one_key, include_leased, is_first, from, planned_bytes, dry_run })
     }
 
     fn scope(&self) -> Scope<'_> {
@@ -151,13 +146,14 @@ async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch
     }
     let read = move || {
         let (revisions, keys) = (undo.revisions.ranges(), undo.span.bounds());
-        let batch =
-            view.plan_revert(Revert { revisions, only: undo.only, keys, leased: undo.leased }, &undo.from)?;
+        let batch = view.plan_revert(
+            Revert { revisions, only: undo.only, keys, include_leased: undo.include_leased },
+            &undo.from,
+        )?;
         let mut response = RevertAnswer::default();
         response.revision = newest;
         if undo.is_first && !undo.is_one_key {
-            let first = undo.only.unwrap_or(*revisions[0].start());
-            let related = view.related_revisions(first, last, keys)?.into_iter();
+            let related = view.related_revisions(revisions, keys)?.into_iter();
             response.related =
                 related.filter(|other| !undo.revisions.contains(*other)).map(|other| other..=other).collect();
         }

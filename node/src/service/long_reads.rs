@@ -12,12 +12,12 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Maximum duration of a long read.
 const DURATION_MAX: Duration = Duration::from_secs(600);
-/// How long a client may leave a chunk unread while other clients wait to start a long read.
+/// How long a client may leave a chunk unread while other clients wait to start a long read by a deadline.
 const CONTENDED_STALL: Duration = Duration::from_secs(2);
 /// The interval at which a long read that waits to start checks the memory budget.
 const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,22 +35,39 @@ pub(crate) struct LongRead {
     _permit: FairPermit,
 }
 
+/// A chunk that tells its long read when it has been sent.
+struct UnsentChunk {
+    bytes: Bytes,
+    _unsent: watch::Receiver<()>,
+}
+
+impl AsRef<[u8]> for UnsentChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 impl RequestContext {
     /// Starts a long read. Fails if it cannot start by the request's deadline.
     pub(crate) async fn start_long_read(&self) -> Result<LongRead, Error> {
-        self.long_read_by(self.deadline().into()).await
+        self.long_read_by(self.deadline().into(), self.service.long_reads.acquire(self.trace.holder())).await
     }
 
     /// Starts a long read, and waits for its turn as long as another one can last.
     pub(crate) async fn queue_long_read(&self) -> Result<LongRead, Error> {
-        self.long_read_by(Instant::now() + DURATION_MAX).await
+        let permit = self.service.long_reads.acquire_patiently(self.trace.holder());
+        self.long_read_by(Instant::now() + DURATION_MAX, permit).await
     }
 
     /// Waits for a permit, and until unread responses are within their memory budget.
-    async fn long_read_by(&self, latest_start: Instant) -> Result<LongRead, Error> {
+    async fn long_read_by(
+        &self,
+        latest_start: Instant,
+        permit: impl Future<Output = FairPermit>,
+    ) -> Result<LongRead, Error> {
         let holder = self.trace.holder();
         let acquiring = async {
-            let permit = self.service.long_reads.acquire(holder).await;
+            let permit = permit.await;
             while self.service.check_response_budget(holder).is_err() {
                 sleep(BUDGET_POLL_INTERVAL).await;
             }
@@ -116,10 +133,19 @@ impl LongRead {
         I: Iterator<Item = Result<Bytes, Error>> + Send + 'static,
     {
         let stall = self.service.limits.response_stall;
+        // Each chunk holds a receiver until it has been sent.
+        let unsent = watch::Sender::new(());
         loop {
             let started = Instant::now();
             let reserved = loop {
-                if let Ok(reserved) = timeout(CONTENDED_STALL.min(stall), sender.reserve()).await {
+                // Without reading ahead, all long reads together fit into the memory budget, even with the largest values.
+                let room = async {
+                    if !self.service.may_read_ahead() {
+                        unsent.closed().await;
+                    }
+                    sender.reserve().await
+                };
+                if let Ok(reserved) = timeout(CONTENDED_STALL.min(stall), room).await {
                     break reserved;
                 }
                 if started.elapsed() >= stall || self.service.long_reads.is_contended() {
@@ -136,7 +162,8 @@ impl LongRead {
                 slot.send(None);
                 return Ok(());
             };
-            slot.send(Some(self.service.track_chunk(self.holder, chunk.map_err(|error| error.to_string())?)));
+            let bytes = self.service.track_chunk(self.holder, chunk.map_err(|error| error.to_string())?);
+            slot.send(Some(Bytes::from_owner(UnsentChunk { bytes, _unsent: unsent.subscribe() })));
             chunks = rest;
         }
     }

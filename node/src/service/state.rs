@@ -302,6 +302,11 @@ impl Service {
         self.responses.count(holder, chunk.clone(), 0, true).unwrap_or(chunk)
     }
 
+    /// Returns whether a long read may prepare a chunk before its client has received the previous one.
+    pub(super) fn may_read_ahead(&self) -> bool {
+        self.responses.is_mostly_free()
+    }
+
     /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write
     /// cannot be rejected, but new writes can.
     pub(crate) fn check_response_budget(&self, holder: Holder) -> Result<(), Error> {

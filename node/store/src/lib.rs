@@ -91,7 +91,7 @@ pub use read::etcd_txn::EtcdTxnError;
 pub use read::history::{Before, HistoryError, Order, Scan};
 pub use read::leases::{LeaseInfo, LockInfo, LockStatus};
 pub use read::range_cursor::RangeCursor;
-pub use read::revert::{LeasedKeys, Revert, RevertAction, RevertBatch, RevertPosition};
+pub use read::revert::{Revert, RevertAction, RevertBatch, RevertPosition};
 pub use read::rewind::Rewound;
 pub use read::summary::{Summaries, Summary};
 pub use read::view::{Count, Page, Reader, Stats, View};

@@ -30,6 +30,23 @@ pub struct Position {
     pub client_compacts_until_ms: u64,
     /// The revisions that can be found by their time, or `None` if the newest revision has no time.
     pub timeline: Option<Timeline>,
+    /// The last hold on the history.
+    pub hold: Option<Hold>,
+}
+
+/// Keeps automatic compaction from the history that unfinished reverts need. It only guides a leader, so it needs no feature level:
+/// older builds ignore it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Hold {
+    /// The oldest revision that is being reverted.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The cluster time at which the hold ends.
+    #[prost(uint64, tag = "2")]
+    pub until_ms: u64,
+    /// The latest cluster time to which the hold can be extended.
+    #[prost(uint64, tag = "3")]
+    pub limit_ms: u64,
 }
 
 /// The newest readable revisions whose wall-clock times are known and ascending. Times are Unix time in milliseconds.

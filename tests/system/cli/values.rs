@@ -345,16 +345,22 @@ async fn check_undo_of_a_deleted_tree(store: &Store, expected: &State) -> Outcom
 }
 
 #[tokio::test]
-async fn edit_and_undo_keep_the_lease_of_an_etcd_value() -> Outcome<()> {
+async fn undo_removes_a_mistaken_lease_and_keeps_one_that_the_key_had() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     store.etcd_put("k", b"a").await?.ensure_success("a put")?;
     let script = "lease=$($balsa lease grant 10m | cut -f1); $balsa put k 1 --lease $lease >&2
-        $balsa undo k >&2; $balsa edit k >&2; $balsa -o json get k";
+        $balsa undo k >&2; $balsa -o json get k";
     let item: Item = serde_json::from_str(&store.sh(script, "").await?.0).context("parse an item")?;
-    assert_eq!((item.json::<String>().unwrap().as_str(), item.content_type.as_deref()), ("[a]", Some("")));
-    assert!(item.lease.is_some());
-    let (item, _) =
-        store.sh("$balsa put k 2 --ttl 10m >&2; $balsa undo k >&2; $balsa -o json get k", "").await?;
+    assert_eq!(
+        (item.json::<String>().unwrap().as_str(), item.content_type.as_deref(), item.lease),
+        ("a", Some(""), None)
+    );
+
+    let lease = store.sh("$balsa lease grant 10m | cut -f1", "").await?.0;
+    let put = json!({"key": encode(b"k"), "value": encode(b"a"), "lease": lease.trim()});
+    store.etcd("put", &put).await?.ensure_success("a put")?;
+    let script = "$balsa edit k >&2; $balsa put k 2 --ttl 10m >&2; $balsa undo k >&2; $balsa -o json get k";
+    let (item, _) = store.sh(script, "").await?;
     assert!(
         item.contains("[a]") && item.contains("ttl_ms") && item.contains(r#""content_type":"""#),
         "{item}"

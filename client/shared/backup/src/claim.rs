@@ -32,7 +32,8 @@ struct Record {
     upload_id: String,
 }
 
-/// Writes a backup, and confirms it if `verify` accepts it. Otherwise deletes it, as far as the destination allows.
+/// Writes a backup, and confirms it if `verify` accepts it. Otherwise deletes it, as far as the destination allows. If it is
+/// unknown whether the upload has finished, the claim stays, and a later attempt [discards](discard) it.
 pub(crate) fn write<B: AsRef<[u8]>>(
     storage: &dyn Storage,
     new: &NewBackup<'_>,
@@ -44,10 +45,14 @@ pub(crate) fn write<B: AsRef<[u8]>>(
     let upload = storage.begin(&name.to_string(), new.capacity)?;
     let (claim, record) =
         (new.claim.to_string(), Record { backup: name.to_string(), upload_id: upload.id().to_owned() });
-    let written = storage
+    let filled = storage
         .put(&claim, &serde_json::to_vec(&record).unwrap_or_default())
-        .and_then(|()| fill(upload, parts, new.keys))
-        .and_then(|()| verify(&record.backup));
+        .and_then(|()| fill(upload, parts, new.keys));
+    let written = match filled.map(|mut upload| upload.finish()) {
+        Ok(Ok(())) => verify(&record.backup),
+        Ok(Err(error)) if error.kind() == ErrorKind::Unreachable => return Err(error),
+        Ok(Err(error)) | Err(error) => Err(error),
+    };
     if let Err(error) = written {
         // The claim goes last, so that its backup never appears verified. If it remains, a later attempt removes it.
         let _ = abort(storage, &record)
@@ -60,11 +65,11 @@ pub(crate) fn write<B: AsRef<[u8]>>(
     Ok(name)
 }
 
-fn fill<B: AsRef<[u8]>>(
-    mut upload: Box<dyn Upload + '_>,
+fn fill<'a, B: AsRef<[u8]>>(
+    mut upload: Box<dyn Upload + 'a>,
     mut parts: impl Iterator<Item = Result<B, Error>>,
     keys: Option<&Keys>,
-) -> Result<(), Error> {
+) -> Result<Box<dyn Upload + 'a>, Error> {
     let mut copy = |output: &mut dyn Write| parts.try_for_each(|part| output.write_all(part?.as_ref()));
     let copied: io::Result<()> = match keys {
         None => copy(&mut upload),
@@ -77,7 +82,7 @@ fn fill<B: AsRef<[u8]>>(
         Error::inside(&error)
             .unwrap_or_else(|| Error::new(ErrorKind::Key, format!("cannot encrypt the backup: {error}")))
     })?;
-    upload.finish()
+    Ok(upload)
 }
 
 /// Deletes an abandoned claim and its unfinished upload. A claim whose backup is complete stays.

@@ -13,7 +13,7 @@ mod os;
 
 mod names;
 
-pub use names::{ignore_name_service_modules, lookup_host};
+pub use names::{ignore_name_service_modules, is_local_name, lookup_host};
 use os::times_blocked;
 pub use os::{
     disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct, terminate_with_parent,

@@ -28,14 +28,19 @@ pub fn ignore_name_service_modules() {
 #[cfg(not(all(target_env = "gnu", target_feature = "crt-static")))]
 pub fn ignore_name_service_modules() {}
 
-/// Resolves `host`, and blocks meanwhile. An unknown name under `.localhost` is the loopback address (RFC 6761), which the C
-/// library only knows through a module.
+/// Resolves `host`, and blocks meanwhile. If the C library does not know a [local name](is_local_name), which it may only know
+/// through a module, that is the loopback address.
 pub fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     match (host, port).to_socket_addrs() {
         Ok(found) => Ok(found.collect()),
-        Err(_) if host.trim_end_matches('.').to_ascii_lowercase().ends_with(".localhost") => {
+        Err(_) if is_local_name(host) => {
             Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()])
         }
         Err(error) => Err(error),
     }
+}
+
+/// Returns whether `host` is `localhost` or a name under it (RFC 6761).
+pub fn is_local_name(host: &str) -> bool {
+    host.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
 }

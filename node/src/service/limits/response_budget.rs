@@ -44,6 +44,11 @@ impl ResponseBudget {
         self.claim(holder, 0).is_none()
     }
 
+    /// Returns whether less than a quarter of the budget is in use.
+    pub(in crate::service) fn is_mostly_free(&self) -> bool {
+        self.bytes.used() < self.bytes.limit() / 4
+    }
+
     /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory. Returns
     /// `None` if the body would exceed the budget, unless the request `has_written`: the outcome of a write is always
     /// reported.

@@ -35,7 +35,7 @@ use prost::Message;
 use super::periods::Period;
 use crate::command::Reply;
 use crate::error::StoreError;
-use crate::position::Timeline;
+use crate::position::{Hold, Timeline};
 
 /// The format version of the tables. Any change to their format needs a new number.
 pub(crate) const FORMAT: u32 = 1;
@@ -332,6 +332,9 @@ pub(crate) struct MetaRow {
     /// The revisions that can be found by their time.
     #[prost(message, optional, tag = "16")]
     pub(crate) timeline: Option<Timeline>,
+    /// The last hold on the history.
+    #[prost(message, optional, tag = "18")]
+    pub(crate) hold: Option<Hold>,
     /// The ages and sizes of the parts of the history.
     #[prost(message, repeated, tag = "17")]
     pub(crate) periods: Vec<Period>,

@@ -1,12 +1,15 @@
 //! Recognizing the other batches of an operation from the shape of the history, which does not record operations.
 //!
 //! Prefix deletions, imports and reverts write full batches in key order, and then a last one. So a revision continues a full one
-//! if it has the same author, comes within seconds, and goes on with later keys of the same top-level folder.
+//! if it has the same author, comes within seconds, and goes on with later keys.
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
 use super::changes::Changed;
 use super::history::HistoryError;
+use super::revert::BATCH_BYTES;
 use super::view::View;
 use crate::command::{RANGE_DELETE_KEYS, TXN_OPS_MAX};
 use crate::format::rows::KeyRange;
@@ -18,51 +21,63 @@ const PAUSE_MS_MAX: u64 = 5_000;
 const GAP_MAX: u64 = 256;
 /// The number of revisions after which the search in one direction ends.
 const SEARCHED_MAX: usize = 1_024;
+/// The number of ranges of a set whose neighbours are searched.
+const RANGES_MAX: usize = 8;
 
 /// The changes of one revision.
 struct Batch {
     revision: u64,
     stamp: Option<Stamp>,
-    changes: usize,
-    has_puts: bool,
-    first: Bytes,
-    last: Bytes,
+    /// The keys, in ascending order.
+    put: Vec<Bytes>,
+    deleted: Vec<Bytes>,
+    /// Whether another value like its largest would not have fitted.
+    is_large: bool,
 }
 
 impl Batch {
-    fn is_full(&self) -> bool {
-        self.changes == TXN_OPS_MAX || self.is_full_deletion()
+    fn changes(&self) -> usize {
+        self.put.len() + self.deleted.len()
     }
 
-    fn is_full_deletion(&self) -> bool {
-        self.changes == RANGE_DELETE_KEYS as usize && !self.has_puts
+    fn is_full(&self) -> bool {
+        self.changes() == TXN_OPS_MAX
+            || self.is_large
+            || self.put.is_empty() && self.changes() == RANGE_DELETE_KEYS as usize
     }
 
     fn continues(&self, previous: &Batch) -> bool {
+        let follows = |earlier: &[Bytes], later: &[Bytes]| later.is_empty() || earlier.last() < later.first();
+        // Single writes are frequent, so one must also be in the same top-level folder.
         let folder =
             |key: &Bytes| key.iter().skip(1).position(|byte| *byte == b'/').map(|end| key.slice(..=end));
+        let last_folder = |batch: &Batch| batch.deleted.last().or(batch.put.last()).map(folder);
         previous.is_full()
-            && self.changes <= previous.changes
-            && !(previous.is_full_deletion() && self.has_puts)
-            && previous.last < self.first
-            && folder(&previous.last) == folder(&self.first)
+            && self.changes() <= previous.changes().max(TXN_OPS_MAX)
+            && (self.changes() > 1 || last_folder(self) == last_folder(previous))
+            && (self.put.is_empty() || !previous.put.is_empty())
+            && follows(&previous.put, &self.put)
+            && follows(&previous.deleted, &self.deleted)
     }
 }
 
 impl View {
-    /// Returns the revisions before `first` and after `last` that look like batches of the same operation on `keys`.
+    /// Returns the revisions around the ranges of a set that look like batches of the same operation on `keys`. The result may
+    /// include revisions of the set.
     pub fn related_revisions(
         &self,
-        first: u64,
-        last: u64,
+        set: &[RangeInclusive<u64>],
         keys: KeyRange<'_>,
     ) -> Result<Vec<u64>, HistoryError> {
         let mut related = Vec::new();
-        let earlier = (self.compacted_revision() + 1..first).rev();
-        self.follow(first, earlier, keys, &mut related, |known, other| known.continues(other))?;
-        self.follow(last, last + 1..=self.revision(), keys, &mut related, |known, other| {
-            other.continues(known)
-        })?;
+        for range in set.iter().take(RANGES_MAX - 1).chain(set.iter().skip(RANGES_MAX - 1).last()) {
+            let (first, last) = (*range.start(), *range.end());
+            let earlier = (self.compacted_revision() + 1..first).rev();
+            self.follow(first, earlier, keys, &mut related, |known, other| known.continues(other))?;
+            self.follow(last, last + 1..=self.revision(), keys, &mut related, |known, other| {
+                other.continues(known)
+            })?;
+        }
         Ok(related)
     }
 
@@ -83,6 +98,7 @@ impl View {
             let stamp = self.stamp_via(revision, &mut block)?;
             let stamps = known.stamp.as_ref().zip(stamp.as_ref());
             if revision.abs_diff(known.revision) > GAP_MAX
+                || related.contains(&revision)
                 || revision > known.revision && !known.is_full()
                 || stamps.is_some_and(|(one, other)| one.unix_ms.abs_diff(other.unix_ms) > PAUSE_MS_MAX)
             {
@@ -106,16 +122,19 @@ impl View {
         stamp: Option<Stamp>,
         keys: KeyRange<'_>,
     ) -> Result<Option<Batch>, HistoryError> {
-        let changes = self.changes_until(revision - 1, revision, keys, 1, 1)?.items;
-        let key = |what: &Changed| match what {
-            Changed::Put { key, .. } | Changed::Delete { key } => Some(key.clone()),
-            Changed::Clear => None,
-        };
-        let ends = changes
-            .first()
-            .and_then(|first| key(&first.what))
-            .zip(changes.last().and_then(|last| key(&last.what)));
-        let has_puts = changes.iter().any(|change| matches!(change.what, Changed::Put { .. }));
-        Ok(ends.map(|(first, last)| Batch { revision, stamp, changes: changes.len(), has_puts, first, last }))
+        let (mut put, mut deleted, mut bytes, mut largest) = (Vec::new(), Vec::new(), 0, 0);
+        for change in self.changes_until(revision - 1, revision, keys, 1, 1)?.items {
+            match change.what {
+                Changed::Put { key, value } => {
+                    let size = 2 * key.len() + value.value.len();
+                    (bytes, largest) = (bytes + size, largest.max(size));
+                    put.push(key);
+                }
+                Changed::Delete { key } => deleted.push(key),
+                Changed::Clear => {}
+            }
+        }
+        let is_large = put.len() > 1 && bytes + largest > BATCH_BYTES;
+        Ok(Some(Batch { revision, stamp, put, deleted, is_large }).filter(|batch| batch.changes() > 0))
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::history::HistoryError;
 use super::versions::Version;
 use super::view::View;
+use crate::LeaseKind;
 use crate::command::{
     Condition, ConditionKind, Operation, Put, TXN_OPS_MAX, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut,
     TxnTest, Value,
@@ -20,7 +21,7 @@ use crate::command::{
 use crate::format::rows::{INLINE_VALUE_BYTES_MAX, KeyRange};
 
 /// The maximum size of the keys and values in a batch, unless it has only one key.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The number of versions after which a batch ends, even if it has no keys.
 const BATCH_STEPS: usize = 20_000;
 /// The number of changes that are searched at once for the next revisions that concern the keys.
@@ -37,19 +38,8 @@ pub struct Revert<'a> {
     pub only: Option<u64>,
     /// The keys.
     pub keys: KeyRange<'a>,
-    /// The treatment of keys with a lease.
-    pub leased: LeasedKeys,
-}
-
-/// How a revert treats keys with a lease, which may stand for a lock or a live process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeasedKeys {
-    /// They are neither deleted nor created. One that still has the same lease gets its previous value back.
-    Spare,
-    /// Existing keys are reverted like others, and keep their current lease. Deleted ones stay deleted.
-    Revert,
-    /// Like `Revert`, but deleted keys are created again, without a lease.
-    Recreate,
+    /// Whether to revert the keys that are otherwise left alone as [`RevertAction::Leased`]. They keep their current lease, if any.
+    pub include_leased: bool,
 }
 
 /// The treatment of a key that the reverted revisions changed.
@@ -68,7 +58,8 @@ pub enum RevertAction {
     },
     /// The key is left alone, because it was written again.
     ChangedSince,
-    /// The key is left alone, because of its lease.
+    /// The key is left alone, because it was created, deleted or handed over with a lease. It may stand for a lock or a live
+    /// process.
     Leased,
 }
 
@@ -211,7 +202,7 @@ impl Planner<'_> {
             return Ok(true);
         }
         let (written_at, before, now) = (newest.revision, before.into_value(), newest.into_value());
-        let action = match choose(before.as_ref(), now.as_ref(), revert.leased) {
+        let action = match self.choose(before.as_ref(), now.as_ref()) {
             None => RevertAction::AlreadyReverted { revision: written_at, exists: now.is_some() },
             Some(_) if !is_last_run => RevertAction::ChangedSince,
             Some(action) => action,
@@ -226,6 +217,28 @@ impl Planner<'_> {
         self.bytes += bytes;
         self.batch.keys.push((key.clone(), action));
         Ok(true)
+    }
+
+    /// Returns the action that takes a key from `now` back to `before`, or `None` if there is nothing to change.
+    fn choose(&self, before: Option<&Value>, now: Option<&Value>) -> Option<RevertAction> {
+        let (action, involves_lease) = match (before, now) {
+            (None, None) => return None,
+            (None, Some(now)) => (RevertAction::Delete, now.lease != 0),
+            (Some(before), None) => (RevertAction::Put, before.lease != 0),
+            (Some(before), Some(now)) => {
+                let is_equal = (&before.value, &before.content_type) == (&now.value, &now.content_type);
+                if is_equal && (before.lease != 0 || now.lease == 0) {
+                    return None;
+                }
+                // Each put with a TTL gives the key a new lease, but not a new owner.
+                let has_own_ttl =
+                    self.view.lease(now.lease).is_some_and(|lease| lease.kind == LeaseKind::OfKey);
+                let has_same_owner =
+                    before.lease == now.lease || has_own_ttl && before.create_revision == now.create_revision;
+                (RevertAction::Put, before.lease != 0 && !has_same_owner)
+            }
+        };
+        Some(if involves_lease && !self.revert.include_leased { RevertAction::Leased } else { action })
     }
 
     /// Returns whether all changes of a key from `revision` to `newest` are in the set.
@@ -249,9 +262,10 @@ impl Planner<'_> {
             let copies = if before.value.len() <= INLINE_VALUE_BYTES_MAX { 2 } else { 1 };
             3 * key.len() + copies * before.value.len() + ROW_BYTES
         });
-        let keeps_lease = now.as_ref().zip(before.as_ref()).is_some_and(|(now, before)| {
-            now.lease != 0 && (self.revert.leased != LeasedKeys::Spare || now.lease == before.lease)
-        });
+        let keeps_lease = now
+            .as_ref()
+            .zip(before.as_ref())
+            .is_some_and(|(now, before)| now.lease != 0 && before.lease != 0);
         match (&mut self.batch.write, before) {
             (write @ None, Some(Value { value, content_type, .. })) if keeps_lease => {
                 let condition = Some(Condition { kind: Some(ConditionKind::Revision(revision)) });
@@ -278,23 +292,4 @@ impl Planner<'_> {
         self.batch.stored_bytes += stored_bytes as u64;
         true
     }
-}
-
-/// Returns the action that takes a key from `now` back to `before`, or `None` if there is nothing to change.
-fn choose(before: Option<&Value>, now: Option<&Value>, leased: LeasedKeys) -> Option<RevertAction> {
-    let spares = leased == LeasedKeys::Spare;
-    Some(match (before, now) {
-        (None, None) => return None,
-        (None, Some(now)) if spares && now.lease != 0 => RevertAction::Leased,
-        (None, Some(_)) => RevertAction::Delete,
-        (Some(before), None) if before.lease != 0 && leased != LeasedKeys::Recreate => RevertAction::Leased,
-        (Some(_), None) => RevertAction::Put,
-        (Some(before), Some(now)) => {
-            let has_other_lease = spares && before.lease != now.lease;
-            if !has_other_lease && (&before.value, &before.content_type) == (&now.value, &now.content_type) {
-                return None;
-            }
-            if has_other_lease && before.lease != 0 { RevertAction::Leased } else { RevertAction::Put }
-        }
-    })
 }

@@ -4,7 +4,8 @@
 //! revision or fencing token is used twice. The copy has no history.
 //!
 //! A key with a lease may stand for a lock, which must not return to an earlier holder. So a leased key that was created after the
-//! revision stays, unless it has replaced a permanent one. The key of an etcd lock that was released does not come back.
+//! revision stays, unless it has replaced a permanent one. A deleted one comes back only after a clear or a deletion of
+//! many keys, and never if it belongs to an etcd lock.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -21,7 +22,7 @@ use crate::format::rows::{
     self, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY, TABLE_KEYS, TABLE_LEASE_KEYS,
     TABLE_STAMPS,
 };
-use crate::mvcc::layers::Resolved;
+use crate::mvcc::layers::{Resolved, Values};
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
 use crate::snapshot::{SnapshotSink, StagedSnapshot};
@@ -93,7 +94,7 @@ impl View {
                 Some(now) if (now.create_revision, now.lease) != (then.create_revision, then.lease) => {
                     self.copy_key(key, now, &mut keys, &mut sink)?;
                 }
-                None if is_etcd_lock(&key, then.lease) => keys.omit(key),
+                None if is_etcd_lock(&key, then.lease) || self.was_released(&key, &then)? => keys.omit(key),
                 _ => self.copy_key(key, then, &mut keys, &mut sink)?,
             }
         }
@@ -115,6 +116,14 @@ impl View {
         sink.add_row(Bytes::from_static(META_KEY), meta.encode_to_vec().into())?;
         self.copy_tables(META_KEY[0] + 1, TABLE_STAMPS, &mut sink)?;
         Ok((sink.stage_at(position.applied_index)?, report))
+    }
+
+    /// Returns whether a key was deleted on its own after the version `then`, or was created again.
+    fn was_released(&self, key: &[u8], then: &Resolved) -> Result<bool, StoreError> {
+        let newest = self.state.layers.at(key, self.revision(), Values::LeftOut)?;
+        Ok(newest.is_some_and(|row| {
+            if row.deleted { !row.shared } else { row.create_revision != then.create_revision }
+        }))
     }
 
     /// Copies one version of a key into the table of keys, unless its lease has ended.

@@ -3,7 +3,7 @@
 use super::Store;
 use crate::format::periods;
 use crate::level::{FIRST_LEVEL, STAMPS_LEVEL};
-use crate::position::Position;
+use crate::position::{Hold, Position};
 
 /// A summary of the applied state that tells a leader when to propose an expiry or a compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,32 +45,29 @@ const HOLD_MS_MAX: u64 = 3_600_000;
 /// The pause after the longest hold, in which compaction catches up.
 const PAUSE_MS: u64 = 60_000;
 
-/// The oldest revision that unfinished reverts need. Their own writes must not push it out of the history.
-#[derive(Default)]
-pub(super) struct Hold {
-    revision: u64,
-    until_ms: u64,
-    /// The latest time to which the hold can be extended.
-    limit_ms: u64,
-}
-
-impl Hold {
-    pub(super) fn extend(&mut self, revision: u64, now_ms: u64) {
-        let is_paused =
-            self.until_ms > 0 && self.until_ms == self.limit_ms && now_ms < self.limit_ms + PAUSE_MS;
-        if now_ms >= self.until_ms && !is_paused {
-            *self = Hold { revision, until_ms: 0, limit_ms: now_ms + HOLD_MS_MAX };
-        }
-        self.revision = self.revision.min(revision);
-        self.until_ms = self.limit_ms.min(now_ms + HOLD_MS);
-    }
-}
-
 impl Store {
+    /// Keeps automatic compaction below `revision` for a while, after a batch of a revert that needs it.
+    pub(super) fn extend_hold(&mut self, revision: u64) {
+        let now_ms = self.position.time_ms;
+        let is_current =
+            |hold: &Hold| now_ms < hold.until_ms + if hold.until_ms == hold.limit_ms { PAUSE_MS } else { 0 };
+        let (oldest, limit_ms) = self
+            .position
+            .hold
+            .filter(is_current)
+            .map_or((revision, now_ms + HOLD_MS_MAX), |hold| (hold.revision, hold.limit_ms));
+        self.position.hold =
+            Some(Hold { revision: oldest.min(revision), until_ms: limit_ms.min(now_ms + HOLD_MS), limit_ms });
+    }
+
+    fn active_hold(&self) -> Option<Hold> {
+        self.position.hold.filter(|hold| self.position.time_ms < hold.until_ms)
+    }
+
     /// Returns the facts about the applied state that tell a leader when to propose an expiry or a compaction.
     pub fn leader_hints(&self) -> LeaderHints {
-        let Position { revision, compacted, time_ms, .. } = self.position;
-        let hold_ms = Some(self.hold.until_ms).filter(|until_ms| *until_ms > time_ms);
+        let Position { revision, compacted, .. } = self.position;
+        let hold_ms = self.active_hold().map(|hold| hold.until_ms);
         LeaderHints {
             feature_level: self.position.level(),
             due_ms: self.leases.next_due_ms(),
@@ -96,8 +93,7 @@ impl Store {
 
     /// Returns how far an automatic compaction towards `wanted` may go, or `None` if it would discard nothing.
     fn allowed(&self, wanted: Option<u64>) -> Option<u64> {
-        let is_held = self.position.time_ms < self.hold.until_ms;
-        let limit = if is_held { self.hold.revision.saturating_sub(1) } else { u64::MAX };
+        let limit = self.active_hold().map_or(u64::MAX, |hold| hold.revision.saturating_sub(1));
         wanted.map(|revision| revision.min(limit)).filter(|revision| *revision > self.position.compacted)
     }
 

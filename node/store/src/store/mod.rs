@@ -76,7 +76,6 @@ pub struct Store {
     access: Arc<Access>,
     counts: Arc<CountCache>,
     ages: RevisionAges,
-    hold: leader_hints::Hold,
     published: Arc<ArcSwap<Published>>,
     flushes: u64,
     scratch: Vec<u8>,
@@ -177,7 +176,6 @@ impl Store {
             access,
             counts,
             ages: RevisionAges::default(),
-            hold: leader_hints::Hold::default(),
             published,
             flushes: 0,
             scratch: Vec::new(),
@@ -269,7 +267,7 @@ impl Store {
         self.ages.sample(self.position.time_ms, self.position.revision, self.config.history_age_ms);
         if self.position.revision > revision_before {
             if let Some(revision) = provenance.as_ref().and_then(|provenance| provenance.reverts) {
-                self.hold.extend(revision, self.position.time_ms);
+                self.extend_hold(revision);
             }
             // etcd's API skips revision 1 of a new store.
             for _ in revision_before + 1..self.position.revision {

@@ -89,7 +89,7 @@ impl Store {
         self.position.applied_index = to.applied_index;
         self.position.revision = to.revision;
         self.position.compacted = to.revision;
-        self.position.timeline = None;
+        (self.position.timeline, self.position.hold) = (None, None);
         let now_ms = self.position.time_ms;
         let (mut system, leases) = system_tables_and_leases!(self);
         leases.renew_all(&mut system, now_ms);

@@ -4,9 +4,7 @@ use balsa_store::command::{
     self, Clear, Command, Compact, Delete, DeleteRange, GrantLease, Operation, Provenance, Put, RevokeLease,
     SetFeatureLevel,
 };
-use balsa_store::{
-    ALL_KEYS, LeasedKeys, MemoryRows, Revert, RevertPosition, STAMPS_LEVEL, Store, StoreConfig,
-};
+use balsa_store::{ALL_KEYS, MemoryRows, Revert, RevertPosition, STAMPS_LEVEL, Store, StoreConfig};
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
@@ -123,21 +121,32 @@ fn a_rewind_restores_exact_keys_with_their_surviving_leases() {
 }
 
 #[test]
-fn a_rewind_leaves_an_etcd_lock_with_its_last_holder() {
+fn a_rewind_leaves_locks_with_their_last_holders() {
     let mut store = at_level(STAMPS_LEVEL);
     let [first, second] = [(); 2]
         .map(|()| apply(&mut store, 0, Operation::GrantLease(GrantLease { ttl_ms: HOUR_MS, number: 0 })));
     let [old, new] = [first, second].map(|lease| format!("job/{lease:x}"));
-    apply(&mut store, 0, put(&old, 0, first));
-    apply(&mut store, 0, Operation::Delete(Delete { key: old.clone().into(), ..Delete::default() }));
-    apply(&mut store, 0, put(&new, 0, second));
+    for operation in [
+        put(&old, 0, first),
+        put("job/worker", 0, first),
+        put("released", 0, first),
+        put("taken", 0, first),
+        Operation::DeleteRange(DeleteRange { start: "job/".into(), end: Some("job0".into()), limit: 10 }),
+        Operation::Delete(Delete { key: "released".into(), ..Delete::default() }),
+        put("taken", 0, second),
+        put(&new, 0, second),
+    ] {
+        apply(&mut store, 0, operation);
+    }
     store.flush().unwrap();
 
     let mut restored = at_level(1);
-    let (staged, report) = store.reader().view().rewind(1, restored.begin_install().unwrap()).unwrap();
+    let (staged, report) = store.reader().view().rewind(4, restored.begin_install().unwrap()).unwrap();
     restored.install_snapshot(staged).unwrap();
     let keys = restored.reader().view().range(Unbounded, Unbounded, 10, usize::MAX).unwrap().items;
-    assert_eq!((keys.len(), &keys[0].0, report.first_omitted), (1, &new.into(), vec![old.into()]));
+    let holders = Vec::from_iter(keys.into_iter().map(|(key, value)| (key, value.lease)));
+    assert_eq!(holders, [(new.into(), second), ("job/worker".into(), first), ("taken".into(), second)]);
+    assert_eq!(report.first_omitted, [&old, "released"]);
 }
 
 #[test]
@@ -154,7 +163,7 @@ fn any_number_of_revisions_is_reverted_to_the_original_values() {
         let requests = if only { (601..=1800).rev().map(Some).collect() } else { vec![None] };
         for only in requests {
             let revisions = [601..=only.unwrap_or(1800)];
-            let revert = Revert { revisions: &revisions, only, keys: ALL_KEYS, leased: LeasedKeys::Spare };
+            let revert = Revert { revisions: &revisions, only, keys: ALL_KEYS, include_leased: false };
             let mut next = Some(RevertPosition::default());
             while let Some(from) = next {
                 store.publish();
@@ -185,15 +194,16 @@ fn the_batches_of_a_range_deletion_are_recognized_between_other_writes() {
         unnamed(&mut store, put("shop/z", 1, 0));
     }
     store.publish();
-    let related = |revision| store.reader().view().related_revisions(revision, revision, ALL_KEYS).unwrap();
+    let related =
+        |revision| store.reader().view().related_revisions(&[revision..=revision], ALL_KEYS).unwrap();
     assert_eq!([2_501, 2_503, 2_505].map(related), [[2_503, 2_505], [2_501, 2_505], [2_503, 2_501]]);
     assert!([2_500, 2_502, 2_506].map(related).iter().all(Vec::is_empty));
 }
 
 #[test]
 fn no_automatic_compaction_passes_an_unfinished_revert_for_up_to_an_hour() {
-    let mut store =
-        Store::open(Arc::new(MemoryRows::new()), StoreConfig { history_age_ms: 1_000, ..config() }).unwrap();
+    let config = StoreConfig { history_age_ms: 1_000, ..config() };
+    let mut store = Store::open(Arc::new(MemoryRows::new()), config.clone()).unwrap();
     for _ in 0..1_000 {
         apply(&mut store, 0, put("key", 1, 0));
     }
@@ -201,6 +211,8 @@ fn no_automatic_compaction_passes_an_unfinished_revert_for_up_to_an_hour() {
         let provenance = Some(Provenance { reverts, ..Provenance::default() });
         let entry = command::encode(&Command { provenance, ..Command::of(put("key", 1, 0)) });
         store.apply(store.applied_index() + 1, &command::stamp(entry, time_ms)).unwrap();
+        store.flush().unwrap();
+        store = Store::open(store.row_store(), config.clone()).unwrap();
         let hints = store.leader_hints();
         (hints.wants_compaction.max(hints.extra_history).max(hints.half_of_history), hints.cleanup_ms)
     };

@@ -25,7 +25,6 @@ const REQUESTS: &[&str] = &[
     "RangeOp",
     "TransferLeadership",
     "TxnRequest",
-    "UndoRequest",
 ];
 
 /// Returns all JSON schemas of the OpenAPI document, keyed by name.

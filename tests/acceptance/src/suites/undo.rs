@@ -133,7 +133,7 @@ async fn run_and_undo(
     loop {
         match lab.run(command, "", fault).await? {
             (0, _) => break,
-            (3, said) if fault == Fault::Interrupt && said.contains("again to continue") => stopped += 1,
+            (3, said) if fault == Fault::Interrupt && said.contains("To continue") => stopped += 1,
             (code, said) => {
                 return Err(Failure(format!("`{command}` with {fault:?} ended with {code}: {said}")));
             }
@@ -189,7 +189,8 @@ async fn undo_near_the_quota(random: &mut Random, percent: u64) -> Outcome<()> {
     }
     ensure(lab.keys("big/").await?.is_empty(), || "a failed undo has written keys".into())?;
     lab.succeed(&pasted(&said), "").await?;
-    let saved = std::fs::read_to_string(lab.work.path().join("keys.jsonl")).context("read the export")?;
+    let saved = std::fs::read_to_string(lab.work.path().join(format!("keys-{}.jsonl", before.len())))
+        .context("read the export")?;
     ensure(saved.lines().count() == before.len(), || "the export lacks keys".into())
 }
 

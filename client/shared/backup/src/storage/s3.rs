@@ -38,6 +38,8 @@ const PART_BYTES: usize = 8 << 20;
 const PARTS: u64 = 5_000;
 /// The maximum number of objects in a listing.
 const OBJECTS_MAX: usize = 1_000_000;
+/// How often in a row a download is resumed without progress.
+const FRUITLESS_RESUMES_MAX: u32 = 3;
 /// The time to wait for an object whose upload may still be completing, and the interval between looks.
 const ASSEMBLY_TIMEOUT: Duration = Duration::from_secs(60);
 const ASSEMBLY_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -168,6 +170,7 @@ impl Storage for Prefix {
             size,
             received: 0,
             resumed_at: 0,
+            fruitless: 0,
             name: name.to_owned(),
             storage: self.clone(),
         }))
@@ -220,6 +223,8 @@ struct ObjectReader {
     received: u64,
     /// The offset at which `chunks` starts.
     resumed_at: u64,
+    /// The number of consecutive connections that broke before their first byte.
+    fruitless: u32,
     name: String,
     storage: Prefix,
 }
@@ -227,7 +232,8 @@ struct ObjectReader {
 impl ObjectReader {
     /// Requests the rest of the object after `error`, or returns that error. No name is ever used for other contents.
     fn resume(&mut self, error: Error) -> Result<(), Error> {
-        if self.received == self.resumed_at {
+        self.fruitless = if self.received == self.resumed_at { self.fruitless + 1 } else { 0 };
+        if self.fruitless > FRUITLESS_RESUMES_MAX {
             return Err(error);
         }
         let rest = GetOptions { range: Some(GetRange::Offset(self.received)), ..GetOptions::default() };
@@ -318,7 +324,10 @@ impl Upload for MultipartUpload<'_> {
         loop {
             match storage.size(&self.name) {
                 Ok(Some(bytes)) if bytes == self.bytes => return Ok(()),
-                Ok(None) if Instant::now() < until => std::thread::sleep(ASSEMBLY_POLL_INTERVAL),
+                Ok(None) | Err(_) if Instant::now() < until => std::thread::sleep(ASSEMBLY_POLL_INTERVAL),
+                Ok(None) | Err(_) if !wait.is_zero() => {
+                    return Err(Error::new(ErrorKind::Unreachable, error.to_string()));
+                }
                 _ => return Err(error),
             }
         }

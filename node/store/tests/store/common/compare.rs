@@ -6,8 +6,8 @@ use std::ops::Bound;
 use balsa_store::command::Value;
 use balsa_store::model::Model;
 use balsa_store::{
-    ALL_KEYS, Change, Changed, HistoryError, LeaseInfo, LeaseKind, LeasedKeys, LockStatus, Order, Revert,
-    RevertAction, RevertPosition, Scan, Store, View,
+    ALL_KEYS, Change, Changed, HistoryError, LeaseInfo, LeaseKind, LockStatus, Order, Revert, RevertAction,
+    RevertPosition, Scan, Store, View,
 };
 use bytes::Bytes;
 
@@ -255,12 +255,8 @@ fn check_stamps(view: &View, model: &Model) {
             .filter(|(at, key)| *at == revision && key[..] > b"a"[..])
             .map(|(_, key)| key)
             .collect();
-        let revert = Revert {
-            revisions: &[revision..=revision],
-            only: Some(revision),
-            keys,
-            leased: LeasedKeys::Spare,
-        };
+        let revert =
+            Revert { revisions: &[revision..=revision], only: Some(revision), keys, include_leased: false };
         let (mut planned, mut next) = (Vec::new(), Some(RevertPosition::default()));
         while let Some(from) = next {
             let batch = view.plan_revert(revert, &from).unwrap();

@@ -17,6 +17,9 @@ use std::sync::Arc;
 /// Returns a TLS configuration that trusts the public CAs, those of the system, and the certificates in the file `bundle`.
 pub(super) fn config(bundle: Option<String>) -> Result<ClientConfig, Error> {
     let mut trusted = rustls_native_certs::load_native_certs().certs;
+    trusted.extend(
+        balsa_wire::ca_variables::certificates(&["SSL_CERT_FILE"]).into_iter().map(CertificateDer::from),
+    );
     if let Some(path) = bundle {
         // A certificate in place of its path would fill the message.
         let unusable = |why: &dyn Display| {

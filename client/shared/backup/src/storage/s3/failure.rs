@@ -153,6 +153,8 @@ pub(super) fn may_be_in_progress(error: &AnyError) -> bool {
             matches!(status.as_u16(), 408 | 409 | 502 | 504 | 524)
                 || element(body, "Code") == Some("NoSuchUpload")
         }
+        // The response was cut off, or is not XML.
+        None => true,
         _ => false,
     }
 }

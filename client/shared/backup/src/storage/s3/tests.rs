@@ -250,6 +250,18 @@ fn an_upload_succeeds_if_only_the_response_to_its_completion_is_lost() {
 }
 
 #[test]
+fn an_upload_succeeds_despite_a_truncated_response_and_a_failed_listing() {
+    let created = document("InitiateMultipartUploadResult", "<UploadId>u</UploadId>");
+    let start = [created, response(200, "etag: e\r\n", ""), response(200, "", "  ")];
+    let (storage, server) =
+        serve([start, [rejection(403, "Busy", ""), listing(&[]), listing(&["name"])]].concat());
+    let mut upload = storage.begin("name", &Capacity::default()).unwrap();
+    upload.write_all(b"whole").unwrap();
+    upload.finish().unwrap();
+    server.join().unwrap();
+}
+
+#[test]
 fn objects_with_unusable_names_are_skipped() {
     let names =
         ["a", "Icon\r", "Icon&#13;", "Icon&#xD;", "&#x1;b", "tab\tb", "&#127;", ".", "..", "it&#39;s"];
