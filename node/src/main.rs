@@ -6,7 +6,7 @@ use balsa_backup::ReadOptions;
 use balsa_backup::parse_cluster;
 use balsa_etcd_snapshot::Authentication;
 use balsa_node::config::{self, Config, ServeArgs, Settings};
-use balsa_node::data_dir::cluster_key;
+use balsa_node::data_dir::{cluster_key, temporary};
 use balsa_node::dev::{self, DevArgs};
 use balsa_node::kubernetes::pre_stop;
 use balsa_node::logging;
@@ -320,7 +320,7 @@ struct RestoreArgs {
 }
 
 fn restore(args: RestoreArgs) -> anyhow::Result<()> {
-    repair::delete_temporary_files_on_signals()?;
+    temporary::delete_on_signals()?;
     let settings = Settings {
         data: Some(args.repair.data.clone()),
         slot: Some(args.slot),
@@ -378,7 +378,7 @@ struct ExportArgs {
 }
 
 fn export(ExportArgs { file, prefix, scratch, at, cluster, backup_key }: ExportArgs) -> anyhow::Result<()> {
-    repair::delete_temporary_files_on_signals()?;
+    temporary::delete_on_signals()?;
     // `balsa export` cannot clean up if it is killed.
     balsa_sys::terminate_with_parent();
     let config = Config::from_settings(Settings { data: Some(scratch), backup_key, ..Settings::default() });

@@ -242,7 +242,7 @@ async fn recovered_and_restored_clusters_form_a_chain_until_a_copy_forks_it() ->
         backups.list().into_iter().filter(|backup| backup.name.cluster != clusters[2]).collect();
     let mut copy = backups.start(1, &[]).await?;
     let copy_id = format!("{:016x}", backups.wait_for_current(&copy, 0).await?.name.cluster);
-    wait_for_text(&cluster, 0, "/backups/notes/0", &format!("--delete-cluster {copy_id}")).await?;
+    wait_for_text(&cluster, 0, "/backups/notes/0", &format!("(theirs is {copy_id})")).await?;
     let revision =
         cluster.request_ok(0, Request::put("/a", r#"{"value":1}"#)).await?.json::<Value>()?["revision"]
             .take();
@@ -276,8 +276,8 @@ async fn status_names_the_backup_from_before_a_clear() -> Outcome<()> {
     wait_for_text(&cluster, 0, "/backups/notes/0", "-1.backup.age, which is kept until").await?;
     cluster.request_ok(0, Request::put("/b", r#"{"value":1}"#)).await?;
     let pruned =
-        async || Ok(backups.list().iter().map(|backup| backup.name.revision).eq([3, 1]).then_some(()));
-    eventually("only the newest and the held backup to remain", WAIT_TIMEOUT, pruned).await
+        async || Ok(backups.list().iter().map(|backup| backup.name.revision).eq([3, 2, 1]).then_some(()));
+    eventually("only the newest and the two around the clear to remain", WAIT_TIMEOUT, pruned).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -111,6 +111,7 @@ impl Plan {
 
         if let Some(why) = snapshot.accepted.as_ref().and_then(|old| old.rejection_of(&candidate)) {
             self.delete_check(snapshot);
+            self.accepted.iter_mut().for_each(|accepted| accepted.adopt_independent_fields(&candidate));
             let next = "The next change of the image, the settings or the Pods is tried again.";
             self.report(Reason::RolledBack, format!("The change was rolled back, because {why}. {next}"));
             return Ok(());
@@ -258,11 +259,11 @@ impl Plan {
     fn roll_out(&mut self, snapshot: &Snapshot, set: &Set, is_superseded: bool) -> bool {
         let observed = &snapshot.observed;
         if let Some(change) = &snapshot.foreign_change {
-            self.accepted.iter_mut().for_each(Accepted::reset_deadline);
-            let next = "No Pod is restarted until you undo that change, or add it to the resource.";
+            let next = "No running Pod is restarted until you undo that change, or add it to the resource.";
             self.report(Reason::ForeignChange, format!("The StatefulSet was changed in {change}. {next}"));
-            return false;
         }
+        // Failed Pods are still replaced, and a failed rollout is still abandoned, because the quorum may depend on it.
+        let is_paused = is_superseded || snapshot.foreign_change.is_some();
         if set.is_current
             && self.accepted.as_mut().is_some_and(|it| it.supervise(observed, set, snapshot.now))
         {
@@ -271,17 +272,19 @@ impl Plan {
         }
         let chosen = snapshot.cluster.status.as_ref().and_then(|status| status.restarted_pod.as_deref());
         match next_restart(observed, set, chosen) {
-            Restart::Pod(pod) if is_superseded && pod.failure().is_none() => {}
+            Restart::Pod(pod) if is_paused && pod.failure().is_none() => {}
             Restart::Pod(pod) => {
                 let name = format!("{}-{}", observed.name, pod.ordinal);
                 self.report(Reason::Updating, format!("Restarting {name}."));
                 self.steps.push(Step::Restart { pod: name, uid: pod.uid.clone() });
             }
-            Restart::Wait(what) => self.report(Reason::Updating, format!("Waiting for {what}.")),
+            Restart::Wait(what) => {
+                self.report(Reason::Updating, format!("Waiting for {}.", what.trim_end_matches('.')))
+            }
             Restart::Done if observed.pods.iter().any(|pod| pod.ordinal >= set.replicas) => {
                 self.report(Reason::Updating, format!("Scaling down to {}.", set.replicas));
             }
-            Restart::Done => return true,
+            Restart::Done => return snapshot.foreign_change.is_none(),
         }
         false
     }
@@ -292,7 +295,9 @@ impl Plan {
         let names = Vec::from_iter(retired.clone()).join(", ");
         self.report(Reason::Updating, format!("Deleting the roles that are no longer declared: {names}."));
         if let Some(roles) = &snapshot.observed.roles {
-            retired.retain(|name| roles.iter().any(|role| role.role == *name));
+            // `anonymous` is listed even after its deletion, without rules.
+            let existing = || roles.iter().filter(|role| role.role != "anonymous" || !role.allow.is_empty());
+            retired.retain(|name| existing().any(|role| role.role == *name));
             self.steps.extend(
                 retired.iter().map(|role| Step::DeleteRole { role: role.clone(), leader: leader.slot }),
             );

@@ -59,8 +59,8 @@ impl Snapshot {
                 wanted.insert(ROLES.into(), json!(retired | &declared_roles(&accepted.template)).to_string());
                 let image =
                     accepted.template.spec.as_ref().and_then(|spec| spec.containers.first()?.image.clone());
-                wanted
-                    .extend(image.filter(|_| accepted.rollout.is_none()).map(|image| (IMAGE.into(), image)));
+                let has_run = accepted.rollout.is_none() && self.observed.leader().is_some();
+                wanted.extend(image.filter(|_| has_run).map(|image| (IMAGE.into(), image)));
             }
             if wanted.iter().any(|(key, value)| live.annotations().get(key) != Some(value)) {
                 let metadata = json!({

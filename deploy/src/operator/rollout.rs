@@ -50,6 +50,13 @@ impl Accepted {
         }
     }
 
+    /// Takes the fields from `newer` that do not affect the Pods, and that a rollback therefore leaves alone.
+    pub(super) fn adopt_independent_fields(&mut self, newer: &Accepted) {
+        self.spec.persistence.size = newer.spec.persistence.size.clone();
+        self.spec.service = newer.spec.service.clone();
+        self.spec.network_policy = newer.spec.network_policy.clone();
+    }
+
     /// Forgets for how long a Pod has been down, because someone else is stopping and starting the Pods.
     pub(super) fn reset_deadline(&mut self) {
         if let Some(Rollout::Running { down_since_s, .. }) = &mut self.rollout {
@@ -86,8 +93,7 @@ impl Accepted {
         });
         let Some(why) = why else { return false };
         let mut restored = (**last_good).clone();
-        // Volumes that have grown in the meantime cannot shrink.
-        restored.spec.persistence = self.spec.persistence.clone();
+        restored.adopt_independent_fields(self);
         restored.rollout = Some(Rollout::RolledBack { template_hash: hash(json!(self.template)), why });
         *self = restored;
         true

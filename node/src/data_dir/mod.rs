@@ -9,6 +9,7 @@ pub mod last_flush;
 mod lock;
 pub(crate) mod repair_work;
 pub mod set_aside;
+pub mod temporary;
 
 pub(crate) use identity::random_id;
 pub use lock::{DataDirLock, LockError, PID_FILE};

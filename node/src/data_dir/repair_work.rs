@@ -1,7 +1,6 @@
 //! Marker files and temporary files of an unfinished [repair](crate::repair).
 
-use super::random_id;
-use crate::repair::temporary;
+use super::{random_id, temporary};
 use balsa_engine::boot;
 use balsa_log::{Disk, DiskDir, Log, RealDisk, durable_file};
 use std::path::{Path, PathBuf};

@@ -91,13 +91,13 @@ mod tests {
     fn a_request_overtakes_the_queue_of_another_client_or_connection() {
         let one_connection = [Holder::numbered(1, 1); 10];
         let one_client = std::array::from_fn(|connection| Holder::numbered(2, connection as u64));
-        for flood in [one_connection, one_client] {
+        for (flood, is_other_client) in [(one_connection, false), (one_client, true)] {
             let semaphore = FairSemaphore::new(1, 1);
             let running = semaphore.try_acquire(flood[0]).unwrap();
             let mut queue = flood.map(|holder| Box::pin(semaphore.acquire(holder)));
             let mut other = Box::pin(semaphore.acquire(Holder::numbered(1, 99)));
             assert!(queue.iter_mut().chain([&mut other]).all(|request| request.now_or_never().is_none()));
-            assert!(semaphore.is_contended());
+            assert_eq!(semaphore.is_contended(), is_other_client);
             drop(running);
             assert!(queue.iter_mut().all(|request| request.now_or_never().is_none()));
             assert!(other.now_or_never().is_some());

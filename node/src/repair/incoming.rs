@@ -1,11 +1,11 @@
 //! Spools a backup or an etcd snapshot from a pipe or an archive to a temporary file in the data directory, because a restore reads it
 //! more than once.
 
+use super::RepairError;
 use super::backup_file::explained;
-use super::{RepairError, temporary};
 use crate::config::Config;
-use crate::data_dir::DataDirLock;
 use crate::data_dir::repair_work::INCOMING;
+use crate::data_dir::{DataDirLock, temporary};
 use balsa_backup::archive::{is_packed, read_start, unpack};
 use balsa_backup::{Download, Keys, Location};
 use balsa_etcd_snapshot::{is_snapshot, verify};

@@ -21,7 +21,6 @@ mod recover;
 mod restore;
 mod set_aside;
 mod successor;
-pub(crate) mod temporary;
 
 pub(crate) use at_bootstrap::BootstrapRestore;
 pub(crate) use backup_file::download_into;
@@ -33,7 +32,6 @@ pub use past::RewindReport;
 pub use recover::{Recovery, recover};
 pub use restore::{Restoration, RestoreOptions, Tokens, announce_restore};
 pub use set_aside::set_aside;
-pub use temporary::delete_temporary_files_on_signals;
 
 use crate::data_dir::LockError;
 use crate::data_dir::identity::IdentityError;

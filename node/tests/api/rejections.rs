@@ -149,7 +149,10 @@ async fn extra_slashes_around_a_route_are_ignored() {
     for target in ["/v1/kv//a/b", "/v1/kv/a/b/", "/v1/kv/a//b"] {
         assert_eq!(server.get(target).await.problem().code, Code::KeyNotFound, "{target}");
     }
-    assert_eq!(server.delete("/v1/kv/?prefix=a/").await.text(), r#"{"deleted":1,"revision":2}"#);
+    assert_eq!(
+        server.delete("/v1/kv/?prefix=a/").await.text(),
+        r#"{"deleted":1,"revision":2,"revisions":"2"}"#
+    );
 }
 
 /// An unset shell variable leaves the name in a path empty. Such a request must fail instead of reaching another route.

@@ -295,7 +295,9 @@ async fn check_export_and_import(store: &Store, expected: &State) -> Outcome<()>
             store.assert_state("items/", expected, "export and import").await?;
             // Lock values are leased, and some of the random names start with a slash.
             assert!(warning.contains("--skip-leased"), "{warning}");
-            let is_expected = |line: &str| line.contains("--skip-leased") || line.contains("with a slash");
+            let is_expected = |line: &str| {
+                ["--skip-leased", "with a slash", "to undo"].iter().any(|text| line.contains(text))
+            };
             assert!(warning.lines().all(is_expected), "{warning}");
         } else {
             assert!(warning.contains(&format!(" {changed} values")), "{changed} values changed: {warning}");
@@ -356,8 +358,11 @@ async fn undo_removes_a_mistaken_lease_and_keeps_one_that_the_key_had() -> Outco
         ("a", Some(""), None)
     );
 
-    let lease = store.sh("$balsa lease grant 10m | cut -f1", "").await?.0;
-    let put = json!({"key": encode(b"k"), "value": encode(b"a"), "lease": lease.trim()});
+    let grant = Request { method: "POST", path: "/v3/lease/grant", headers: &[], body: r#"{"TTL": 600}"# };
+    let lease = send(&store.cluster.argument(0, "--etcd-listen")?, grant, WAIT_TIMEOUT)
+        .await
+        .context("grant a lease")?;
+    let put = json!({"key": encode(b"k"), "value": encode(b"a"), "lease": lease.json::<Value>()?["ID"]});
     store.etcd("put", &put).await?.ensure_success("a put")?;
     let script = "$balsa edit k >&2; $balsa put k 2 --ttl 10m >&2; $balsa undo k >&2; $balsa -o json get k";
     let (item, _) = store.sh(script, "").await?;

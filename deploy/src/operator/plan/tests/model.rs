@@ -193,9 +193,9 @@ impl World {
         match step {
             Step::Restart { uid, pod: name } => {
                 let (ordinal, pod) = self.pods.iter().find(|(_, pod)| pod.uid.to_string() == *uid).unwrap();
-                assert!(!self.has_foreign_field, "{name} is restarted into a foreign change");
                 assert_ne!(pod.template, self.spec()["template"], "{name} is up to date");
                 if pod.phase == Phase::Up {
+                    assert!(!self.has_foreign_field, "{name} is restarted into a foreign change");
                     let down = (0..self.replicas()).find(|other| other != ordinal && !self.is_up(*other));
                     assert_eq!(down, None, "{name} is restarted while another member is down");
                     let is_paused = [Reason::Validating, Reason::CheckFailed].contains(&reason);

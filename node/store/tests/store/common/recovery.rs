@@ -7,7 +7,7 @@ use std::sync::Arc;
 use balsa_random::Random;
 use balsa_store::command::{Operation, TxnOpKind, Value};
 use balsa_store::model::Model;
-use balsa_store::{ALL_KEYS, MemoryRows, Revert, RevertPosition, Store, StoreConfig, View};
+use balsa_store::{ALL_KEYS, LeaseKind, MemoryRows, Revert, RevertPosition, Store, StoreConfig, View};
 use bytes::Bytes;
 
 /// A value with its content type and lease.
@@ -66,8 +66,9 @@ pub(crate) fn check_revert(view: &View, model: &Model) {
         let (before, now) = (kept.and_then(|(_, value)| value.as_ref()), model.keys.get(key));
         let with_lease =
             |value: &Value, lease| Some((value.value.clone(), value.content_type.clone(), lease));
+        // Even an old view has the newest leases.
         let has_own_ttl =
-            |now: &Value| model.leases.get(&now.lease).is_some_and(|lease| lease.of_key && !lease.ended);
+            |now: &Value| view.lease(now.lease).is_some_and(|lease| lease.kind == LeaseKind::OfKey);
         let expected = match (before, now) {
             (None, Some(now)) if now.lease != 0 && !include_leased => Some(content(now)),
             (None, _) => None,

@@ -130,6 +130,8 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
         format!("the image changed: {pods:?}")
     })?;
     ensure_value(namespace, "kept").await?;
+    patch(namespace, json!({"security": {"closed": false}})).await?;
+    application.expect("Healthy", "", "Healthy").await?;
     Ok("Helm and Argo CD's check saw each mistake, and two rollouts were rolled back".into())
 }
 
@@ -153,10 +155,18 @@ async fn roll_back(application: &Application<'_>) -> Outcome<()> {
     application.expect("Updating", "Insufficient memory", "Progressing").await?;
     let second =
         release.pods().await?.into_iter().find(|pod| pod.ready).map(|pod| pod.name).unwrap_or_default();
-    namespace.kubectl(&["delete", "pod", &second, "--wait=false"]).await?;
-    application.expect("RolledBack", "Insufficient memory", "Degraded").await?;
+    // Neither a foreign addition nor an unrelated edit may get in the way, and the edit must stay.
+    namespace.kubectl(&["set", "env", "statefulset/balsa", "TZ=UTC"]).await?;
+    patch(namespace, json!({"service": {"annotations": {"team": "shop"}}})).await?;
+    namespace.kubectl(&["delete", "pod", &second]).await?;
     release.wait_until_healthy(3, LIMIT).await?;
-    application.sync(json!({}), "2m").await.map(drop)
+    namespace.kubectl(&["set", "env", "statefulset/balsa", "TZ-"]).await?;
+    application.expect("RolledBack", "Insufficient memory", "Degraded").await?;
+    ensure_contains(
+        &get(namespace, &["service/balsa"]).await?["metadata"]["annotations"].to_string(),
+        "shop",
+    )?;
+    application.sync(json!({}), "3m").await.map(drop)
 }
 
 /// Takes a permission from the operator. The resource must stop claiming that it is ready.

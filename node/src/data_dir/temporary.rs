@@ -31,7 +31,7 @@ pub(crate) fn create<T>(path: &Path, create: impl FnOnce() -> io::Result<T>) -> 
 }
 
 /// Makes signals delete the temporary files before they end the process. Ignored signals stay ignored.
-pub fn delete_temporary_files_on_signals() -> io::Result<()> {
+pub fn delete_on_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     {
         let _context = runtime.enter();
