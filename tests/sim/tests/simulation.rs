@@ -7,6 +7,8 @@ use std::thread;
 
 const SECONDS: u64 = 900;
 const SEEDS: std::ops::Range<u64> = 501..517;
+/// Only one run in ten loses a chunk of a snapshot.
+const SEED_WITH_CUT_SNAPSHOT: u64 = 13;
 
 fn run(seed: u64, seconds: u64) -> Report {
     let report = run_hour(seed, &Options { length: seconds * SECOND, ..Options::default() });
@@ -37,7 +39,7 @@ fn run_all(seeds: impl IntoIterator<Item = u64>, seconds: u64) -> Vec<Report> {
 #[test]
 fn nothing_is_violated_under_faults() {
     let mut total = Report::default();
-    for report in run_all(SEEDS, SECONDS) {
+    for report in run_all(SEEDS.chain([SEED_WITH_CUT_SNAPSHOT]), SECONDS) {
         assert!(report.operations > 100, "too few operations: {report}");
         total.add(&report);
     }

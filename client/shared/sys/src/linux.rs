@@ -108,6 +108,11 @@ mod sys {
     }
 }
 
+/// Asks the kernel to send this process SIGTERM when its parent ends.
+pub fn terminate_with_parent() {
+    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM)); // best effort
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,9 +149,4 @@ mod tests {
         assert_eq!(started, own);
         assert_eq!((scheduling(), thread::spawn(scheduling).join().unwrap()), (before, before));
     }
-}
-
-/// Asks the kernel to send this process SIGTERM when its parent ends.
-pub fn terminate_with_parent() {
-    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM)); // best effort
 }

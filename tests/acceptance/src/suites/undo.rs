@@ -249,9 +249,12 @@ impl Lab {
         after: u64,
         last: u64,
     ) -> Outcome<Vec<(u64, String, Option<String>)>> {
+        if after == last {
+            return Ok(Vec::new());
+        }
         let (mut changes, mut watch) =
-            (Vec::new(), self.client.watch_prefix(prefix).from(after + 1).until(last.max(after + 1)));
-        while after < last {
+            (Vec::new(), self.client.watch_prefix(prefix).from(after + 1).until(last));
+        loop {
             match watch.next().await.context("watch")? {
                 WatchEvent::Put { item, .. } => {
                     changes.push((item.revision, item.key.clone(), item.json().ok()))
