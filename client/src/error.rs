@@ -139,7 +139,10 @@ pub(crate) enum SetupError {
     #[error("{}", masked(&format!("the certificates {} cannot be read: {error}", path.display())))]
     CaFile { path: PathBuf, error: std::io::Error },
     #[cfg(feature = "tls")]
-    #[error("{}{error}", path.as_ref().map_or_else(String::new, |path| format!("{}: ", path.display())))]
+    #[error("{}", path.as_ref().map_or_else(
+        || format!("{error}{}", ca_variable_problems()),
+        |path| format!("{}: {error}", path.display()),
+    ))]
     InvalidCa { path: Option<PathBuf>, error: InvalidCa },
     #[cfg(feature = "tls")]
     #[error(transparent)]

@@ -24,7 +24,7 @@ async fn resolve(client: &Client, output: &Output, moment: Moment) -> Result<u64
     Ok(found.revision)
 }
 
-/// Resolves the moment of a destructive command. If the local zone would select another revision, asks or warns first.
+/// Resolves the moment of a destructive command. If the local zone would select another revision, prompts or warns first.
 pub(super) async fn resolve_typed(
     client: &Client,
     output: &Output,

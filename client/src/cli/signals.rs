@@ -23,7 +23,7 @@ impl ShutdownSignals {
         Ok(ShutdownSignals { interrupt, terminate, hangup, was_received: false })
     }
 
-    /// Awaits one step of a longer operation, whose outcome the user needs to know. Only a second signal abandons it.
+    /// Awaits one step of a longer operation, so that its outcome can be reported. Only a second signal abandons it.
     pub(super) async fn finish<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         let mut step = std::pin::pin!(step);
         loop {

@@ -167,6 +167,11 @@ impl Undo<'_> {
             return Ok(());
         }
         let totals = self.apply(|_| true).await?;
+        if self.request.key.is_some() && totals.changed_since > 0 {
+            return Err(CliError::Failed(
+                "somebody else changed the key meanwhile, so it was left alone".to_owned(),
+            ));
+        }
         output
             .warn_about(totals.changed_keys.iter(), "left alone, because somebody wrote it during the undo");
         print_applied(output, totals.put, totals.deleted, &totals.revisions);
@@ -255,7 +260,7 @@ impl Undo<'_> {
         self.request.revisions.ranges().first().map_or(0, |first| first.start() - 1)
     }
 
-    /// Prints what the user can do about an error.
+    /// Prints advice for an error.
     fn explain(&self, error: CliError) -> CliError {
         let (output, RevertRequest { prefix, key, .. }) = (self.output, &self.request);
         match error.problem() {

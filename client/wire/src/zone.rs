@@ -1,6 +1,6 @@
 //! Times that are typed without a zone for a destructive command.
 //!
-//! Such a time is in UTC, but its author may have read it from a local clock. If the two readings differ, the command asks on a
+//! Such a time is in UTC, but its author may have read it from a local clock. If the two readings differ, the command prompts on a
 //! terminal, and warns in a script.
 
 use crate::time::{self, Moment};
@@ -23,7 +23,7 @@ impl TypedMoment {
         Ok(TypedMoment { utc, local: Moment::parse(text, now_ms, zone).ok().filter(|local| *local != utc) })
     }
 
-    /// Returns the moment that the user means. On a terminal, asks. Otherwise, calls `warn` and uses UTC.
+    /// Returns the moment that the user means. On a terminal, prompts. Otherwise, calls `warn` and uses UTC.
     pub fn choose(self, warn: impl FnOnce(&str)) -> Result<Moment, String> {
         let TypedMoment { utc, local: Some(local) } = self else { return Ok(self.utc) };
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {

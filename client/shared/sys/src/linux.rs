@@ -108,7 +108,7 @@ mod sys {
     }
 }
 
-/// Asks the kernel to send this process SIGTERM when its parent ends.
+/// Makes the kernel send this process SIGTERM when its parent ends.
 pub fn terminate_with_parent() {
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM)); // best effort
 }

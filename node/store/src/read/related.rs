@@ -1,7 +1,7 @@
 //! Recognizing the other batches of an operation from the shape of the history, which does not record operations.
 //!
 //! Prefix deletions, imports and reverts write full batches in key order, and then a last one. So a revision continues a full one
-//! if it has the same author, comes within seconds, and goes on with later keys.
+//! if it has the same author, follows within seconds, and has later keys.
 
 use std::ops::RangeInclusive;
 
@@ -48,13 +48,14 @@ impl Batch {
 
     fn continues(&self, previous: &Batch) -> bool {
         let follows = |earlier: &[Bytes], later: &[Bytes]| later.is_empty() || earlier.last() < later.first();
-        // Single writes are frequent, so one must also be in the same top-level folder.
+        // Single writes are frequent, so one must also follow directly, in the same top-level folder.
         let folder =
             |key: &Bytes| key.iter().skip(1).position(|byte| *byte == b'/').map(|end| key.slice(..=end));
         let last_folder = |batch: &Batch| batch.deleted.last().or(batch.put.last()).map(folder);
         previous.is_full()
             && self.changes() <= previous.changes().max(TXN_OPS_MAX)
-            && (self.changes() > 1 || last_folder(self) == last_folder(previous))
+            && (self.changes() > 1
+                || self.revision == previous.revision + 1 && last_folder(self) == last_folder(previous))
             && (self.put.is_empty() || !previous.put.is_empty())
             && follows(&previous.put, &self.put)
             && follows(&previous.deleted, &self.deleted)
@@ -90,7 +91,7 @@ impl View {
         related: &mut Vec<u64>,
         is_linked: impl Fn(&Batch, &Batch) -> bool,
     ) -> Result<(), HistoryError> {
-        let mut block = Vec::new();
+        let (mut block, mut skipped) = (Vec::new(), Vec::new());
         let Some(mut known) = self.batch(start, self.stamp_via(start, &mut block)?, keys)? else {
             return Ok(());
         };
@@ -104,12 +105,16 @@ impl View {
             {
                 break;
             }
-            if stamps.is_none_or(|(one, other)| one.author == other.author)
-                && let Some(other) =
-                    self.batch(revision, stamp, keys)?.filter(|other| is_linked(&known, other))
-            {
+            if stamps.is_some_and(|(one, other)| one.author != other.author) {
+                continue;
+            }
+            let Some(other) = self.batch(revision, stamp, keys)? else { continue };
+            // A batch that a nearer one continues belongs to another operation.
+            if is_linked(&known, &other) && !skipped.iter().any(|nearer: &Batch| nearer.continues(&other)) {
                 related.push(revision);
                 known = other;
+            } else if other.changes() > 1 && revision < start {
+                skipped.push(other);
             }
         }
         Ok(())
@@ -128,7 +133,7 @@ impl View {
                 Changed::Put { key, value } => {
                     let size = 2 * key.len() + value.value.len();
                     (bytes, largest) = (bytes + size, largest.max(size));
-                    put.push(key);
+                    put.push(Bytes::copy_from_slice(&key));
                 }
                 Changed::Delete { key } => deleted.push(key),
                 Changed::Clear => {}

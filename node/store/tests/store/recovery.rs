@@ -2,7 +2,7 @@
 
 use balsa_store::command::{
     self, Clear, Command, Compact, Delete, DeleteRange, GrantLease, Operation, Provenance, Put, RevokeLease,
-    SetFeatureLevel,
+    SetFeatureLevel, Txn, TxnOp, TxnOpKind, TxnPut,
 };
 use balsa_store::{ALL_KEYS, MemoryRows, Revert, RevertPosition, STAMPS_LEVEL, Store, StoreConfig};
 use std::ops::Bound::Unbounded;
@@ -198,6 +198,15 @@ fn the_batches_of_a_range_deletion_are_recognized_between_other_writes() {
         |revision| store.reader().view().related_revisions(&[revision..=revision], ALL_KEYS).unwrap();
     assert_eq!([2_501, 2_503, 2_505].map(related), [[2_503, 2_505], [2_501, 2_505], [2_503, 2_501]]);
     assert!([2_500, 2_502, 2_506].map(related).iter().all(Vec::is_empty));
+
+    // The last batch of an import separates it from the next one.
+    for keys in [0..128, 128..130, 200..328, 328..330] {
+        let put = |key| TxnOpKind::Put(TxnPut { key: format!("new/{key:03}").into(), ..TxnPut::default() });
+        let then = keys.map(|key| TxnOp { kind: Some(put(key)) }).collect();
+        unnamed(&mut store, Operation::Txn(Txn { then, ..Txn::default() }));
+    }
+    store.publish();
+    assert_eq!(store.reader().view().related_revisions(&[2_510..=2_510], ALL_KEYS).unwrap(), [2_509]);
 }
 
 #[test]

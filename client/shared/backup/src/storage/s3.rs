@@ -40,7 +40,7 @@ const PARTS: u64 = 5_000;
 const OBJECTS_MAX: usize = 1_000_000;
 /// How often in a row a download is resumed without progress.
 const FRUITLESS_RESUMES_MAX: u32 = 3;
-/// The time to wait for an object whose upload may still be completing, and the interval between looks.
+/// The time to wait for the completion of an upload, and the polling interval.
 const ASSEMBLY_TIMEOUT: Duration = Duration::from_secs(60);
 const ASSEMBLY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 

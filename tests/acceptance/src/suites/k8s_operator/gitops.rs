@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 const TEMPLATE: &str = "{apiVersion: balsa.kv/v1alpha1, kind: BalsaCluster, metadata: {name: balsa}, spec: {{ toJson .Values }} }";
 
-/// A chart whose values are the spec of its one resource.
+/// A chart that uses its values as the spec of one resource.
 struct Application<'a> {
     namespace: &'a Namespace,
     chart: TempDir,
