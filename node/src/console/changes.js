@@ -28,6 +28,9 @@ function Values({ summary: { revision, keys, put, deleted } }) {
 export function Changes() {
   const [prefix, setPrefix] = useState(''), [onlyDeletes, setOnlyDeletes] = useState(false), [wanted, setWanted] = useState(PAGE);
   const [found, setFound] = useState(/** @type {Summary[] | null} */ (null)), [why, setWhy] = useState(''), [reverts, setReverts] = useState(0);
+  // The page redraws by itself, which would discard text that is only in the field.
+  const [typed, setTyped] = useState('');
+  useEffect(() => setTyped(prefix), [prefix]);
   const [opened, setOpened] = useState(0), [rights, setRights] = useState({ read: [''], write: /** @type {string[]} */ ([]) });
   useEffect(() => {
     const stop = new AbortController();
@@ -71,7 +74,7 @@ export function Changes() {
     ask();
   };
   return html`<h1 class="spaced">Changes</h1>
-    <div class="row"><label>Prefix <input class="field mono" value=${prefix} onChange=${(/** @type {any} */ event) => setPrefix(event.target.value)} /></label>
+    <div class="row"><label>Prefix <input class="field mono" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} onChange=${(/** @type {any} */ event) => setPrefix(event.target.value)} /></label>
       <label><input type="checkbox" checked=${onlyDeletes} onChange=${() => setOnlyDeletes(!onlyDeletes)} /> Only deletions</label></div>
     <${Wrong} why=${why} />
     ${!found?.length ? !why && html`<p class="soft">${found ? 'The history has no such changes.' : 'Reading the history …'}</p>`
