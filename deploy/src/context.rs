@@ -2,7 +2,7 @@
 //! Requests to the Balsa nodes are in `node_call.rs`.
 
 use crate::backup_settings::BackupSettings;
-use crate::objects::{NO_PRUNING, declared_roles};
+use crate::objects::{CONTAINER, NO_PRUNING, declared_roles};
 use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
 use crate::resource::BalsaCluster;
 use crate::{Failure, Outcome};
@@ -24,8 +24,6 @@ use std::time::{Duration, Instant};
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay before the first retry of an API server request. The delay doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-/// The name of the container that runs the Balsa node in each Pod.
-pub const CONTAINER: &str = "balsa";
 /// The name of the StatefulSet that the chart and `render` create by default.
 pub const DEFAULT_NAME: &str = "balsa";
 /// The annotation that records the number of initial members. Every Balsa StatefulSet has this annotation.

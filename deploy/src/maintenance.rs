@@ -4,7 +4,8 @@
 //! Only a Pod that reads a backup destination gets the installation's S3 credentials, backup key and backup volume.
 
 use crate::backup_settings;
-use crate::context::{CONTAINER, Context};
+use crate::context::Context;
+use crate::objects::CONTAINER;
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use k8s_openapi::api::core::v1::{

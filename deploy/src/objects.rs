@@ -8,7 +8,7 @@ mod failover;
 mod monitoring;
 mod pod;
 
-pub(crate) use pod::{declared_roles, setting_variable, split_image};
+pub(crate) use pod::{CONTAINER, declared_roles, setting_variable, split_image};
 
 use crate::resource::ClusterSpec;
 use crate::{Failure, Outcome};

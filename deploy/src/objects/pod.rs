@@ -2,13 +2,15 @@
 
 use super::compare::{quantity, text};
 use super::{Installation, given, parse, typed};
-use crate::context::CONTAINER;
 use crate::resource::RESERVED_SETTINGS;
 use crate::{Failure, Outcome};
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{EnvVar, PodTemplateSpec, ResourceRequirements, Volume, VolumeMount};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The name of the container that runs the Balsa node in each Pod.
+pub(crate) const CONTAINER: &str = "balsa";
 
 const DATA_MOUNT: &str = "/var/lib/balsa";
 

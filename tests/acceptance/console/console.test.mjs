@@ -142,8 +142,8 @@ test('a deletion shows its author, and is reverted after a preview', async () =>
   const row = page.locator('tr:has-text("2 deleted"):has-text("gone/a"):has-text("UTC by anonymous")');
   await row.locator('text=Values').click();
   await page.waitForSelector('.diff:has-text("old")');
-  await page.fill('input.field', 'gone/a');
-  await page.press('input.field', 'Enter');
+  await page.fill('main input.field', 'gone/a');
+  await page.press('main input.field', 'Enter');
   await page.click('tr:has-text("1 deleted") button:has-text("Revert")');
   await page.waitForSelector("text=also reverts the revision's keys outside gone/a");
   await page.waitForSelector('text=changed since: 1 (gone/b)');
