@@ -282,7 +282,7 @@ fn undo() -> Operation {
     let description = "Handles up to 128 keys atomically. Send the request again with `cursor` until there is none. Repeating a request is safe.";
     Operation::new("POST", Route::Undo, "History", "undo", "Revert revisions, and keep other writes")
         .description(description)
-        .body("UndoRequest", true, &[("preview", json!({ "revisions": "1-2", "dry_run": true }))])
+        .body("UndoRequest", true, &[("preview", json!({ "revisions": "2", "dry_run": true }))])
         .reads()
         .writes()
         .needs_space()
