@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -47,7 +48,7 @@ func inflate(path string, size int64) {
 					Version:        1 + record/keys,
 				}
 				must(random.Read(kv.Value))
-				check(bucket.Put(revisionKey(kv.ModRevision), must(kv.Marshal())))
+				check(bucket.Put(revisionKey(kv.ModRevision), must(proto.Marshal(kv))))
 				if isLatest := record+keys >= records; isLatest {
 					printKey(kv)
 				}

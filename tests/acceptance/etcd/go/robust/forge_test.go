@@ -3,14 +3,12 @@ package robust
 import (
 	"fmt"
 	"math"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zaptest/observer"
 )
 
 // Each changes one detail of a sound history.
@@ -18,12 +16,12 @@ var forgeries = []struct {
 	name string
 	// Returns nil if the history has no place for it.
 	forge func([]report.ClientReport) (undo func())
-	// What the validators have to log, so that neither a timeout nor another rule counts as a rejection.
+	// What the validators have to report, so that neither a timeout nor another rule counts as a rejection.
 	complaint string
 }{
-	{"a dropped event", dropEvent, "guarantee:reliable"},
-	{"progress ahead of an event", promiseTooMuch, "guarantee:bookmarkable"},
-	{"a wrong value in a read", changeRead(false), "Linearization failed"},
+	{"a dropped event", dropEvent, "broke Reliable"},
+	{"progress ahead of an event", promiseTooMuch, "broke Bookmarkable"},
+	{"a wrong value in a read", changeRead(false), "linearization: illegal"},
 	{"a wrong value at an old revision", changeRead(true), "serializable"},
 }
 
@@ -31,16 +29,9 @@ func rejectForgeries(t *testing.T, h history) {
 	for _, forgery := range forgeries {
 		undo := forgery.forge(h.Reports)
 		require.NotNil(t, undo, "the history has no place for %s", forgery.name)
-		core, logged := observer.New(zap.ErrorLevel)
-		// A T of its own takes the failure, in a goroutine that FailNow may end.
-		var verdict testing.T
-		var judging sync.WaitGroup
-		judging.Go(func() { h.judge(&verdict, zap.New(core)) })
-		judging.Wait()
+		verdict := h.judge(zap.NewNop())
 		undo()
-		require.True(t, verdict.Failed() && logged.Len() > 0, "the validators do not notice %s", forgery.name)
-		first := logged.All()[0]
-		require.Contains(t, fmt.Sprint(first.Message, first.ContextMap()), forgery.complaint, forgery.name)
+		require.ErrorContains(t, verdict, forgery.complaint, forgery.name)
 		fmt.Printf("the same with %s: rejected\n", forgery.name)
 	}
 }

@@ -25,7 +25,14 @@ func persisted(reports []report.ClientReport) (requests []model.EtcdRequest, err
 			last = max(last, event.Revision)
 		}
 	}
-	state, err := model.NewReplay(nil).StateForRevision(1)
+	// The model's state needs to know all keys in advance.
+	var all []model.EtcdRequest
+	for _, client := range reports {
+		for _, call := range client.KeyValue {
+			all = append(all, call.Input.(model.EtcdRequest))
+		}
+	}
+	state, err := model.NewReplay(all).StateForRevision(1)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +74,7 @@ func persisted(reports []report.ClientReport) (requests []model.EtcdRequest, err
 // causes tells whether the request makes a new revision with the changes of these events.
 func causes(before model.EtcdState, request model.EtcdRequest, events []model.Event) bool {
 	after, _ := before.Step(request)
-	seen := maps.Clone(before.KeyValues)
+	seen := values(before)
 	for _, event := range events {
 		if event.Type == model.DeleteOperation {
 			delete(seen, event.Key)
@@ -75,7 +82,17 @@ func causes(before model.EtcdState, request model.EtcdRequest, events []model.Ev
 			seen[event.Key] = model.ValueRevision{Value: event.Value, ModRevision: after.Revision, Version: seen[event.Key].Version + 1}
 		}
 	}
-	return after.Revision > before.Revision && maps.Equal(seen, after.KeyValues)
+	return after.Revision > before.Revision && maps.Equal(seen, values(after))
+}
+
+func values(state model.EtcdState) map[string]model.ValueRevision {
+	all := map[string]model.ValueRevision{}
+	for i, value := range state.KeyValues {
+		if value != nil {
+			all[state.Keys[i]] = *value
+		}
+	}
+	return all
 }
 
 // watchResponses yields each response to a watch, with the later ones to the same watch.

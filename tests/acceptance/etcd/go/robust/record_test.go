@@ -59,12 +59,20 @@ func record(t *testing.T, nodes cluster, load load, faults []fault, random *rand
 	var watching, writing sync.WaitGroup
 	writingCtx, endWriting := context.WithCancel(ctx)
 	defer endWriting()
-	limiter, leases, deletes := rate.NewLimiter(callsPerSecond, 20), identity.NewLeaseIDStorage(), traffic.NewConcurrencyLimiter(2)
+	shared := traffic.RunTrafficLoopParam{
+		QPSLimiter:                         rate.NewLimiter(callsPerSecond, 20),
+		IDs:                                ids,
+		LeaseIDStorage:                     identity.NewLeaseIDStorage(),
+		NonUniqueRequestConcurrencyLimiter: traffic.NewConcurrencyLimiter(2),
+		KeyStore:                           traffic.NewKeyStore(10, "key"),
+		Storage:                            traffic.NewKubernetesStorage(),
+		Finish:                             writingCtx.Done(),
+	}
 	for _, node := range nodes {
 		watchers = append(watchers, &watcher{client: node.client, start: start, report: report.ClientReport{ClientID: ids.NewClientID()}})
 		for range clientsPerNode {
 			recording := connect(node.url)
-			writing.Go(func() { load.RunTrafficLoop(ctx, recording, limiter, ids, leases, deletes, writingCtx.Done()) })
+			writing.Go(func() { load.RunKeyValueLoop(ctx, recording, shared) })
 		}
 	}
 	reached := func() (revisions []int64) {

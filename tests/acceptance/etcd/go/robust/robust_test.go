@@ -1,7 +1,7 @@
 // Package robust records what etcd's clients see while nodes fail, and has etcd's robustness validators judge it.
 //
 // In reading order: this file, record (the clients), cluster (nodes and faults), persisted (the order of the writes), forge (the
-// proof that the validators can say no). It is a test because the validators want a *testing.T. Nothing here knows Balsa, so a
+// proof that the validators can say no). Nothing here knows Balsa, so a
 // doubtful verdict can be tried on etcd itself.
 package robust
 
@@ -88,10 +88,8 @@ func TestHistories(t *testing.T) {
 			var err error
 			h.Persisted, err = persisted(h.Reports)
 			require.NoError(t, err)
-			draw := h.judge(t, zaptest.NewLogger(t))
-			if t.Failed() {
-				require.NoError(t, draw(filepath.Join(dir, "history.html")))
-			} else if number == 0 {
+			require.NoError(t, h.judge(zaptest.NewLogger(t)))
+			if number == 0 {
 				rejectForgeries(t, h)
 			}
 		})
@@ -103,9 +101,9 @@ func TestHistories(t *testing.T) {
 	fmt.Printf("total: %d histories, %d faults, %v; %d forgeries rejected\n", *histories, *histories*faultsPerHistory, total, len(forgeries))
 }
 
-// judge fails t for each violation, and also if linearization finds no answer in time.
-func (h *history) judge(t *testing.T, log *zap.Logger) (draw func(path string) error) {
-	return validate.ValidateAndReturnVisualize(t, log, h.Config, h.Reports, h.Persisted, 3*time.Minute)
+// judge returns the first violation. It also fails if linearization does not finish in time.
+func (h *history) judge(log *zap.Logger) error {
+	return validate.ValidateAndReturnVisualize(log, h.Config, h.Reports, h.Persisted, 3*time.Minute).Error()
 }
 
 func (h *history) saveIfFailed(t *testing.T, dir string) {
