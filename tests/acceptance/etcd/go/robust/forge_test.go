@@ -21,7 +21,7 @@ var forgeries = []struct {
 }{
 	{"a dropped event", dropEvent, "broke Reliable"},
 	{"progress ahead of an event", promiseTooMuch, "broke Bookmarkable"},
-	{"a wrong value in a read", changeRead(false), "linearization: illegal"},
+	{"a wrong value in a read", changeRead(false), "linearization: Failure: illegal"},
 	{"a wrong value at an old revision", changeRead(true), "serializable"},
 }
 

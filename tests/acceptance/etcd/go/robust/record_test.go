@@ -50,9 +50,11 @@ func record(t *testing.T, nodes cluster, load load, faults []fault, random *rand
 		clients = append(clients, recording)
 		return recording
 	}
-	// The validators want the first and the last write to succeed.
+	// The validators want a read of the empty store, and the first and the last write to succeed.
 	admin := connect(nodes.urls()...)
-	_, err := admin.Put(ctx, "first", "1")
+	_, err := admin.Get(ctx, "first")
+	require.NoError(t, err)
+	_, err = admin.Put(ctx, "first", "1")
 	require.NoError(t, err)
 
 	var watchers []*watcher
