@@ -17,12 +17,11 @@ pub(crate) struct StoreSize {
 }
 
 impl Service {
-    /// Returns the store's size, from the latest periodic measurement of the disk.
+    /// Returns the store's current size, with the latest periodic measurements of its garbage and the disk.
     pub(crate) fn store_size(&self) -> StoreSize {
         let bytes = |gauge: &IntGauge| u64::try_from(gauge.get()).unwrap_or_default();
-        let metrics = &self.metrics;
-        let (files, overlays) = (bytes(&metrics.store_bytes), self.view().stats().overlay_bytes);
-        let total_bytes = (files + overlays).max(1);
+        let (metrics, view) = (&self.metrics, self.view());
+        let (total_bytes, files) = (view.size_bytes().max(1), view.size_bytes() - view.stats().overlay_bytes);
         let usable = bytes(&metrics.disk_available_bytes).saturating_sub(bytes(&metrics.disk_headroom_bytes));
         StoreSize {
             total_bytes,
@@ -48,19 +47,14 @@ mod tests {
     use crate::service::service_without_engine;
 
     #[test]
-    fn garbage_is_not_in_use_and_the_disk_limits_a_store_without_a_quota() {
+    fn the_disk_limits_a_store_without_a_quota() {
         let service = service_without_engine();
-        let overlays = service.view().stats().overlay_bytes;
-        service.metrics.store_bytes.set(1_000);
+        let total_bytes = service.view().size_bytes().max(1);
         service.metrics.store_garbage_bytes.set(300);
         service.metrics.disk_available_bytes.set(5_000);
         service.metrics.disk_headroom_bytes.set(2_000);
-        let expected = StoreSize {
-            total_bytes: overlays + 1_000,
-            in_use_bytes: overlays + 700,
-            quota_bytes: overlays + 4_000,
-        };
-        assert_eq!(service.store_size(), expected);
+        let expected = StoreSize { total_bytes, in_use_bytes: total_bytes, quota_bytes: total_bytes + 3_000 };
+        assert_eq!(service.store_size(), expected, "a store without files has no garbage");
 
         service.metrics.disk_available_bytes.set(1_999);
         assert_eq!(service.store_size().quota_bytes, expected.total_bytes, "the disk is nearly full");

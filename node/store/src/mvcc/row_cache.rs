@@ -90,6 +90,10 @@ impl RowSnapshot for CachedRows {
         self.row_store.damage()
     }
 
+    fn size_bytes(&self) -> u64 {
+        self.row_store.size_bytes()
+    }
+
     fn is_outdated(&self) -> bool {
         self.row_store.is_outdated()
     }

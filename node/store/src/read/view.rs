@@ -136,6 +136,12 @@ impl View {
         self.state.layers.row_store.damage()
     }
 
+    /// Returns the size of the files and the overlays (memtables) of this state. A flush moves rows from the latter to the
+    /// former, so separate measurements would count them twice or not at all.
+    pub fn size_bytes(&self) -> u64 {
+        self.state.layers.row_store.size_bytes() + self.state.stats.overlay_bytes
+    }
+
     /// Returns statistics for the metrics.
     pub fn stats(&self) -> Stats {
         self.state.stats

@@ -76,6 +76,11 @@ pub trait RowSnapshot: Send + Sync {
         false
     }
 
+    /// Returns the size of the files that hold these rows, or 0 if there are none. Does not block.
+    fn size_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns a description of the first damaged file that any reader of these rows has found. It stays set in all later
     /// snapshots until the rows are replaced or [rechecked](RowStore::recheck). Does not block.
     fn damage(&self) -> Option<&str> {

@@ -234,6 +234,10 @@ impl RowSnapshot for DiskSnapshot {
         self.0.generation().damage()
     }
 
+    fn size_bytes(&self) -> u64 {
+        self.0.size_bytes()
+    }
+
     fn is_outdated(&self) -> bool {
         self.0.has_obsolete_tables()
     }
