@@ -34,6 +34,7 @@ routes! {
     KvKey "/v1/kv/{key}" "GET, HEAD, PUT, DELETE",
     Kv "/v1/kv" "GET, HEAD, DELETE",
     Txn "/v1/txn" "POST",
+    Bulk "/v1/bulk" "POST",
     Leases "/v1/leases" "GET, HEAD, POST",
     Lease "/v1/leases/{id}" "GET, HEAD, DELETE",
     KeepAlive "/v1/leases/{id}/keepalive" "POST",

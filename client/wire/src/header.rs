@@ -33,5 +33,5 @@ pub const OWNER_BYTES_MAX: usize = 256;
 pub const BACKUP_REVISION: &str = "balsa-backup-revision";
 /// How long a client may rely on the cluster to remember an idempotency key, in milliseconds.
 pub const IDEMPOTENCY_KEY_MS: u64 = 9 * 60_000;
-/// `import` if a put or a transaction is a batch of an import. The node then records its revision in the audit log.
+/// `import` or `apply` if a write belongs to that command. The node then records its revision in the audit log.
 pub const OPERATION: &str = "balsa-operation";

@@ -94,7 +94,7 @@ pub struct RevertRequest {
     pub dry_run: bool,
 }
 
-/// The response to `POST /v1/undo`, which covers up to 128 keys.
+/// The response to `POST /v1/undo`, which covers one batch of keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = UndoAnswer))]
 #[non_exhaustive]

@@ -4,6 +4,7 @@
 //!
 //! - [`kv`]: responses for single keys and sessions
 //! - [`txn`]: transactions and range reads
+//! - [`bulk`]: writes to thousands of keys at one revision
 //! - [`leases`]: leases and locks
 //! - [`access`]: authentication and role-based access control (RBAC)
 //! - [`history`]: compaction and watch events
@@ -31,6 +32,7 @@ pub mod address;
 pub mod backup;
 pub mod backup_status;
 pub mod base64;
+pub mod bulk;
 pub mod ca_variables;
 pub mod cluster;
 pub mod duration;

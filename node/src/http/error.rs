@@ -147,9 +147,11 @@ impl HttpError {
         let problem = Problem { outcome, ..self.problem() };
         let response = problem_response(problem.status, &problem);
         match *self {
-            HttpError::Service(Error::PreconditionFailed { replayed, .. } | Error::LockLost { replayed }) => {
-                (Replayed(replayed), response).into_response()
-            }
+            HttpError::Service(
+                Error::PreconditionFailed { replayed, .. }
+                | Error::KeysChanged { replayed }
+                | Error::LockLost { replayed },
+            ) => (Replayed(replayed), response).into_response(),
             HttpError::KeyNotFound { revision, age_ms, .. } => {
                 (Revision(revision), AppliedAge(age_ms), VARY_ACCEPT, response).into_response()
             }
@@ -231,7 +233,9 @@ fn service_code(error: &Error) -> Code {
         | Error::TooManyBackups
         | Error::BackupTimeout
         | Error::TooManyConnections => Code::Overloaded,
-        Error::PreconditionFailed { .. } | Error::RolesChanged => Code::PreconditionFailed,
+        Error::PreconditionFailed { .. } | Error::KeysChanged { .. } | Error::RolesChanged => {
+            Code::PreconditionFailed
+        }
         Error::Txn { .. } => Code::InvalidTxn,
         Error::NoLease { .. } => Code::LeaseNotFound,
         Error::LockBusy { .. } => Code::LockBusy,

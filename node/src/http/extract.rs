@@ -80,9 +80,10 @@ impl FromRequestParts<RouteState> for RequestHead {
 }
 
 impl RequestHead {
-    /// Returns whether the client has marked the request as a batch of an import.
-    pub(super) fn is_import(&self) -> bool {
-        self.headers.get(balsa_wire::header::OPERATION).is_some_and(|name| name == "import")
+    /// Returns the command that the client has named for the audit log.
+    pub(super) fn operation(&self) -> Option<&'static str> {
+        let named = self.headers.get(balsa_wire::header::OPERATION)?;
+        ["import", "apply"].into_iter().find(|name| named == name)
     }
 
     /// Returns the variable part of the request path, such as the key, without percent-decoding it.

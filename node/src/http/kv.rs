@@ -138,8 +138,8 @@ pub(super) async fn put(
         keep_lease: query.keep_lease,
     };
     let (done, replayed) = write.execute::<PutDone>(Operation::Put(put)).await?;
-    if head.is_import() {
-        context.audit_batch("import", done.revision);
+    if let Some(operation) = head.operation() {
+        context.audit_batch(operation, done.revision);
     }
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
     let response = PutResponse { key, revision: done.revision, prev };

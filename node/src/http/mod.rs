@@ -15,6 +15,7 @@ mod access;
 mod activity;
 mod backup;
 mod body;
+mod bulk;
 mod cluster;
 mod conditions;
 mod connection;

@@ -5,8 +5,8 @@ use super::extract::{RequestHead, RouteState};
 use super::headers::StatusHeaders;
 use super::path::{self, RESERVED};
 use super::{
-    access, backup, cluster, console, health, history, kv, leases, locks, middleware, range, sessions, top,
-    txn, undo, usage, watch,
+    access, backup, bulk, cluster, console, health, history, kv, leases, locks, middleware, range, sessions,
+    top, txn, undo, usage, watch,
 };
 use crate::routes::Route;
 use crate::service::{Error, RequestContext, Service};
@@ -112,6 +112,7 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::Clear => post(kv::clear),
         Route::Kv => get(range::get).delete(range::delete),
         Route::Txn => post(txn::post),
+        Route::Bulk => post(bulk::post),
         Route::Leases => get(leases::list).post(leases::grant),
         Route::Lease => get(leases::get).delete(leases::revoke),
         Route::KeepAlive => post(leases::keep_alive),

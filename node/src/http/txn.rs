@@ -54,9 +54,7 @@ pub(super) async fn post(
     head.query(&[])?;
     head.reject_conditions()?;
     let limits = context.limits();
-    let values_max = base64::encoded_len(limits.untyped_value_bytes()).max(limits.escaped_value_bytes());
-    let bytes_max = values_max + ENVELOPE_BYTES;
-    let write = receive::read_write(&context, &head, body, bytes_max).await?;
+    let write = receive::read_write(&context, &head, body, body_bytes_max(limits)).await?;
     let parts: RawTxn =
         body::parse(&write.body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;
     let txn = parse_txn(&context, &parts)?;
@@ -73,14 +71,19 @@ pub(super) async fn post(
     let only_reads = !txn.changes();
     let request_id = write.request_id.clone().filter(|_| !only_reads);
     let (done, replayed) = write.execute_as::<TxnDone>(request_id, Operation::Txn(txn)).await?;
-    if done.succeeded && !only_reads && head.is_import() {
-        context.audit_batch("import", done.revision);
+    if let Some(operation) = head.operation().filter(|_| done.succeeded && !only_reads) {
+        context.audit_batch(operation, done.revision);
     }
     let branch = if done.succeeded { &ops.0 } else { &ops.1 };
     let results = done.results.iter().zip(branch).map(|(result, op)| op_result(result, op)).collect();
     let response = TxnResponse { succeeded: done.succeeded, revision: done.revision, results };
     let read_only = only_reads.then_some(Extension(ReadOnly));
     Ok((Revision(done.revision), Replayed(replayed), read_only, Json(response)).into_response())
+}
+
+/// Returns the size limit of a transaction's request body.
+pub(super) fn body_bytes_max(limits: &Limits) -> usize {
+    base64::encoded_len(limits.untyped_value_bytes()).max(limits.escaped_value_bytes()) + ENVELOPE_BYTES
 }
 
 /// Checks that all values that a transaction writes or compares together fit within the size limit of a single value.
@@ -124,7 +127,7 @@ fn check_ranges(txn: &Txn) -> Result<(), TxnRejected> {
     Ok(())
 }
 
-fn rejected(TxnRejected { path, why }: TxnRejected) -> HttpError {
+pub(super) fn rejected(TxnRejected { path, why }: TxnRejected) -> HttpError {
     Error::Txn { path, why }.into()
 }
 
@@ -249,7 +252,7 @@ fn parse_operation(context: &RequestContext, op: Op) -> Result<TxnOpKind, Invali
     })
 }
 
-fn parse_put(context: &RequestContext, put: PutOp) -> Result<TxnPut, Invalid> {
+pub(super) fn parse_put(context: &RequestContext, put: PutOp) -> Result<TxnPut, Invalid> {
     let name = parse_key(context, "/put/key", &put.key)?;
     let (value, content_type) = match (put.value, put.value_base64, put.content_type) {
         (Some(value), None, None) => (Bytes::copy_from_slice(value.get().as_bytes()), None),

@@ -78,6 +78,12 @@ pub(crate) enum Error {
         /// Set if the failed precondition is the recorded result of an earlier, identical request.
         replayed: bool,
     },
+    /// A condition of a bulk write did not hold.
+    #[error("the condition does not hold: a key has changed since it was read; read the keys again")]
+    KeysChanged {
+        /// Set if this is the recorded result of an earlier, identical request.
+        replayed: bool,
+    },
     /// The precondition of a change to a role did not hold.
     #[error("the condition does not hold: roles or tokens have changed; read the role again")]
     RolesChanged,

@@ -85,6 +85,8 @@ def map_case(context, case):
             for branch in ("then", "else"):
                 if branch in case.body:
                     case.body[branch] = once_a_key(case.body[branch])
+        if path == "/v1/bulk" and isinstance(case.body, dict):
+            case.body["changes"] = list({change["key"]: change for change in case.body["changes"]}.values())
         if path == "/v1/roles/{name}" and case.path_parameters["name"] == "admin" and isinstance(case.body, dict):
             case.body.pop("allow", None)  # it may do everything
         whole = with_whole_numbers(case.body)

@@ -11,8 +11,9 @@ use balsa_client::endpoints::Endpoints;
 use balsa_client::retry::RetryState;
 use balsa_client::session::{Session, Ticket};
 use balsa_store::command::{
-    AcquireLock, CommandResult, DeleteRange, GrantLease, KeepLease, Permission, PutRole, ReleaseLock,
-    RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
+    AcquireLock, Bulk, BulkChange, CommandResult, DeleteRange, GrantLease, KeepLease, Permission, PutRole,
+    ReleaseLock, RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest,
+    TxnValue, Unchanged,
 };
 use balsa_store::command::{
     Clear, Command, Condition, ConditionKind, Delete, IdempotencyKey, Nothing, OpenSession, Operation, Put,
@@ -263,7 +264,16 @@ impl Client {
         let value = Bytes::from(format!("{operation} several"));
         match self.random.below(100) {
             0..12 => Operation::EtcdTxn(self.steps(key, other, value, lease)),
-            12..30 => {
+            12..16 => {
+                let create = BulkChange { key: key.clone(), value: Some(value), ..BulkChange::default() };
+                let since = self.random.below(2_000);
+                let unchanged = Some(Unchanged { start: key, end: Some(other), since });
+                Operation::Bulk(Bulk {
+                    changes: vec![create],
+                    unchanged: unchanged.filter(|range| range.end > Some(range.start.clone())),
+                })
+            }
+            16..30 => {
                 let condition = match self.random.below(4) {
                     0 => TxnTest::Exists(self.random.chance(500)),
                     1 => TxnTest::Version(self.random.below(4)),

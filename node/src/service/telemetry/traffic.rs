@@ -151,6 +151,7 @@ pub(in crate::service) fn keys_of(operation: &Operation) -> Scope<'_> {
         Operation::AcquireLock(lock) => Scope::One(&lock.name),
         Operation::ReleaseLock(lock) => Scope::One(&lock.name),
         Operation::EtcdTxn(txn) => keys_of_etcd_txn(txn),
+        Operation::Bulk(bulk) => bulk.changes.first().map_or(Scope::Any, |change| Scope::One(&change.key)),
         Operation::Txn(txn) => match txn.then.iter().chain(&txn.otherwise).find_map(|op| op.kind.as_ref()) {
             Some(TxnOpKind::Get(key) | TxnOpKind::Delete(key)) => Scope::One(key),
             Some(TxnOpKind::Put(put)) => Scope::One(&put.key),

@@ -482,6 +482,12 @@ impl Rights {
                 self.check(Permission::Write, Scope::Range(&range.start, range.end.as_deref()))
             }
             Operation::Txn(txn) => self.authorize_txn(txn),
+            Operation::Bulk(bulk) => {
+                if let Some(range) = &bulk.unchanged {
+                    self.check(Permission::Read, Scope::Range(&range.start, range.end.as_deref()))?;
+                }
+                bulk.changes.iter().try_for_each(|change| changes(&change.key, true))
+            }
             Operation::EtcdTxn(steps) => self.authorize_etcd_txn(steps),
             Operation::GrantLease(_) => self
                 .check(Permission::Lock, Scope::Any)

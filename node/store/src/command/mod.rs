@@ -12,12 +12,14 @@ use prost::Message;
 use crate::level::{FEATURE_LEVEL, FIRST_LEVEL, ROLE_CONDITIONS_LEVEL};
 
 mod access;
+mod bulk;
 mod etcd_txn;
 mod leases;
 mod priority;
 mod txn;
 
 pub use access::*;
+pub use bulk::*;
 pub use etcd_txn::*;
 pub use leases::*;
 pub use priority::*;
@@ -137,7 +139,7 @@ pub struct Command {
     /// The operation to apply. After decoding, `None` means that this build does not know the operation.
     #[prost(
         oneof = "Operation",
-        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32"
+        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub operation: Option<Operation>,
     /// The authenticated caller, if any.
@@ -275,6 +277,9 @@ pub enum Operation {
     /// Renews several leases.
     #[prost(message, tag = "32")]
     KeepLeases(KeepLeases),
+    /// Sets and deletes many keys.
+    #[prost(message, tag = "33")]
+    Bulk(Bulk),
 }
 
 impl Operation {
@@ -297,6 +302,7 @@ impl Operation {
         match self {
             Operation::Put(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
             Operation::Txn(txn) => txn.puts(),
+            Operation::Bulk(bulk) => bulk.changes.iter().any(|change| change.value.is_some()),
             Operation::EtcdTxn(steps) => steps.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
             // Roles and tokens are small and limited in number, so they are accepted on a full disk.
             Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false,
@@ -327,6 +333,7 @@ impl Operation {
         match self {
             Operation::PutRole(put) if put.if_access.is_some() => ROLE_CONDITIONS_LEVEL,
             Operation::KeepLeases(_) => crate::level::RENEWAL_BATCHES_LEVEL,
+            Operation::Bulk(_) => crate::level::BULK_LEVEL,
             Operation::Put(put) if put.keep_lease => 3,
             Operation::Put(put) if put.lease != 0 || put.ttl_ms != 0 => 2,
             Operation::GrantLease(grant) if grant.number != 0 => 3,

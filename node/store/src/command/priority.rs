@@ -48,6 +48,7 @@ impl Operation {
             | Operation::Delete(_)
             | Operation::Clear(_)
             | Operation::Txn(_)
+            | Operation::Bulk(_)
             | Operation::DeleteRange(_)
             | Operation::GrantLease(_)
             | Operation::AcquireLock(_) => None,

@@ -270,6 +270,11 @@ fn needs(operation: &Operation) -> Vec<Need> {
             });
             conditions.chain(ops).collect()
         }
+        Operation::Bulk(bulk) => {
+            let ranges = bulk.unchanged.iter().map(|range| (range.start.clone(), range.end.clone()));
+            let changes = bulk.changes.iter().flat_map(|change| write(&change.key, true));
+            ranges.map(|range| (Permission::Read, Some(range))).chain(changes).collect()
+        }
         Operation::EtcdTxn(steps) => {
             let mut needs = Vec::new();
             steps.each(&mut |step| needs.extend(step.kind.iter().flat_map(needs_of_step)));

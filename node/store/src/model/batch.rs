@@ -64,6 +64,7 @@ impl Model {
     ) -> CommandResult {
         match operation {
             Operation::Txn(txn) => self.txn(txn, caller_name),
+            Operation::Bulk(bulk) => self.bulk(bulk),
             Operation::EtcdTxn(steps) => self.steps(steps, caller_name),
             Operation::DeleteRange(range) => {
                 let in_range = |key: &&Bytes| range.end.as_ref().is_none_or(|end| *key < end);

@@ -16,6 +16,7 @@ use crate::format::stamps::Stamp;
 
 mod access;
 mod batch;
+mod bulk;
 mod etcd_txn;
 
 pub use access::ModelToken;

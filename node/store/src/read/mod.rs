@@ -14,4 +14,5 @@ pub(crate) mod revert;
 pub(crate) mod rewind;
 mod stamps;
 pub(crate) mod summary;
+mod unchanged;
 mod versions;

@@ -11,7 +11,7 @@ use super::changes::Changed;
 use super::history::HistoryError;
 use super::revert::BATCH_BYTES;
 use super::view::View;
-use crate::command::{RANGE_DELETE_KEYS, TXN_OPS_MAX};
+use crate::command::{BULK_BYTES, BULK_CHANGES_MAX, RANGE_DELETE_KEYS, TXN_OPS_MAX};
 use crate::format::rows::KeyRange;
 use crate::format::stamps::Stamp;
 
@@ -41,7 +41,7 @@ impl Batch {
     }
 
     fn is_full(&self) -> bool {
-        self.changes() == TXN_OPS_MAX
+        [TXN_OPS_MAX, BULK_CHANGES_MAX].contains(&self.changes())
             || self.is_large
             || self.put.is_empty() && self.changes() == RANGE_DELETE_KEYS as usize
     }
@@ -139,7 +139,9 @@ impl View {
                 Changed::Clear => {}
             }
         }
-        let is_large = put.len() > 1 && bytes + largest > BATCH_BYTES;
+        let is_large = put.len() > 1
+            && (bytes + largest > BULK_BYTES
+                || put.len() <= TXN_OPS_MAX && (bytes..bytes + largest).contains(&BATCH_BYTES));
         Ok(Some(Batch { revision, stamp, put, deleted, is_large }).filter(|batch| batch.changes() > 0))
     }
 }

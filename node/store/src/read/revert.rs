@@ -13,17 +13,17 @@ use bytes::Bytes;
 use super::history::HistoryError;
 use super::versions::Version;
 use super::view::View;
-use crate::LeaseKind;
 use crate::command::{
-    Condition, ConditionKind, Operation, Put, TXN_OPS_MAX, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut,
-    TxnTest, Value,
+    BULK_BYTES, BULK_CHANGES_MAX, Bulk, BulkChange, Condition, ConditionKind, Operation, Put, TXN_OPS_MAX,
+    Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnTest, Value,
 };
 use crate::format::rows::{INLINE_VALUE_BYTES_MAX, KeyRange};
+use crate::{BULK_LEVEL, LeaseKind};
 
-/// The maximum size of the keys and values in a batch, unless it has only one key.
+/// Below [`BULK_LEVEL`], the maximum size of the keys and values in a batch, unless it has only one key.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 /// The number of versions after which a batch ends, even if it has no keys.
-const BATCH_STEPS: usize = 20_000;
+const BATCH_STEPS: usize = 3 * BULK_CHANGES_MAX;
 /// The number of changes that are searched at once for the next revisions that concern the keys.
 const SEARCH_CHANGES: usize = 256;
 /// The approximate size of a key's two rows, without the key and the value.
@@ -80,7 +80,8 @@ pub struct RevertPosition {
 pub struct RevertBatch {
     /// The keys, in the order of the history.
     pub keys: Vec<(Bytes, RevertAction)>,
-    /// The write that reverts the keys, unless one of them changes first: a transaction, or a put that keeps a lease.
+    /// The write that reverts the keys, unless one of them changes first. Below [`BULK_LEVEL`], it is a transaction, or a put
+    /// that keeps a lease.
     pub write: Option<Operation>,
     /// The approximate space that the write takes in the store.
     pub stored_bytes: u64,
@@ -115,6 +116,7 @@ impl View {
         let mut planner = Planner {
             view: self,
             revert,
+            has_bulk: self.position().level() >= BULK_LEVEL,
             batch: RevertBatch::default(),
             oldest: from.oldest,
             steps: 0,
@@ -130,6 +132,7 @@ impl View {
 struct Planner<'a> {
     view: &'a View,
     revert: Revert<'a>,
+    has_bulk: bool,
     batch: RevertBatch,
     oldest: u64,
     steps: usize,
@@ -207,8 +210,16 @@ impl Planner<'_> {
             Some(_) if !is_last_run => RevertAction::ChangedSince,
             Some(action) => action,
         };
-        let bytes = 2 * key.len() + before.as_ref().map_or(0, |before| before.value.len());
-        if self.batch.keys.len() == TXN_OPS_MAX || self.bytes > 0 && self.bytes + bytes > BATCH_BYTES {
+        let value_bytes = before.as_ref().map_or(0, |before| {
+            before.value.len() + before.content_type.as_ref().filter(|_| self.has_bulk).map_or(0, String::len)
+        });
+        // A transaction names each key twice.
+        let (bytes, keys_max, bytes_max) = if self.has_bulk {
+            (key.len() + value_bytes, BULK_CHANGES_MAX, BULK_BYTES)
+        } else {
+            (2 * key.len() + value_bytes, TXN_OPS_MAX, BATCH_BYTES)
+        };
+        if self.batch.keys.len() == keys_max || self.bytes > 0 && self.bytes + bytes > bytes_max {
             return Ok(false);
         }
         if matches!(action, RevertAction::Put | RevertAction::Delete) && !self.add_write(key, before, now) {
@@ -254,7 +265,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Adds the write that turns `now` into `before`. Returns `false` if it needs another batch: only a single put can keep a
+    /// Adds the write that turns `now` into `before`. Returns `false` if it needs another batch, because a transaction cannot keep a
     /// key's lease.
     fn add_write(&mut self, key: &Bytes, before: Option<Value>, now: Option<Value>) -> bool {
         let (key, revision) = (key.clone(), now.as_ref().map_or(0, |now| now.revision));
@@ -266,7 +277,15 @@ impl Planner<'_> {
             .as_ref()
             .zip(before.as_ref())
             .is_some_and(|(now, before)| now.lease != 0 && before.lease != 0);
+        if self.has_bulk {
+            self.batch.write.get_or_insert_with(|| Operation::Bulk(Bulk::default()));
+        }
         match (&mut self.batch.write, before) {
+            (Some(Operation::Bulk(bulk)), before) => {
+                let (value, content_type) = before.map(|before| (before.value, before.content_type)).unzip();
+                let content_type = content_type.flatten();
+                bulk.changes.push(BulkChange { key, revision, value, content_type, keep_lease: keeps_lease });
+            }
             (write @ None, Some(Value { value, content_type, .. })) if keeps_lease => {
                 let condition = Some(Condition { kind: Some(ConditionKind::Revision(revision)) });
                 let put = Put { key, value, content_type, condition, keep_lease: true, ..Put::default() };

@@ -93,6 +93,7 @@ impl Store {
             Operation::Compact(compact) => self.compact(compact),
             Operation::SetFeatureLevel(set) => Ok(self.set_feature_level(set)),
             Operation::Txn(txn) => self.run_txn(txn, caller_name),
+            Operation::Bulk(bulk) => self.write_bulk(bulk),
             Operation::EtcdTxn(steps) => self.run_steps(steps, caller_name),
             Operation::DeleteRange(range) => self.delete_range(range),
             Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, caller_name)),

@@ -85,6 +85,7 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::RevokeTokens(revoke) => message(out, 30, revoke),
         Operation::EtcdTxn(steps) => message(out, 31, steps),
         Operation::KeepLeases(keep) => message(out, 32, keep),
+        Operation::Bulk(bulk) => message(out, 33, bulk),
     }
 }
 
@@ -201,6 +202,8 @@ mod tests {
             Operation::OpenSession(OpenSession {}),
             Operation::Compact(Compact::at(1)),
             Operation::SetFeatureLevel(SetFeatureLevel { level: 1 }),
+            Operation::Bulk(Bulk::default()),
+            Operation::Bulk(Bulk { changes: vec![BulkChange::default()], unchanged: None }),
             Operation::Txn(Txn::default()),
             Operation::Txn(Txn { conditions: vec![condition], ..Txn::default() }),
             Operation::Txn(Txn { then: vec![get.clone()], ..Txn::default() }),

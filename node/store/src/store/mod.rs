@@ -15,6 +15,7 @@
 
 mod apply;
 mod batch;
+mod bulk;
 mod etcd_txn;
 mod leases;
 pub(crate) mod txn;

@@ -49,7 +49,7 @@ impl Store {
         self.applied_view().range(Bound::Included(start), end, limit, bytes_max)
     }
 
-    fn value_of(&self, key: &[u8], values: Values) -> Result<Option<Value>, StoreError> {
+    pub(super) fn value_of(&self, key: &[u8], values: Values) -> Result<Option<Value>, StoreError> {
         let current = self.current(key, values)?.filter(|row| row.is_live(self.position.last_clear));
         Ok(current.map(Resolved::into_value))
     }

@@ -10,7 +10,15 @@ use serde_json::{Value, json};
 /// Returns the operations on keys, ordered so that their examples can run in sequence.
 pub(super) fn operations() -> Vec<Operation> {
     let mut all = vec![put(Route::RootKey), get(Route::RootKey), delete(Route::RootKey)];
-    all.extend([put(Route::KvKey), get(Route::KvKey), get_range(), watch(), txn(), delete(Route::KvKey)]);
+    all.extend([
+        put(Route::KvKey),
+        get(Route::KvKey),
+        get_range(),
+        watch(),
+        txn(),
+        bulk(),
+        delete(Route::KvKey),
+    ]);
     all.extend([delete_range(), clear(), history(), revision(), undo(), compact()]);
     all.extend(usage());
     all
@@ -189,6 +197,22 @@ fn txn() -> Operation {
         .with_headers(&["Idempotency-Replayed"])
 }
 
+fn bulk() -> Operation {
+    let changes = json!({ "changes": [{ "key": "app/new", "revision": 0, "value": 1 }] });
+    Operation::new("POST", Route::Bulk, "Transactions", "bulk", "Change up to 10,000 keys atomically")
+        .description(
+            "Applies all changes at one revision, or none if a key has another revision or `unchanged` does not hold. Keys and values may \
+             have about 3 MiB together. Needs feature level 6, and does not raise it.",
+        )
+        .body("BulkRequest", true, &[("create", changes)])
+        .reads()
+        .writes()
+        .needs_space()
+        .fails(&[Code::InvalidTxn, Code::PreconditionFailed, Code::FeatureLevel])
+        .response("The changes were applied", "BulkAnswer", json!({ "revision": 19 }))
+        .with_headers(&["Idempotency-Replayed"])
+}
+
 fn watch() -> Operation {
     Operation::new("GET", Route::Watch, "Watch", "watch", "Watch changes as server-sent events")
         .description(
@@ -279,7 +303,7 @@ fn usage() -> [Operation; 3] {
 
 fn undo() -> Operation {
     let example = json!({ "put": ["a"], "deleted": [], "already_reverted": [], "changed_since": ["b"], "leased": [], "revision": 18, "revisions": "18" });
-    let description = "Handles up to 128 keys atomically. Send the request again with `cursor` until there is none. Repeating a request is safe.";
+    let description = "Handles up to 10,000 keys atomically, or 128 below feature level 6. Send the request again with `cursor` until there is none. Repeating a request is safe.";
     Operation::new("POST", Route::Undo, "History", "undo", "Revert revisions, and keep other writes")
         .description(description)
         .body("UndoRequest", true, &[("preview", json!({ "revisions": "2", "dry_run": true }))])

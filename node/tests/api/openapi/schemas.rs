@@ -5,7 +5,7 @@ use balsa_node::http::LEASED_WAIT_MS_MAX;
 use balsa_node::http::TTL_MS;
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_store::command::{TXN_OPS_MAX, TXN_RANGE_ITEMS_MAX};
-use balsa_wire::{access, cluster, history, kv, leases, problem, recent, txn, usage, verdict};
+use balsa_wire::{access, bulk, cluster, history, kv, leases, problem, recent, txn, usage, verdict};
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
@@ -17,6 +17,7 @@ const KEY_BYTES_MAX: u64 = 4096;
 const REQUESTS: &[&str] = &[
     "AcquireLock",
     "AddMember",
+    "BulkRequest",
     "CompactRequest",
     "GrantLease",
     "KeyOp",
@@ -36,6 +37,8 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<kv::ClearAnswer>(&mut all);
     derive::<kv::SessionAnswer>(&mut all);
     derive::<txn::TxnRequest>(&mut all);
+    derive::<bulk::BulkRequest>(&mut all);
+    derive::<bulk::BulkAnswer>(&mut all);
     derive::<txn::TxnAnswer>(&mut all);
     derive::<txn::RangeAnswer>(&mut all);
     derive::<txn::RangeDeletion>(&mut all);
@@ -242,6 +245,21 @@ fn narrow(all: &mut Map<String, Value>) {
                 of_key("value_base64", base64()),
                 of_key("exists", json!({ "type": "boolean" })),
                 object(&["lock", "token"], json!({ "lock": key(), "token": number(0) })),
+            ],
+        }),
+    );
+    let change = |name: &str, mut fields: Value| {
+        (fields["key"], fields["revision"]) = (key(), number(0));
+        object(&["key", "revision", name], fields)
+    };
+    put(
+        "BulkChange",
+        json!({
+            "description": "A put or delete of a key that has this revision (0: it does not exist). A put keeps the key's lease.",
+            "oneOf": [
+                change("value", json!({ "value": {} })),
+                change("value_base64", json!({ "value_base64": base64(), "content_type": { "type": "string", "pattern": CONTENT_TYPE } })),
+                change("delete", json!({ "delete": { "type": "boolean", "const": true } })),
             ],
         }),
     );

@@ -4,11 +4,12 @@ use super::{command, text};
 
 use balsa_store::FEATURE_LEVEL;
 use balsa_store::command::{
-    AcquireLock, AddToken, Caller, Clear, Command, Compact, CompareTarget, Comparison, Condition,
-    ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind, EtcdPut, EtcdTxn,
-    Expire, GrantLease, IdempotencyKey, KeepLease, KeepLeases, Nothing, OpenSession, Operation, Permission,
-    Put, PutRole, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest,
-    SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
+    AcquireLock, AddToken, Bulk, BulkChange, Caller, Clear, Command, Compact, CompareTarget, Comparison,
+    Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind, EtcdPut,
+    EtcdTxn, Expire, GrantLease, IdempotencyKey, KeepLease, KeepLeases, Nothing, OpenSession, Operation,
+    Permission, Put, PutRole, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select,
+    SessionRequest, SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest,
+    TxnValue, Unchanged,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -123,6 +124,24 @@ fn any_txn() -> impl Strategy<Value = Txn> {
     })
 }
 
+/// Generates a bulk write. Its revisions count back from the current ones, which the test fills in.
+fn any_bulk() -> impl Strategy<Value = Bulk> {
+    let age = prop_oneof![9 => Just(0u64), 1 => Just(1)];
+    let change = (any_key(), age, prop::option::weighted(0.7, any_value()), any::<bool>()).prop_map(
+        |(key, revision, value, keep_lease)| BulkChange {
+            key,
+            revision,
+            value,
+            content_type: None,
+            keep_lease,
+        },
+    );
+    let unchanged = (any_key(), prop::option::of(any_key()), 0u64..6)
+        .prop_map(|(start, end, since)| Unchanged { end: end.filter(|end| *end > start), start, since });
+    (prop::collection::vec(change, 0..4), prop::option::weighted(0.7, unchanged))
+        .prop_map(|(changes, unchanged)| Bulk { changes, unchanged })
+}
+
 fn any_span() -> impl Strategy<Value = Span> {
     let end = prop_oneof![2 => Just(None), 1 => Just(Some(Bytes::new())), 3 => any_key().prop_map(Some)];
     (any_key(), end).prop_map(|(start, end)| Span { start, end })
@@ -213,6 +232,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
                 })
             }),
         6 => any_txn().prop_map(Operation::Txn),
+        7 => any_bulk().prop_map(Operation::Bulk),
         9 => any_steps().prop_map(Operation::EtcdTxn),
         2 => (any_key(), prop::option::of(any_key()), 1u32..4)
             .prop_map(|(start, end, limit)| Operation::DeleteRange(DeleteRange { start, end, limit })),

@@ -51,6 +51,18 @@ pub(crate) fn check_revert(view: &View, model: &Model) {
                     };
                 }
             }
+            Some(Operation::Bulk(bulk)) => {
+                assert_eq!(bulk.check(), Ok(()));
+                for change in bulk.changes {
+                    let now = model.keys.get(&change.key);
+                    assert_eq!(change.revision, now.map_or(0, |now| now.revision));
+                    let lease = now.filter(|_| change.keep_lease).map_or(0, |now| now.lease);
+                    match change.value {
+                        Some(value) => keys.insert(change.key, (value, change.content_type, lease)),
+                        None => keys.remove(&change.key),
+                    };
+                }
+            }
             other => assert_eq!(other, None),
         }
         listed.extend(batch.keys.into_iter().map(|(key, _)| key));

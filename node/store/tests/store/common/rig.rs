@@ -226,6 +226,15 @@ impl<D: Disk> Rig<D> {
                     }
                 }
             }
+            Some(Operation::Bulk(bulk)) => {
+                for change in &mut bulk.changes {
+                    let current = self.model.keys.get(&change.key).map_or(0, |value| value.revision);
+                    change.revision = current.abs_diff(change.revision);
+                }
+                if let Some(unchanged) = &mut bulk.unchanged {
+                    unchanged.since = self.model.revision.abs_diff(unchanged.since);
+                }
+            }
             Some(Operation::EtcdTxn(steps)) => each_put(&mut steps.steps, &|put| lease(&mut put.lease)),
             _ => {}
         }

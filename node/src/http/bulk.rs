@@ -1,0 +1,115 @@
+//! `POST /v1/bulk`: a compare-and-swap of up to 10,000 keys at one revision.
+
+use super::body::{self, BodyError};
+use super::error::HttpError;
+use super::extract::RequestHead;
+use super::headers::{Replayed, Revision};
+use super::range::KeyInterval;
+use super::{receive, txn};
+use crate::service::{Consistency, Error, RequestContext, TXN_BYTES_MAX};
+use axum::Json;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use balsa_engine::request::WriteError;
+use balsa_store::BULK_LEVEL;
+use balsa_store::access::Scope;
+use balsa_store::command::{self, Bulk, BulkChange, Operation, Permission, PutDone, Unchanged};
+use balsa_wire::bulk::{self as wire, BulkAnswer, BulkRequest};
+use balsa_wire::txn::PutOp;
+use prost::Message;
+
+/// The size limit of a request body, which leaves room for base64 and the JSON around the changes.
+const BODY_BYTES_MAX: usize = 2 * wire::BYTES;
+
+const _: () = assert!(
+    wire::FEATURE_LEVEL == BULK_LEVEL
+        && wire::CHANGES_MAX == command::BULK_CHANGES_MAX
+        && wire::BYTES == command::BULK_BYTES
+);
+
+pub(super) async fn post(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    head.query(&[])?;
+    head.reject_conditions()?;
+    let limits = context.limits();
+    let bytes_max = BODY_BYTES_MAX.min(limits.write_bytes_in_flight / 2).max(txn::body_bytes_max(limits));
+    let write = receive::read_write(&context, &head, body, bytes_max).await?;
+    let expected = r#"{"changes": [{"key": KEY, "revision": N, "value": JSON}], "unchanged"?: {"prefix": PREFIX, "since": N}}"#;
+    let BulkRequest { changes, unchanged, .. } = body::parse(&write.body, expected)?;
+    let changes = changes.into_iter().enumerate().map(|(at, change)| parse_change(&context, at, change));
+    let mut bulk = Bulk { changes: changes.collect::<Result<_, _>>()?, unchanged: None };
+    bulk.check().map_err(txn::rejected)?;
+    require_level(&context).await?;
+    if let Some(unchanged) = unchanged {
+        bulk.unchanged = Some(advance(&context, unchanged).await?);
+    }
+    if bulk.encoded_len() > TXN_BYTES_MAX {
+        return Err(
+            BodyError::TooLarge { what: "sum of all keys and values", limit_bytes: TXN_BYTES_MAX }.into()
+        );
+    }
+    let has_effect = bulk.changes.iter().any(|change| change.value.is_some() || change.revision != 0);
+    let (done, replayed) =
+        write.execute::<PutDone>(Operation::Bulk(bulk)).await.map_err(|error| match error {
+            Error::PreconditionFailed { replayed, .. } => Error::KeysChanged { replayed },
+            error => error,
+        })?;
+    if has_effect {
+        context.audit_batch(head.operation().unwrap_or("bulk"), done.revision);
+    }
+    let mut response = BulkAnswer::default();
+    response.revision = done.revision;
+    Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
+}
+
+fn parse_change(context: &RequestContext, at: usize, change: wire::BulkChange) -> Result<BulkChange, Error> {
+    let wire::BulkChange { key, revision, value, value_base64, content_type, delete, .. } = change;
+    let invalid = |field: &str, why: String| Error::Txn { path: format!("/changes/{at}{field}"), why };
+    if !delete {
+        let put = txn::parse_put(context, PutOp { key, value, value_base64, content_type, lease: None })
+            .map_err(|(path, why)| invalid(path.trim_start_matches("/put"), why))?;
+        return Ok(BulkChange {
+            key: put.key,
+            revision,
+            value: Some(put.value),
+            content_type: put.content_type,
+            keep_lease: true,
+        });
+    }
+    if value.is_some() || value_base64.is_some() || content_type.is_some() {
+        return Err(invalid("", "a deletion has no value".to_owned()));
+    }
+    context.check_key(&key).map_err(|error| invalid("/key", error.to_string()))?;
+    Ok(BulkChange { key: key.into(), revision, ..BulkChange::default() })
+}
+
+/// Fails below the feature level. Proposing the write would raise it, and so end rollback without anybody's decision.
+async fn require_level(context: &RequestContext) -> Result<(), Error> {
+    let level = || context.view().position().level();
+    if level() < BULK_LEVEL {
+        context.prepare_read(Consistency::Linearizable, Permission::Write, Scope::Any).await?;
+    }
+    if level() < BULK_LEVEL {
+        let held_by = format!("run `balsa feature-level {BULK_LEVEL}`, which rules out a rollback to 0.3");
+        return Err(WriteError::FeatureLevel { needed: BULK_LEVEL, level: level(), held_by }.into());
+    }
+    Ok(())
+}
+
+/// Returns an equivalent condition with the latest possible revision. This node searches the history, so that applying the write
+/// does not hold up all members for that long.
+async fn advance(context: &RequestContext, condition: wire::Unchanged) -> Result<Unchanged, Error> {
+    let range = KeyInterval::from_prefix(&condition.prefix);
+    context.prepare_read(Consistency::Linearizable, Permission::Read, range.scope()).await?;
+    let view = context.view_for(Permission::Read, range.scope())?;
+    let unchanged = Unchanged { start: range.start, end: range.end, since: condition.since };
+    context
+        .read_history(move || {
+            let since = view.unchanged_until(&unchanged)?.unwrap_or(unchanged.since);
+            Ok(Unchanged { since, ..unchanged })
+        })
+        .await
+}
