@@ -4,6 +4,7 @@
 //! written in small chunks with `O_DIRECT` (open(2)), because the page cache would accumulate the data and flush it in
 //! one burst.
 
+use crate::file_access;
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -39,6 +40,7 @@ pub struct AtomicFile {
     /// The number of bytes in `buffer` that wait to be written to the file.
     buffered: usize,
     finished: bool,
+    lost: Vec<&'static str>,
 }
 
 impl AtomicFile {
@@ -60,6 +62,7 @@ impl AtomicFile {
                 "this is a directory; name a file in it",
             ));
         }
+        let mut lost = Vec::new();
         let (destination, partial, file) = match former {
             Some(former) if !former.is_file() => {
                 (destination.to_owned(), None, File::options().write(true).open(destination)?)
@@ -69,12 +72,9 @@ impl AtomicFile {
                 let mut partial = destination.as_os_str().to_owned();
                 partial.push(".partial");
                 let partial = PathBuf::from(partial);
-                let file = take_partial(&partial, mode)?;
+                let file = take_partial(&partial, if former.is_some() { 0o600 } else { mode })?;
                 if let Some(former) = former {
-                    // A service must still be able to read its file after root has replaced it. Other users may not do this.
-                    let _ = std::os::unix::fs::fchown(&file, Some(former.uid()), Some(former.gid()));
-                    // Never grant more permissions than the replaced file had.
-                    file.set_permissions(former.permissions())?;
+                    lost = file_access::copy(&destination, &former, &file)?;
                 }
                 // Falls back to the page cache if `O_DIRECT` is unsupported.
                 let _ = balsa_sys::set_direct(&file, true);
@@ -82,7 +82,12 @@ impl AtomicFile {
             }
         };
         let buffer = vec![0; CHUNK_BYTES + MEMORY_ALIGN_BYTES];
-        Ok(AtomicFile { destination, partial, file, written: 0, buffer, buffered: 0, finished: false })
+        Ok(AtomicFile { destination, partial, file, written: 0, buffer, buffered: 0, finished: false, lost })
+    }
+
+    /// Returns the properties of the replaced file that the new one lacks, such as `its owner`.
+    pub fn lost(&self) -> &[&'static str] {
+        &self.lost
     }
 
     /// Syncs the file to disk and renames it to its final name.
@@ -164,7 +169,16 @@ fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
             .write(true)
             .mode(mode)
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
-            .open(path)?;
+            .open(path)
+            .map_err(|error| match error.kind() {
+                kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
+                    io::Error::new(
+                        kind,
+                        format!("{error}; its directory must be writable, to create {}", path.display()),
+                    )
+                }
+                _ => error,
+            })?;
         // The directory may belong to another user, who must not be able to redirect the write with a link.
         if file.metadata()?.nlink() > 1 {
             return Err(io::Error::other(format!("{} is a link to another file", path.display())));

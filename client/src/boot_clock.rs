@@ -28,6 +28,10 @@ impl BootInstant {
         self.0.saturating_sub(BootInstant::now().0)
     }
 
+    pub(crate) fn elapsed(self) -> Duration {
+        BootInstant::now().0.saturating_sub(self.0)
+    }
+
     /// Sleeps until this instant.
     pub(crate) async fn wait(self) {
         while !self.left().is_zero() {

@@ -1,7 +1,7 @@
 //! [`Client`], its [`Builder`], and cluster administration. Other methods are defined next to the request types that they return.
 
 use crate::connections::Scheme;
-use crate::credentials::Token;
+use crate::credentials::{Token, variable};
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, SetupError, WriteError};
 use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
@@ -52,6 +52,8 @@ pub struct Builder {
     ca: Option<Vec<u8>>,
     token: Option<String>,
     token_file: Option<PathBuf>,
+    is_anonymous: bool,
+    expected_cluster: Option<String>,
 }
 
 impl Builder {
@@ -86,6 +88,20 @@ impl Builder {
     /// `/var/run/secrets/balsa/ca.crt`, then the system's trust store. A file is reread for each new connection.
     pub fn ca(mut self, certificates: impl Into<Vec<u8>>) -> Builder {
         self.ca = Some(certificates.into());
+        self
+    }
+
+    /// Uses no token from the environment.
+    #[cfg(feature = "cli")]
+    pub(crate) fn without_default_token(mut self) -> Builder {
+        self.is_anonymous = true;
+        self
+    }
+
+    /// Rejects writes to any cluster but the one with this ID, at the cost of one more round trip for each. The default is the
+    /// variable `BALSA_EXPECTED_CLUSTER`.
+    pub fn expect_cluster(mut self, id: impl Into<String>) -> Builder {
+        self.expected_cluster = Some(id.into());
         self
     }
 
@@ -126,12 +142,14 @@ impl Builder {
         let token = match (self.token, self.token_file) {
             (Some(token), _) => Token::given(&token),
             (None, Some(path)) => Token::in_file(path),
+            (None, None) if self.is_anonymous => Token::None,
             (None, None) => Token::from_environment(),
         };
         token.check().map_err(SetupError::into_build_error)?;
         let endpoints = Endpoints::new(addresses, start);
         let transport = Transport::new(endpoints, scheme, token, self.timeout, self.exactly_once);
-        let transport = transport.map_err(SetupError::into_build_error)?;
+        let mut transport = transport.map_err(SetupError::into_build_error)?;
+        transport.expected_cluster = self.expected_cluster.or_else(|| variable("BALSA_EXPECTED_CLUSTER"));
         Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
     }
 }
@@ -162,6 +180,8 @@ impl Client {
             ca: None,
             token: None,
             token_file: None,
+            is_anonymous: false,
+            expected_cluster: None,
         }
     }
 

@@ -12,13 +12,17 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The directory in which a Kubernetes Pod has its token and the cluster's CA certificates mounted.
 const POD_SECRETS_DIR: &str = "/var/run/secrets/balsa";
 /// How often a token file is reread, because Kubernetes rotates the token.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Values for variables that are not set. The command line tool stores its context here, so that every client of the process
+/// uses it.
+pub(crate) static FALLBACKS: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
 
 /// The source of a client's bearer token.
 #[derive(Debug, Default)]
@@ -138,14 +142,22 @@ fn ca_in(given: Option<String>) -> Result<TrustRoots, SetupError> {
 /// Returns whether `BALSA_TOKEN` hides a different token in `BALSA_TOKEN_FILE`.
 #[cfg(feature = "cli")]
 pub(crate) fn is_token_file_ignored() -> bool {
-    let both = variable("BALSA_TOKEN").zip(variable("BALSA_TOKEN_FILE"));
+    let both = set_variable("BALSA_TOKEN").zip(set_variable("BALSA_TOKEN_FILE"));
     both.is_some_and(|(token, file)| {
         // Reading a pipe could block, or consume the command's input.
         !Path::new(&file).is_file() || !token_in(file.as_ref()).is_ok_and(|other| other == token.trim())
     })
 }
 
-fn variable(name: &str) -> Option<String> {
+/// Returns the value of a variable, or else its fallback.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    let fallback =
+        || FALLBACKS.get()?.iter().find(|(other, _)| *other == name).map(|(_, value)| value.clone());
+    set_variable(name).or_else(fallback)
+}
+
+/// Returns the value of a variable, unless it is unset or empty.
+pub(crate) fn set_variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|text| bare(&text).to_owned()).filter(|text| !text.is_empty())
 }
 

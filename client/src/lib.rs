@@ -25,13 +25,13 @@
 //!
 //! To read the source, start with the three state machines that do no I/O: `endpoints` (endpoint selection), `retry` (the
 //! retry policy) and `session` (deduplication of writes). `transport` drives them over the pools in `connections`. The public
-//! API is in `client`, `request` (single keys), `range`, `txn`, `leases`, `watch`, `access` and `backup`. On top of it are
+//! API is in `client`, `request` (single keys), `range`, `txn`, `leases`, `watch`, `mirror`, `access` and `backup`. On top of it are
 //! [`recipes`] (locks and elections), [`failover`] (the failover test), [`mod@bench`] (the benchmark) and `cli`.
 //!
 //! A program that only talks to a cluster needs no features: `default-features = false` leaves out the command line tool,
 //! the benchmark, the failover test and TLS. For endpoints that begin with `https://`, add the feature `tls`.
 //!
-//! The client has no cache and does not duplicate the store's rules: every value comes from a node.
+//! Apart from a [`Mirror`], the client has no cache: every value comes from a node.
 
 // The state machine modules do no I/O and are not part of the API. They are public so that the simulator and other
 // tests run the same logic as the real client.
@@ -60,6 +60,7 @@ mod access;
 mod backup;
 mod history;
 mod leases;
+mod mirror;
 mod range;
 mod request;
 mod txn;
@@ -67,6 +68,7 @@ mod usage;
 mod watch;
 
 mod atomic_file;
+mod file_access;
 
 pub mod recipes;
 
@@ -84,6 +86,7 @@ pub use balsa_wire as wire;
 pub use client::{Builder, Client};
 pub use error::{BuildError, Cause, ReadError, WriteError};
 pub use history::History;
+pub use mirror::{Mirror, Snapshot};
 pub use range::{DeleteRange, Range};
 pub use request::{Clear, Delete, Get, GetRaw, Put, Raw};
 pub use transport::ExactlyOnce;

@@ -1,8 +1,9 @@
 //! Range requests: paginated reads and deletion of key ranges.
 
 use crate::client::{Client, RequestFuture};
-use crate::error::{ReadError, WriteError};
-use crate::transport::{Retry, plain};
+use crate::error::{Cause, ReadError, WriteError};
+use crate::transport::{Retry, parse, plain, text};
+use balsa_wire::header;
 use balsa_wire::kv::Item;
 use balsa_wire::percent;
 use balsa_wire::txn::{LevelAnswer, RangeAnswer, RangeDeleteAnswer, RangeDeletion};
@@ -13,7 +14,7 @@ use std::future::IntoFuture;
 impl Client {
     /// Starts a range read. It covers all keys unless the methods of [`Range`] narrow it.
     pub fn range(&self) -> Range {
-        Range { client: self.clone(), query: Vec::new(), cursor: None, is_over: false }
+        Range { client: self.clone(), query: Vec::new(), cursor: None, is_over: false, cluster: None }
     }
 
     /// Deletes all keys that start with `prefix`, in batches. An empty prefix is rejected; use [`Client::clear`] instead.
@@ -39,6 +40,8 @@ pub struct Range {
     query: Vec<(&'static str, String)>,
     cursor: Option<String>,
     is_over: bool,
+    /// The ID of the cluster that has served the pages so far.
+    pub(crate) cluster: Option<String>,
 }
 
 impl Range {
@@ -123,14 +126,23 @@ impl Range {
         }
     }
 
-    async fn fetch<T: DeserializeOwned>(&self, more: &[(&'static str, String)]) -> Result<T, ReadError> {
+    async fn fetch<T: DeserializeOwned>(&mut self, more: &[(&'static str, String)]) -> Result<T, ReadError> {
         let cursor = self.cursor.iter().map(|cursor| ("cursor", cursor.clone()));
         // The pagination cursor already encodes the revision, so requests for later pages omit the `revision`
         // parameter.
         let query =
             self.query.iter().filter(|(name, _)| self.cursor.is_none() || *name != "revision").cloned();
         let target = target("/v1/kv", query.chain(cursor).chain(more.iter().cloned()));
-        self.client.read(target).await
+        let request = plain(Method::GET, target, Retry::Idempotent);
+        let sent = self.client.transport().call(&request, self.client.timeout()).await;
+        let response = sent.map_err(|(_, cause)| ReadError { cause })?;
+        let cluster = text(&response.headers, header::CLUSTER).map(str::to_owned);
+        if self.cursor.is_some() && self.cluster != cluster {
+            let what = "the cluster was replaced between two pages".to_owned();
+            return Err(ReadError { cause: Cause::Foreign { endpoint: response.endpoint, what } });
+        }
+        self.cluster = cluster;
+        parse(&response).map_err(|cause| ReadError { cause })
     }
 }
 

@@ -5,6 +5,7 @@
 //! about keys or the rules of the store.
 
 mod admin;
+mod expected_cluster;
 mod hedged;
 
 use crate::boot_clock::BootInstant;
@@ -97,6 +98,8 @@ pub(crate) struct Transport {
     /// the cluster must retain the responses to all later requests in the same session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
+    /// The ID of the only cluster that may receive writes.
+    pub(crate) expected_cluster: Option<String>,
 }
 
 /// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that concurrent
@@ -136,6 +139,7 @@ impl Transport {
             session: OpenSession::default(),
             waiting_session: OpenSession::default(),
             attempt_timeout,
+            expected_cluster: None,
         })
     }
 
@@ -367,6 +371,12 @@ impl Transport {
             let error = "all connections are in use by earlier calls of this client".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
+        if let Some(expected) = self.expected_cluster.as_deref().filter(|_| request.method != Method::GET)
+            && let Err(attempt) =
+                Box::pin(self.check_cluster(endpoint, expected, limit.min(self.attempt_timeout) / 2)).await
+        {
+            return (attempt, None);
+        }
         let (silence, end) = (limit, began + left);
         let limit = limit.min(left).saturating_sub(began.elapsed());
         let mut builder = match self.build_request(endpoint, request) {

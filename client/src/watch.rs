@@ -4,6 +4,7 @@
 //! has already delivered some events of the next revision, it skips that many. This works because all nodes send the
 //! events of a revision in the same order.
 
+use crate::boot_clock::BootInstant;
 use crate::client::Client;
 use crate::error::Cause;
 use crate::sse::{Event as Received, Parser};
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// A watch connection that is silent for this long is considered dead, because nodes send progress events more often.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The maximum backoff between consecutive watch connections that deliver no new events.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -104,6 +105,7 @@ pub struct Watch {
     delivered: usize,
     /// The number of consecutive watch connections that delivered no new event, which determines the reconnect backoff.
     idle_connections: u32,
+    confirmed_at: Option<BootInstant>,
 }
 
 #[derive(Debug)]
@@ -114,6 +116,8 @@ struct Connection {
     /// The number of watch events to skip on this connection, because an earlier connection already delivered them.
     duplicates: usize,
     has_progress: bool,
+    /// The store's revision when the connection was opened.
+    opened_at_revision: Option<u64>,
     /// The time at which the watch's connection last received data.
     last_received: Instant,
 }
@@ -160,6 +164,7 @@ impl Watch {
             last: None,
             delivered: 0,
             idle_connections: 0,
+            confirmed_at: None,
         }
     }
 
@@ -192,6 +197,22 @@ impl Watch {
         self.query.push("prev".to_owned());
         self.prev = true;
         self
+    }
+
+    /// Makes the watch fail unless it reaches this cluster.
+    pub(crate) fn in_cluster(mut self, cluster: Option<String>) -> Watch {
+        self.cluster = cluster;
+        self
+    }
+
+    /// Returns the last revision whose events have all been delivered, unless further events are buffered.
+    pub(crate) fn delivered_revision(&self) -> Option<u64> {
+        self.last.filter(|_| self.ready.is_empty())
+    }
+
+    /// Returns when a quorum last confirmed that the received events were complete.
+    pub(crate) fn confirmed_at(&self) -> Option<BootInstant> {
+        self.confirmed_at
     }
 
     /// Waits for the next event. This method is cancel-safe, and can be called again after [`WatchError::Failed`].
@@ -246,8 +267,17 @@ impl Watch {
             return Err(WatchError::OtherCluster(cluster.to_owned()));
         }
         let (parser, duplicates, last_received) = (Parser::default(), self.delivered, Instant::now());
-        self.connection =
-            Some(Connection { response, endpoint, parser, duplicates, has_progress: false, last_received });
+        let opened_at_revision =
+            text(response.headers(), header::REVISION).and_then(|text| text.parse().ok());
+        self.connection = Some(Connection {
+            response,
+            endpoint,
+            parser,
+            duplicates,
+            has_progress: false,
+            opened_at_revision,
+            last_received,
+        });
         Ok(())
     }
 
@@ -300,6 +330,10 @@ impl Watch {
             _ => return Ok(()), // ignore unknown event types, which newer nodes may send
         };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
+        if !is_change && (connection.has_progress || connection.opened_at_revision == Some(event.revision()))
+        {
+            self.confirmed_at = Some(BootInstant::now());
+        }
         // A watch connection's first progress event only reports its starting revision, so it does not reset the
         // reconnect backoff.
         if is_change || std::mem::replace(&mut connection.has_progress, true) {

@@ -1,6 +1,9 @@
 //! The command line tool as used by scripts and shells: completion, manual, closed pipes, output that is not a terminal,
 //! exit codes.
 
+mod apply;
+mod context;
+mod sync;
 mod undo;
 mod values;
 

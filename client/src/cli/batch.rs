@@ -1,84 +1,249 @@
-//! Multi-key writes for `import` and `edit`: computes the changes between two states, and applies them in
-//! transactions.
+//! Multi-key writes: computes the changes between two states, and writes them in atomic batches.
 //!
-//! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never overwritten.
+//! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never overwritten. From feature
+//! level 6, a batch is a bulk write. Below, it is a transaction.
 
 use super::error::CliError;
-use super::hints;
+use super::keys::{Items, is_same};
 use super::output::Output;
-use super::signals::ShutdownSignals;
 use super::tree::DELIMITER;
 use crate::client::with_json;
 use crate::transport::Retry;
 use crate::{Client, WriteError};
+use balsa_wire::bulk::{self, BulkAnswer, BulkChange, BulkRequest, Unchanged};
+use balsa_wire::cluster::ClusterAnswer;
 use balsa_wire::kv::Item;
-use balsa_wire::problem::{Code, Outcome};
+use balsa_wire::problem::Code;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, TxnAnswer, TxnRequest};
 use balsa_wire::{base64, header};
 use reqwest::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The maximum number of operations in one transaction.
-const TXN_OPS_MAX: usize = 128;
+/// The maximum number of operations, and of conditions, in one transaction.
+pub(super) const TXN_OPS_MAX: usize = 128;
 /// The approximate total size of the values that a node with default settings accepts in one transaction.
 const TXN_BYTES_MAX: usize = 1 << 20;
 const OCTET_STREAM: &str = "application/octet-stream";
 
-/// A put or delete of one key, conditional on the key's revision.
-#[derive(Clone)]
+/// A put or delete of one key.
 pub(super) struct Change {
-    key: String,
-    /// The revision that the key must still have, or 0 if the key must not exist.
-    revision: u64,
-    op: Op,
-    /// The key's current lease, which a put keeps.
-    lease: Option<u64>,
+    pub(super) key: String,
+    /// The item that was read, or `None` if the key did not exist.
+    pub(super) old: Option<Item>,
+    /// The new value, or `None` to delete the key.
+    pub(super) new: Option<Item>,
 }
 
 impl Change {
-    fn is_delete(&self) -> bool {
-        matches!(self.op, Op::Delete(_))
+    /// Returns the revision that the key must still have, or 0 if it must not exist.
+    fn revision(&self) -> u64 {
+        self.old.as_ref().map_or(0, |old| old.revision)
     }
 
-    fn bytes(&self) -> usize {
-        let Op::Put(put) = &self.op else { return 0 };
-        let encoded = put.value_base64.as_ref().map_or(0, |text| text.len() / 4 * 3);
-        put.value.as_ref().map_or(encoded, |value| value.get().len())
+    /// Returns the lease that a put keeps.
+    fn lease(&self) -> Option<u64> {
+        self.old.as_ref()?.lease.filter(|_| self.new.is_some())
+    }
+
+    fn put(&self) -> Option<PutOp> {
+        let item = self.new.clone()?;
+        let text = item.content_type.as_ref().and_then(|_| item.json::<String>().ok());
+        Some(PutOp {
+            key: self.key.clone(),
+            value: item.value.filter(|_| item.content_type.is_none()),
+            value_base64: text.map(|text| base64::encode(text.as_bytes())).or(item.value_base64),
+            content_type: item.content_type,
+            lease: self.lease(),
+        })
+    }
+
+    fn value_bytes(&self) -> usize {
+        let Some(put) = self.put() else { return 0 };
+        put.value.map_or(put.value_base64.map_or(0, |text| text.len() / 4 * 3), |value| value.get().len())
     }
 }
 
-/// Returns whether two items have the same content type and exactly the same value.
-pub(super) fn is_same(one: &Item, other: &Item) -> bool {
-    let value = |item: &Item| item.value.as_ref().map(|value| value.get().to_owned());
-    (value(one), &one.value_base64, &one.content_type)
-        == (value(other), &other.value_base64, &other.content_type)
-}
-
-/// Returns the puts and deletes that turn the current keys and values, `now`, into the desired ones, `wanted`.
-pub(super) fn changes(now: &BTreeMap<String, Item>, wanted: BTreeMap<String, Item>) -> Vec<Change> {
-    let gone = now.keys().filter(|key| !wanted.contains_key(*key));
-    let gone = gone.map(|key| (key.clone(), Op::Delete(KeyOp { key: key.clone() }))).collect::<Vec<_>>();
-    let set = wanted.into_iter().filter(|(key, item)| !now.get(key).is_some_and(|old| is_same(old, item)));
-    let set = set.map(|(key, item)| (key.clone(), Op::Put(put(key, item))));
-    let change = |(key, op): (String, Op)| {
-        let old = now.get(&key);
-        let lease = old.and_then(|item| item.lease).filter(|_| matches!(op, Op::Put(_)));
-        Change { revision: old.map_or(0, |item| item.revision), key, op, lease }
-    };
-    set.chain(gone).map(change).collect()
-}
-
-fn put(key: String, item: Item) -> PutOp {
-    let text = item.content_type.as_ref().and_then(|_| item.json::<String>().ok());
-    PutOp {
-        key,
-        value: item.value.filter(|_| item.content_type.is_none()),
-        value_base64: text.map(|text| base64::encode(text.as_bytes())).or(item.value_base64),
-        content_type: item.content_type,
-        lease: None,
+/// Returns the puts and then the deletes that turn the current keys and values, `now`, into the desired ones, `wanted`.
+pub(super) fn changes(mut now: Items, wanted: Items) -> Vec<Change> {
+    let mut all = Vec::new();
+    for (key, new) in wanted {
+        let old = now.remove(&key);
+        if !old.as_ref().is_some_and(|old| is_same(old, &new)) {
+            all.push(Change { key, old, new: Some(new) });
+        }
     }
+    all.extend(now.into_iter().map(|(key, old)| Change { key, old: Some(old), new: None }));
+    all
+}
+
+/// Replaces the value of one key, unless the key has changed since `old` was read. Returns the new revision, or `None` on a
+/// conflict.
+pub(super) async fn replace(
+    client: &Client,
+    output: &Output,
+    old: Option<&Item>,
+    new: Item,
+) -> Result<Option<u64>, WriteError> {
+    let change = Change { key: new.key.clone(), old: old.cloned(), new: Some(new) };
+    Writer { client, output, operation: None, has_bulk: false }.small(&[change]).await
+}
+
+/// Writes batches. Each write returns its revision, or `None` if a key has changed since it was read.
+pub(super) struct Writer<'a> {
+    pub(super) client: &'a Client,
+    pub(super) output: &'a Output,
+    /// The name of the command, for the audit log.
+    operation: Option<&'a str>,
+    /// Whether the cluster's feature level allows bulk writes.
+    pub(super) has_bulk: bool,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) async fn new(
+        client: &'a Client,
+        output: &'a Output,
+        operation: &'a str,
+    ) -> Result<Writer<'a>, CliError> {
+        let status: ClusterAnswer = client.read("/v1/cluster".to_owned()).await?;
+        Ok(Writer {
+            client,
+            output,
+            operation: Some(operation),
+            has_bulk: status.feature_level >= bulk::FEATURE_LEVEL,
+        })
+    }
+
+    pub(super) fn split(&self, changes: Vec<Change>) -> VecDeque<Vec<Change>> {
+        into_batches(changes, self.has_bulk)
+    }
+
+    pub(super) async fn bulk(
+        &self,
+        part: &[Change],
+        unchanged: Option<Unchanged>,
+    ) -> Result<Option<u64>, WriteError> {
+        let mut request = BulkRequest::default();
+        request.unchanged = unchanged;
+        for change in part {
+            let (put, mut sent) = (change.put().unwrap_or_default(), BulkChange::default());
+            (sent.key, sent.revision, sent.delete) =
+                (change.key.clone(), change.revision(), change.new.is_none());
+            (sent.value, sent.value_base64, sent.content_type) =
+                (put.value, put.value_base64, put.content_type);
+            request.changes.push(sent);
+        }
+        unless_conflict(self.post::<BulkAnswer>("/v1/bulk", &request).await.map(|done| done.revision))
+    }
+
+    /// Writes a batch without a bulk write.
+    pub(super) async fn small(&self, part: &[Change]) -> Result<Option<u64>, WriteError> {
+        let (change, mut put) = match part {
+            [change] if let Some(put) = change.put().filter(|put| put.lease.is_some()) => (change, put),
+            _ => return self.transact(part, &BTreeMap::new()).await,
+        };
+        if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
+            match self.transact(part, &BTreeMap::new()).await {
+                // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL, or another
+                // caller's lease.
+                Err(error)
+                    if error.cause().problem().is_some_and(|problem| matches!(problem.status, 403 | 404)) => {
+                }
+                outcome => return outcome,
+            }
+            let key = self.output.escaped(&put.key);
+            self.output.note(&format!("to keep its lease, `{key}` gets the content type {OCTET_STREAM}"));
+            put.content_type = Some(OCTET_STREAM.to_owned());
+        }
+        let request = match &put.value {
+            Some(value) => self.client.put(put.key.as_str(), value),
+            None => {
+                let bytes = put.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
+                self.client.put_raw(
+                    put.key.as_str(),
+                    put.content_type.as_deref().unwrap_or(OCTET_STREAM),
+                    bytes,
+                )
+            }
+        };
+        let done = request.if_revision(change.revision()).keep_lease().send(self.operation).await;
+        unless_conflict(done.map(|done| done.revision))
+    }
+
+    /// Writes a transaction. As far as they fit, it also checks the revisions of the `other` keys.
+    pub(super) async fn transact(
+        &self,
+        part: &[Change],
+        other: &BTreeMap<String, u64>,
+    ) -> Result<Option<u64>, WriteError> {
+        let other = other.iter().filter(|(key, _)| part.iter().all(|change| change.key != **key));
+        let revisions = part
+            .iter()
+            .map(|change| (&change.key, change.revision()))
+            .chain(other.map(|(key, at)| (key, *at)));
+        let condition = |(key, revision): (&String, u64)| Condition {
+            key: Some(key.clone()),
+            revision: Some(revision),
+            ..Condition::default()
+        };
+        let op = |change: &Change| {
+            change.put().map_or_else(|| Op::Delete(KeyOp { key: change.key.clone() }), Op::Put)
+        };
+        let request = TxnRequest {
+            conditions: revisions.take(TXN_OPS_MAX).map(condition).collect(),
+            then: part.iter().map(op).collect(),
+            otherwise: Vec::new(),
+        };
+        let response: TxnAnswer = self.post("/v1/txn", &request).await?;
+        Ok(response.succeeded.then_some(response.revision))
+    }
+
+    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, WriteError> {
+        let mut request = with_json(Method::POST, path.to_owned(), Retry::Deduplicated, body)?;
+        request.headers.extend(self.operation.map(|name| (header::OPERATION, name.to_owned())));
+        self.client.write(&request).await
+    }
+}
+
+fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, WriteError> {
+    match written {
+        Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
+        written => written.map(Some),
+    }
+}
+
+/// Splits the changes into batches. A transaction has no option to keep a key's lease, so such a put then gets its own batch.
+fn into_batches(changes: Vec<Change>, has_bulk: bool) -> VecDeque<Vec<Change>> {
+    let (changes_max, bytes_max) =
+        if has_bulk { (bulk::CHANGES_MAX, bulk::BYTES) } else { (TXN_OPS_MAX, TXN_BYTES_MAX) };
+    let (alone, together): (Vec<Change>, Vec<Change>) =
+        changes.into_iter().partition(|change| !has_bulk && change.lease().is_some());
+    let (mut parts, mut bytes) = (VecDeque::new(), 0);
+    for change in together {
+        let content_type =
+            change.new.as_ref().and_then(|new| new.content_type.as_ref()).map_or(0, String::len);
+        let size = change.value_bytes() + if has_bulk { change.key.len() + content_type } else { 0 };
+        bytes += size;
+        match parts.back_mut() {
+            Some(part) if Vec::len(part) < changes_max && bytes <= bytes_max => part.push(change),
+            _ => {
+                bytes = size;
+                parts.push_back(vec![change]);
+            }
+        }
+    }
+    parts.extend(alone.into_iter().map(|change| vec![change]));
+    parts
+}
+
+/// Returns whether a PUT request stores its body under this content type. Values of any other content type can only be
+/// stored by a transaction.
+fn is_kept_by_put(content_type: &str) -> bool {
+    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
 }
 
 /// Warns about deleted keys that start with `prefix` but lie outside its folder, such as `apple/y` for the prefix `app`.
@@ -94,84 +259,6 @@ pub(super) fn warn_about_siblings<'a>(output: &Output, prefix: &str, deleted: im
             1 + siblings.count()
         ));
     }
-}
-
-/// Replaces the value of one key, unless the key has changed since `old` was read. Returns the new revision, or `None` on a
-/// conflict.
-pub(super) async fn replace(
-    client: &Client,
-    output: &Output,
-    old: Option<&Item>,
-    new: Item,
-) -> Result<Option<u64>, WriteError> {
-    let change = Change {
-        key: new.key.clone(),
-        revision: old.map_or(0, |item| item.revision),
-        lease: old.and_then(|item| item.lease),
-        op: Op::Put(put(new.key.clone(), new)),
-    };
-    write_batch(client, output, &[change], None).await
-}
-
-/// Applies the puts and deletes of an import under `prefix` in batches. With `dry_run`, only prints them.
-pub(super) async fn import(
-    client: &Client,
-    output: &Output,
-    prefix: &str,
-    changes: Vec<Change>,
-    dry_run: bool,
-) -> Result<(), CliError> {
-    let keys = |is_delete| {
-        changes.iter().filter(move |change| change.is_delete() == is_delete).map(|change| &*change.key)
-    };
-    warn_about_siblings(output, prefix, keys(true));
-    if dry_run {
-        print_planned(output, keys(false), keys(true));
-        return Ok(());
-    }
-    let (all, deleted) = (changes.len(), keys(true).count());
-    let mut left = into_batches(changes);
-    if left.len() > 1 {
-        output.note(&format!(
-            "these {all} changes do not fit in one transaction, so they are applied in several batches"
-        ));
-    }
-    let (mut revisions, mut done, mut signals) = (Revisions::default(), 0, ShutdownSignals::listen()?);
-    while let Some(mut part) = left.pop_front() {
-        let (why, is_known) = match signals.finish(write_batch(client, output, &part, Some("import"))).await {
-            Some(Ok(Some(revision))) => {
-                revisions.insert(revision);
-                done += part.len();
-                if left.is_empty() || !signals.was_received() {
-                    continue;
-                }
-                (CliError::interrupted(), true)
-            }
-            Some(Ok(None)) => (
-                CliError::Failed("somebody else changed one of the keys meanwhile: try again".to_owned()),
-                true,
-            ),
-            Some(Err(error)) if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 => {
-                left.push_front(part.split_off(part.len() / 2));
-                left.push_front(part);
-                continue;
-            }
-            Some(Err(error)) => {
-                let is_known = error.outcome() == Outcome::NotApplied;
-                (error.into(), is_known)
-            }
-            None => (CliError::Indeterminate(Box::new(CliError::interrupted())), false),
-        };
-        hints::how_to_undo_part(output, &revisions, is_known, prefix);
-        return Err(if done == 0 {
-            why
-        } else {
-            CliError::PartiallyApplied { done, all, why: why.to_string() }
-        });
-    }
-    print_applied(output, all - deleted, deleted, &revisions);
-    hints::how_to_undo(output, "to undo this", &revisions, prefix);
-    Ok(())
 }
 
 /// Prints the result of a dry run.
@@ -196,106 +283,17 @@ pub(super) fn print_applied(output: &Output, put: usize, deleted: usize, revisio
     if !revisions.is_empty() {
         response["revisions"] = revisions.to_string().into();
     }
-    output.print_response(&response, || match revisions.last() {
+    output.print_receipt(&response, || match revisions.last() {
         Some(revision) => format!("{put} put, {deleted} deleted, revision {revision}"),
         None => "nothing is to be changed".to_owned(),
     });
-}
-
-/// Splits the changes into batches that each fit in a transaction. A put that keeps the key's lease gets its own batch,
-/// because transactions have no option to keep a lease.
-fn into_batches(changes: Vec<Change>) -> VecDeque<Vec<Change>> {
-    let (alone, together): (Vec<Change>, Vec<Change>) =
-        changes.into_iter().partition(|change| change.lease.is_some());
-    let (mut parts, mut bytes) = (VecDeque::new(), 0);
-    for change in together {
-        bytes += change.bytes();
-        match parts.back_mut() {
-            Some(part) if Vec::len(part) < TXN_OPS_MAX && bytes <= TXN_BYTES_MAX => part.push(change),
-            _ => {
-                bytes = change.bytes();
-                parts.push_back(vec![change]);
-            }
-        }
-    }
-    parts.extend(alone.into_iter().map(|change| vec![change]));
-    parts
-}
-
-/// Writes one batch of puts and deletes atomically, and returns the new revision, or `None` if one of the keys has
-/// changed since it was read. `operation` names the command for the audit log.
-async fn write_batch(
-    client: &Client,
-    output: &Output,
-    part: &[Change],
-    operation: Option<&str>,
-) -> Result<Option<u64>, WriteError> {
-    let [change @ Change { op: Op::Put(put), lease: Some(lease), .. }] = part else {
-        return transact(client, part, operation).await;
-    };
-    let mut put = put.clone();
-    if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
-        let op = Op::Put(PutOp { lease: Some(*lease), ..put.clone() });
-        match transact(client, &[Change { op, ..change.clone() }], operation).await {
-            // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL, or another
-            // caller's lease.
-            Err(error)
-                if error.cause().problem().is_some_and(|problem| matches!(problem.status, 403 | 404)) => {}
-            outcome => return outcome,
-        }
-        output.note(&format!(
-            "to keep its lease, `{}` gets the content type {OCTET_STREAM}",
-            output.escaped(&put.key)
-        ));
-        put.content_type = Some(OCTET_STREAM.to_owned());
-    }
-    let request = match &put.value {
-        Some(value) => client.put(put.key.as_str(), value),
-        None => {
-            let bytes = put.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
-            client.put_raw(put.key.as_str(), put.content_type.as_deref().unwrap_or(OCTET_STREAM), bytes)
-        }
-    };
-    match request.if_revision(change.revision).keep_lease().send(operation).await {
-        Ok(done) => Ok(Some(done.revision)),
-        Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Returns whether a PUT request stores its body under this content type. Values of any other content type can only be
-/// stored by a transaction.
-fn is_kept_by_put(content_type: &str) -> bool {
-    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
-}
-
-async fn transact(
-    client: &Client,
-    part: &[Change],
-    operation: Option<&str>,
-) -> Result<Option<u64>, WriteError> {
-    let condition = |change: &Change| Condition {
-        key: Some(change.key.clone()),
-        revision: Some(change.revision),
-        ..Condition::default()
-    };
-    let request = TxnRequest {
-        conditions: part.iter().map(condition).collect(),
-        then: part.iter().map(|change| change.op.clone()).collect(),
-        otherwise: Vec::new(),
-    };
-    let mut request = with_json(Method::POST, "/v1/txn".to_owned(), Retry::Deduplicated, &request)?;
-    request.headers.extend(operation.map(|name| (header::OPERATION, name.to_owned())));
-    let response: TxnAnswer = client.write(&request).await?;
-    Ok(response.succeeded.then_some(response.revision))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn items(items: &[(&str, &str, u64)]) -> BTreeMap<String, Item> {
+    fn items(items: &[(&str, &str, u64)]) -> Items {
         let item = |(key, value, revision): &(&str, &str, u64)| {
             let text = format!(
                 r#"{{"key":"{key}","value":{value},"revision":{revision},"create_revision":1,"version":1}}"#
@@ -309,19 +307,17 @@ mod tests {
     fn only_differences_are_written_with_compare_and_swap() {
         let now = items(&[("same", "1.0", 3), ("other", "1", 4), ("new", "1", 5)]);
         let wanted = items(&[("same", "1.0", 1), ("other", "2", 1), ("gone", "3", 1)]);
-        let all = changes(&now, wanted);
-        let said: Vec<_> = all
-            .iter()
-            .map(|change| (change.key.as_str(), change.revision, matches!(change.op, Op::Delete(_))))
-            .collect();
+        let all = changes(now, wanted);
+        let said: Vec<_> =
+            all.iter().map(|change| (change.key.as_str(), change.revision(), change.new.is_none())).collect();
         assert_eq!(said, [("gone", 0, false), ("other", 4, false), ("new", 5, true)]);
     }
 
     #[test]
-    fn parts_fit_into_transactions() {
+    fn batches_fit_into_their_writes() {
         let value = "1".repeat(300 << 10);
         let (large, small): (Vec<String>, Vec<String>) =
-            ((0..7).map(|at| format!("l{at}")).collect(), (0..300).map(|at| format!("s{at}")).collect());
+            ((0..11).map(|at| format!("l{at}")).collect(), (0..300).map(|at| format!("s{at}")).collect());
         let all: Vec<(&str, &str, u64)> = large
             .iter()
             .map(|key| (&key[..], &value[..], 1))
@@ -329,10 +325,10 @@ mod tests {
             .collect();
         let mut now = items(&[("l0", "2", 5)]);
         now.get_mut("l0").unwrap().lease = Some(7);
-        let parts = into_batches(changes(&now, items(&all)));
-        let sizes: Vec<usize> = parts.iter().map(Vec::len).collect();
-        assert_eq!(sizes, [3, 3 + 125, 128, 47, 1]);
-        assert!(parts.iter().all(|part| part.iter().map(Change::bytes).sum::<usize>() <= TXN_BYTES_MAX));
-        assert!(parts.back().unwrap()[0].lease == Some(7));
+        let sizes = |has_bulk| {
+            Vec::from_iter(into_batches(changes(now.clone(), items(&all)), has_bulk).iter().map(Vec::len))
+        };
+        assert_eq!(sizes(false), [3, 3, 3, 1 + 127, 128, 45, 1]);
+        assert_eq!(sizes(true), [10, 301]);
     }
 }

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 const NAMES_MAX: u32 = 200;
 
 /// The global flags that take a value, which must not be mistaken for the subcommand.
-const GLOBAL_VALUE_FLAGS: [&str; 4] = ["--endpoints", "--timeout", "--output", "-o"];
+const GLOBAL_VALUE_FLAGS: [&str; 5] = ["--context", "--endpoints", "--timeout", "--output", "-o"];
 
 /// The commands whose positional arguments are keys or prefixes, with the number of such arguments.
 const KEY_COMMANDS: [(&[&str], usize); 3] = [
@@ -36,6 +36,7 @@ const KEY_COMMANDS: [(&[&str], usize); 3] = [
             "sync",
             "export",
             "import",
+            "apply",
         ],
         1,
     ),

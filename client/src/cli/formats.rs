@@ -1,4 +1,4 @@
-//! The file formats of `export`, `import` and `sync`. YAML and TOML are converted to and from a JSON object.
+//! The file formats of `export`, `apply`, `import` and `sync`. YAML and TOML are converted to and from a JSON object.
 
 mod detect;
 mod document;
@@ -12,12 +12,13 @@ mod properties;
 mod tests;
 mod toml;
 mod yaml;
+mod yaml_1_1;
 
 pub(super) use detect::by_name;
 pub(super) use nesting::is_split;
 
 use super::args::FileFormat;
-use super::batch;
+use super::keys;
 use super::output::json;
 use super::terminal::compact;
 use anyhow::{Context as _, ensure};
@@ -38,7 +39,7 @@ const UNEXPANDED: &str =
     "variables such as ${NAME} are stored unexpanded; pipe the file through `envsubst` to expand them";
 
 /// Likely mistakes in a file, each with the keys that it concerns.
-type Warnings = BTreeMap<&'static str, Vec<String>>;
+pub(super) type Warnings = BTreeMap<&'static str, Vec<String>>;
 
 /// The contents of a file. An item has a `lease` if its key was temporary in the store that it came from.
 pub(super) struct Parsed {
@@ -74,9 +75,17 @@ pub(super) fn read(
     let format = match given {
         Some(format) => format,
         None if items::is_detected(&text) => FileFormat::Items,
-        None => match foreign::read(&text, &mut warnings)? {
-            Some(items) => return Ok(Parsed { format: FileFormat::Items, items, warnings }),
-            None => detect::format(&text, name, &mut warnings)?,
+        None => match foreign::read(&text, &mut warnings) {
+            Ok(Some(items)) => return Ok(Parsed { format: FileFormat::Items, items, warnings }),
+            // A TOML table header or a YAML list can be a JSON array too.
+            Err(error)
+                if by_name(name).is_none()
+                    || !text.trim_start().starts_with('[')
+                    || foreign::mentions_flags(&text) =>
+            {
+                return Err(error);
+            }
+            _ => detect::format(&text, name, &mut warnings)?,
         },
     };
     check_size(format, text.len())?;
@@ -84,18 +93,19 @@ pub(super) fn read(
         FileFormat::Json => object::read(&text)?,
         FileFormat::Env => env::read(&text, &mut warnings)?,
         FileFormat::Items => items::read(&text)?,
-        FileFormat::Toml => toml::read(&text)?,
-        FileFormat::Properties => properties::read(&text)?,
+        FileFormat::Toml => toml::read(&text, &mut warnings)?,
+        FileFormat::Properties => properties::read(&text, &mut warnings)?,
         FileFormat::Yaml => {
             let json = yaml::to_json(&text)?;
             if given.is_none() {
                 foreign::reject_envelope(&json, "yaml")?;
             }
+            yaml_1_1::warn_about_scalars(&text, &mut warnings);
             object::read(&json)?
         }
     };
     if flatten {
-        items = nesting::flatten(items, format)?;
+        items = nesting::flatten(items, format, &mut warnings)?;
     }
     let mut seen = HashSet::new();
     for item in &items {
@@ -145,9 +155,32 @@ fn check_size(format: FileFormat, bytes: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the entries that programs would not read from a file as they are stored.
+pub(super) fn losses(items: &[Item], format: FileFormat) -> Warnings {
+    let mut warnings = Warnings::new();
+    for item in items {
+        let is_structured =
+            item.content_type.is_none() && value_json(item).trim_start().starts_with(['[', '{']);
+        let problem = match format {
+            FileFormat::Env if env::is_ambiguous(&env::text_of(item)) => {
+                "shells, Node and python-dotenv read this value in different ways; this spelling suits a shell"
+            }
+            FileFormat::Properties if is_structured => {
+                "a list or an object is written as JSON text, which Spring does not bind"
+            }
+            _ if !is_preserved(item, format) => {
+                "this format does not preserve the type or exact bytes; --format items does"
+            }
+            _ => continue,
+        };
+        warnings.entry(problem).or_default().push(item.key.clone());
+    }
+    warnings
+}
+
 /// Returns whether exporting the item in `format` and importing it into an empty store restores its bytes and content
 /// type.
-pub(super) fn is_preserved(item: &Item, format: FileFormat) -> bool {
+fn is_preserved(item: &Item, format: FileFormat) -> bool {
     let stored = value_json(item);
     match format {
         FileFormat::Items => true,
@@ -169,7 +202,7 @@ pub(super) fn is_preserved(item: &Item, format: FileFormat) -> bool {
 /// Returns whether `entry` is what exporting `stored` in this format would give.
 pub(super) fn is_export_of(entry: &Item, stored: &Item, format: FileFormat) -> bool {
     match format {
-        FileFormat::Items => batch::is_same(entry, stored),
+        FileFormat::Items => keys::is_same(entry, stored),
         FileFormat::Json => compact(&value_json(entry)) == compact(&value_json(stored)),
         FileFormat::Yaml => {
             Document::of(entry).is_ok_and(|new| Document::of(stored).is_ok_and(|old| old == new))

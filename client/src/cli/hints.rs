@@ -1,5 +1,6 @@
 //! Commands that are printed to standard error for the user to paste.
 
+use super::context;
 use super::output::Output;
 use balsa_wire::revisions::Revisions;
 
@@ -44,7 +45,8 @@ pub(super) fn prefix_option(output: &Output, prefix: &str) -> String {
 fn suggest(output: &Output, purpose: &str, command: &str) {
     let endpoints =
         output.explicit_endpoints().map(|endpoints| format!(" --endpoints {}", quoted(endpoints)));
-    output.note(&format!("{purpose}, run: balsa {command}{}", endpoints.unwrap_or_default()));
+    let context = context::selected().map(|name| format!(" --context {name}")).unwrap_or_default();
+    output.note(&format!("{purpose}, run: balsa {command}{context}{}", endpoints.unwrap_or_default()));
 }
 
 /// Cuts a prefix before the first character that a terminal would not show as it is. The shorter prefix covers the same keys.

@@ -1,12 +1,12 @@
-//! `balsa history` and `balsa diff`: the commands that read earlier revisions (MVCC history).
+//! `balsa history` of one key.
 
-use super::args::{DiffArgs, Format, HistoryArgs};
+use super::args::{Format, HistoryArgs};
+use super::difference::difference;
 use super::error::CliError;
 use super::output::Output;
 use super::permitted;
-use super::terminal::{JsonStyle, pretty};
 use super::watch::line;
-use super::{batch, revisions, tree};
+use super::{revisions, tree};
 use crate::{Client, WatchError, WatchEvent};
 use balsa_wire::access::Right;
 use balsa_wire::duration::spoken;
@@ -15,18 +15,8 @@ use balsa_wire::kv::Item;
 use balsa_wire::recent::SamplesAnswer;
 use balsa_wire::time::{self, Moment};
 use serde::Serialize;
-use similar::{ChangeTag, TextDiff};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt::Write;
 use std::time::{Duration, SystemTime};
-
-/// The number of unchanged lines shown around each change in a diff.
-const CONTEXT: usize = 3;
-/// The time limit for computing a minimal diff, which takes quadratic time. After it, the rest of the diff is
-/// approximate.
-const DIFF_TIMEOUT: Duration = Duration::from_secs(2);
-/// Exit code of `balsa diff` if there are differences.
-const DIFFERENT: u8 = 1;
 
 /// Calls `add` for each change to `key` since revision `from`, oldest first and with the previous value. Returns `true`
 /// if part of that history was compacted.
@@ -212,139 +202,4 @@ fn before_and_after(event: &WatchEvent) -> [Option<&Item>; 2] {
         WatchEvent::Delete { prev, .. } => [prev.as_ref(), None],
         WatchEvent::Progress { .. } => [None, None],
     }
-}
-
-/// Converts an old and a new value to the two texts that a diff compares. JSON strings are compared without their
-/// quotes, unless that would hide the difference. In a pipe, one-line strings keep their quotes, which scripts may
-/// expect.
-fn comparable(output: &Output, sides: [Option<&Item>; 2]) -> [String; 2] {
-    let strings = sides.map(|side| side.map_or_else(|| Ok(String::new()), Item::json::<String>));
-    match strings {
-        [Ok(old), Ok(new)]
-            if old != new && (output.is_terminal() || old.contains('\n') || new.contains('\n')) =>
-        {
-            [old, new]
-        }
-        _ => sides.map(|side| side.map(lines).unwrap_or_default()),
-    }
-}
-
-/// Formats a value for a line-by-line diff: JSON is pretty-printed, and binary data is base64.
-fn lines(item: &Item) -> String {
-    match (&item.value, &item.content_type) {
-        (Some(value), None) => pretty(value.get(), JsonStyle::File),
-        (Some(_), Some(_)) => item.json::<String>().unwrap_or_default(),
-        (None, _) => item.value_base64.clone().unwrap_or_default(),
-    }
-}
-
-/// Returns the lines that differ between an old and a new value, each after a line break.
-fn difference(output: &Output, sides: [Option<&Item>; 2]) -> String {
-    let [old, new] = comparable(output, sides);
-    let all = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old.as_str(), new.as_str());
-    let mut text = String::new();
-    for op in all.grouped_ops(CONTEXT).iter().flatten() {
-        for change in all.iter_changes(op) {
-            let (sign, paint) = match change.tag() {
-                ChangeTag::Insert => ('+', "\x1b[32m"),
-                ChangeTag::Delete => ('-', "\x1b[31m"),
-                ChangeTag::Equal => (' ', ""),
-            };
-            let value = output.multiline(change.value().trim_end_matches('\n'));
-            let _ = if output.has_colours() && !paint.is_empty() {
-                write!(text, "\n{paint}{sign} {value}\x1b[0m")
-            } else {
-                write!(text, "\n{sign} {value}")
-            };
-        }
-    }
-    text
-}
-
-/// Reads one side of a diff: a single key, or all keys in a folder. The map's keys are relative to `name`.
-async fn state(
-    client: &Client,
-    name: &str,
-    revision: Option<u64>,
-) -> Result<BTreeMap<String, Item>, CliError> {
-    if !name.ends_with(tree::DELIMITER) {
-        let mut request = client.get(name);
-        if let Some(revision) = revision {
-            request = request.at_revision(revision);
-        }
-        return Ok(request.await?.into_iter().map(|item| (String::new(), item)).collect());
-    }
-    let items = items(client, name, revision).await?;
-    Ok(items.into_iter().map(|(key, item)| (key[name.len()..].to_owned(), item)).collect())
-}
-
-/// Reads all keys with a prefix, at `revision` if one is given. Fails if a key is not valid UTF-8.
-pub(super) async fn items(
-    client: &Client,
-    prefix: &str,
-    revision: Option<u64>,
-) -> Result<BTreeMap<String, Item>, CliError> {
-    let mut request = client.range().prefix(prefix);
-    if let Some(revision) = revision {
-        request = request.revision(revision);
-    }
-    let mut items = BTreeMap::new();
-    for item in request.await? {
-        // etcd clients can write keys that are not UTF-8. The HTTP API shows those with replacement characters, so
-        // using the displayed name would merge or rename them.
-        let key = item.key.clone();
-        let is_text = !key.contains(char::REPLACEMENT_CHARACTER) || {
-            let same = client.range().start(&key).end(format!("{key}\0")).keys_only();
-            !revision.into_iter().fold(same, |same, revision| same.revision(revision)).await?.is_empty()
-        };
-        if !is_text || items.insert(key.clone(), item).is_some() {
-            let key = key.escape_debug();
-            return Err(CliError::Failed(format!(
-                "the key `{key}` is not UTF-8; use etcdctl or `balsa backup` for it"
-            )));
-        }
-    }
-    Ok(items)
-}
-
-/// Runs `balsa diff`: prints the differences between two keys, folders or revisions, and returns the exit code, which
-/// is 1 if there are any and 0 otherwise.
-pub(super) async fn diff(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
-    let other = args.b.as_deref().unwrap_or(&args.a);
-    if args.a.ends_with(tree::DELIMITER) != other.ends_with(tree::DELIMITER) {
-        return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
-    }
-    // For `balsa diff`, exit code 1 means "there are differences", so no error may use that code.
-    let indeterminate = |error: CliError| match error {
-        CliError::Usage(_) => error,
-        error => CliError::Indeterminate(Box::new(error)),
-    };
-    let at = revisions::resolve_if_given(client, output, args.revision).await.map_err(indeterminate)?;
-    let old = state(client, &args.a, at).await.map_err(indeterminate)?;
-    let new = state(client, other, None).await.map_err(indeterminate)?;
-    let mut differ = false;
-    for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-        let sides = [old.get(key), new.get(key)];
-        if let [Some(one), Some(two)] = sides
-            && batch::is_same(one, two)
-        {
-            continue;
-        }
-        differ = true;
-        let mut text = output.text(&format!("{other}{key}")).into_owned();
-        if let [Some(Item { content_type: one, .. }), Some(Item { content_type: two, .. })] = sides
-            && one != two
-        {
-            let kind = |kind: &Option<String>| match kind.as_deref() {
-                None => "JSON".to_owned(),
-                Some("") => "untyped".to_owned(),
-                Some(kind) => kind.to_owned(),
-            };
-            text += &format!(" ({} before, {} now)", kind(one), kind(two));
-        }
-        if !output.line(&(text + &difference(output, sides))) {
-            break;
-        }
-    }
-    Ok(if differ { DIFFERENT } else { 0 })
 }

@@ -1,6 +1,7 @@
 //! `balsa lock` and `balsa elect`: run a command while a lock is held, and stop it when the lock is lost.
 
 use super::args::{ElectArgs, FOREVER, LockArgs};
+use super::child::{self, ChildProcess, by_signal, exit_code};
 use super::error::{CliError, require_response};
 use super::output::Output;
 use super::signals::ShutdownSignals;
@@ -8,13 +9,11 @@ use super::{locks, value};
 use crate::recipes::{KeptLease, Lock, LockRequest};
 use crate::{Client, WriteError};
 use balsa_wire::problem::Code;
-use rustix::process::{self, Pid, Signal};
-use std::os::unix::process::ExitStatusExt;
+use rustix::process::Signal;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
-use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
+use tokio::process::Command;
 
 /// How long the child command may take to exit after SIGTERM before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -22,14 +21,10 @@ const GRACE: Duration = Duration::from_secs(5);
 /// lock's TTL divided by this number, or to [`GRACE`] if that is shorter. The command gets SIGKILL when no time is
 /// left.
 const SIGTERM_TTL_DIVISOR: u32 = 6;
-/// How often to check whether the child command's process group has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a client that has lost its lease while waiting for a lock requests a new lease.
 const REQUEUE_PAUSE: Duration = Duration::from_secs(1);
 /// The environment variable that passes the fencing token to the child command.
 const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
-/// Shells report a process that was killed by a signal with this exit code plus the signal number.
-const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// The reason to stop holding the lock.
 enum StopReason {
@@ -169,7 +164,11 @@ async fn run_holding(
     on_acquired(&lock);
     let mut running = match command.split_first() {
         None => None,
-        Some((program, arguments)) => Some(ChildProcess::start(program, arguments, &lock)?),
+        Some((program, arguments)) => {
+            let mut command = Command::new(program);
+            command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string());
+            Some(ChildProcess::start(command, !child::has_terminal())?)
+        }
     };
     let margin = GRACE.min(ttl / SIGTERM_TTL_DIVISOR);
     let ended = tokio::select! {
@@ -182,11 +181,11 @@ async fn run_holding(
     let kill_deadline = async { drop(tokio::time::timeout(GRACE, lock.lost()).await) };
     let status = match (ended, running) {
         (StopReason::Command(status), _) => status,
-        (StopReason::Signal, Some(mut running)) => running.end(kill_deadline).await?,
+        (StopReason::Signal, Some(mut running)) => running.end(Signal::TERM, kill_deadline).await?,
         (StopReason::Signal, None) => return Ok(0), // without a child command, a signal is a normal exit
         (StopReason::Lost, None) => return lost(""),
         (StopReason::Lost, Some(mut running)) => {
-            running.end(kill_deadline).await?;
+            running.end(Signal::TERM, kill_deadline).await?;
             return lost(", so the command was stopped");
         }
     };
@@ -195,74 +194,6 @@ async fn run_holding(
         return lost(" while the command was running");
     }
     Ok(exit_code(status))
-}
-
-/// Converts an exit status to the exit code that a shell would report.
-fn exit_code(status: ExitStatus) -> u8 {
-    let code = status.code().or_else(|| Some(SIGNAL_EXIT_BASE + status.signal()?));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
-}
-
-fn by_signal(signal: SignalKind) -> u8 {
-    exit_code(ExitStatus::from_raw(signal.as_raw_value()))
-}
-
-/// The command that runs under the lock. Without a terminal, it gets its own process group, so that its descendants can
-/// be stopped with it. With a terminal it does not, because it would lose the terminal's input and signals.
-struct ChildProcess {
-    child: Child,
-    pid: Option<Pid>,
-    has_group: bool,
-}
-
-impl ChildProcess {
-    fn start(program: &str, arguments: &[String], lock: &Lock) -> Result<ChildProcess, CliError> {
-        let has_group = std::fs::File::open("/dev/tty").is_err();
-        let mut command = Command::new(program);
-        command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string()).kill_on_drop(true);
-        if has_group {
-            command.process_group(0);
-        }
-        let spawned = command.spawn();
-        let child = spawned.map_err(|error| CliError::Usage(format!("cannot run {program}: {error}")))?;
-        let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        Ok(ChildProcess { child, pid, has_group })
-    }
-
-    async fn wait(&mut self) -> Result<ExitStatus, CliError> {
-        let failed = |error| CliError::Failed(format!("cannot wait for the command: {error}"));
-        self.child.wait().await.map_err(failed)
-    }
-
-    /// Sends SIGTERM, then SIGKILL if the command has not exited when `kill_deadline` resolves.
-    async fn end(&mut self, kill_deadline: impl Future<Output = ()>) -> Result<ExitStatus, CliError> {
-        self.signal(Signal::TERM);
-        let ending = async {
-            let status = self.wait().await;
-            while self.has_group
-                && self.pid.is_some_and(|group| process::test_kill_process_group(group).is_ok())
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            status
-        };
-        tokio::select! {
-            status = ending => return status,
-            () = kill_deadline => {}
-        }
-        self.signal(Signal::KILL);
-        self.wait().await
-    }
-
-    fn signal(&self, signal: Signal) {
-        let Some(pid) = self.pid else { return };
-        // Failing to send the signal means that the child process has already exited.
-        let _ = if self.has_group {
-            process::kill_process_group(pid, signal)
-        } else {
-            process::kill_process(pid, signal)
-        };
-    }
 }
 
 /// Waits for the child command to exit. Never resolves if there is no command.

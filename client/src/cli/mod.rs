@@ -7,6 +7,8 @@
 
 mod access;
 mod args;
+mod child;
+mod context;
 mod error;
 mod hints;
 mod input;
@@ -17,16 +19,21 @@ mod table;
 mod terminal;
 mod value;
 
+mod apply;
 mod batch;
 mod complete;
+mod diff;
+mod difference;
 mod edit;
-mod files;
+mod export;
 mod formats;
 mod history;
+mod keys;
 mod kv;
 mod leases;
 mod lock;
 mod locks;
+mod plan;
 mod range;
 mod revisions;
 mod sync;
@@ -39,6 +46,8 @@ mod watch;
 
 mod backup;
 mod cluster;
+mod contexts;
+mod identity;
 mod one_cluster;
 mod restore;
 mod status;
@@ -55,7 +64,7 @@ pub use args::Args;
 pub use error::{EXIT_NOT_APPLIED, EXIT_UNKNOWN, EXIT_USAGE};
 
 use crate::{Client, ExactlyOnce};
-use args::{Command, MembersCommand};
+use args::{Command, ContextCommand, MembersCommand};
 use balsa_wire::address;
 use error::CliError;
 use output::Output;
@@ -133,8 +142,8 @@ async fn with_slow_notice<T>(
 }
 
 async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
-    let Args { endpoints, timeout, command, output: _ } = args;
-    let endpoints: Vec<&str> = address::endpoints(&endpoints).collect();
+    let Args { endpoints: given, timeout, command, output: _ } = args;
+    let endpoints: Vec<&str> = address::endpoints(&given).collect();
     let timeout = match command {
         Command::Backup(_) => timeout.max(BACKUP_TIMEOUT_MIN),
         _ => timeout,
@@ -156,11 +165,26 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
     if command.needs_one_cluster() {
         one_cluster::check(&client()?).await?;
     }
+    if command.is_destructive() {
+        identity::announce(&client()?, output).await;
+    }
+    if (command.needs_one_cluster() || matches!(command, Command::Status(_)))
+        && let Some(mismatch) = identity::mismatch(&client()?).await
+    {
+        // These commands would present another cluster's keys as a result, or do not write through the client.
+        if command.is_destructive()
+            || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Bench(_))
+        {
+            return Err(CliError::Usage(mismatch));
+        }
+        output.note(&format!("warning: {mismatch}"));
+    }
     match command {
         // Some subcommands, such as `balsa lock`, determine their own exit code.
         Command::Lock(args) => return lock::lock(&client()?, output, args).await,
         Command::Elect(args) => return lock::elect(&client()?, output, args).await,
-        Command::Diff(args) => return history::diff(&client()?, output, args).await,
+        Command::Diff(args) => return diff::run(&client()?, output, args).await,
+        Command::Sync(args) => return sync::run(&client()?, output, args).await,
         Command::Restore { arguments } => return restore::run(&arguments),
 
         Command::Get(args) => kv::get(&client()?, output, args).await?,
@@ -171,10 +195,10 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Edit { key } => edit::edit(&client()?, output, key).await?,
         Command::History(args) => history::history(&client()?, output, args).await?,
         Command::Undo(args) => undo::run(&client()?, output, args).await?,
-        Command::Export(args) if args.from.is_some() => files::export_backup(output, args).await?,
-        Command::Export(args) => files::export(&client()?, output, args).await?,
-        Command::Import(args) => files::import(&client()?, output, args).await?,
-        Command::Sync(args) => sync::run(&client()?, output, args).await?,
+        Command::Export(args) if args.from.is_some() => export::export_backup(output, args).await?,
+        Command::Export(args) => export::export(&client()?, output, args).await?,
+        Command::Import(args) => apply::import(&client()?, output, args).await?,
+        Command::Apply(args) => apply::apply(&client()?, output, args).await?,
         Command::Du { prefix } => usage::du(&client()?, output, &prefix.unwrap_or_default()).await?,
         Command::Top { limit } => usage::top(&client()?, output, limit).await?,
         Command::Wait(args) => wait::wait(&client()?, output, args, timeout).await?,
@@ -201,6 +225,9 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         }
         Command::Lease { command } => leases::run(&client()?, output, command).await?,
 
+        Command::Context { command } => {
+            contexts::run(output, command.unwrap_or(ContextCommand::List), &given, timeout).await?
+        }
         Command::Whoami => access::whoami(&client()?, output).await?,
         Command::Role { command } => access::role(&client()?, output, command).await?,
         Command::Token { command } => access::token(&client()?, output, command).await?,

@@ -424,7 +424,7 @@ impl Output {
     }
 
     /// Prints the confirmation of a write. A failure to print it does not change the exit code.
-    fn print_receipt(&self, response: &impl Serialize, text: impl FnOnce() -> String) {
+    pub(super) fn print_receipt(&self, response: &impl Serialize, text: impl FnOnce() -> String) {
         self.write(self.lines(response, text).as_bytes(), false);
     }
 

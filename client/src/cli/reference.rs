@@ -32,10 +32,13 @@ fn page() -> String {
     page.push_str("\n## Global flags\n\nEvery command accepts these flags.\n");
     write_arguments(&mut page, root.get_arguments().filter(|argument| argument.is_global_set()));
     write_after_help(&mut page, &root);
-    page.push_str("\n## Commands\n\n| command | description |\n| --- | --- |\n");
-    for command in visible_subcommands(&root) {
-        let name = command.get_name();
-        writeln!(page, "| [`{name}`](#balsa-{name}) | {} |", table_cell(&about(command))).unwrap();
+    page.push_str("\n## Commands\n");
+    for (heading, names) in super::args::GROUPS {
+        writeln!(page, "\n| {heading} | |\n| --- | --- |").unwrap();
+        for name in names {
+            let about = about(root.find_subcommand(name).unwrap());
+            writeln!(page, "| [`{name}`](#balsa-{name}) | {} |", table_cell(&about)).unwrap();
+        }
     }
     for command in visible_subcommands(&root) {
         write_command(&mut page, command, "balsa", "##");

@@ -1,183 +1,230 @@
 //! `balsa sync`: keeps a file equal to the keys under a prefix, and runs a command after it has changed.
 //!
-//! The file is always rendered from a fresh read at one revision. The watch only says when to read again.
+//! The file is rendered from one snapshot of a [`Mirror`]. Whatever fails after the start is retried with backoff.
 
-use super::args::{FileFormat, SyncArgs};
+mod hooks;
+mod render;
+
+use super::args::SyncArgs;
+use super::child::{self, by_signal};
 use super::error::{CliError, is_rejection};
+use super::export;
+use super::formats::Warnings;
 use super::output::Output;
 use super::signals::ShutdownSignals;
-use super::{files, formats, history};
-use crate::{Client, Watch, WatchEvent};
+use crate::{Client, Mirror};
+use hooks::Hooks;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The keys are also read at this interval, which repairs a file that was edited or deleted.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The file is also compared with the keys at this interval, which repairs it if it was edited or deleted.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the mirror is checked for an outage.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// A burst ends after this multiple of `--settle` at the latest, so that steady changes reach the file.
 const BURST_FACTOR: u32 = 10;
 
-pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Result<(), CliError> {
+/// Runs the command, and returns its exit code.
+pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Result<u8, CliError> {
     if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
     }
-    let mut sync = FileSync { client, output, args, has_synced: false };
-    if sync.args.once {
-        let contents = sync.render(sync.revision().await?).await?;
-        sync.write(&contents.ok_or_else(|| CliError::Failed(sync.nothing_found()))?)?;
-        return sync.run_command().await;
-    }
-    let mut signals = ShutdownSignals::listen()?;
-    tokio::select! {
-        error = sync.follow() => Err(error),
-        _ = signals.recv() => Ok(()),
+    let (reload, hooks) = (Notify::new(), Hooks::new(output, &args)?);
+    let mut sync = FileSync {
+        client,
+        output,
+        args: &args,
+        hooks,
+        is_command_due: true,
+        warned: Warnings::new(),
+        problem: None,
+        is_cut_off: false,
+    };
+    let work = async { if args.once { sync.once().await } else { Err(sync.follow(&reload).await) } };
+    let signal = tokio::select! {
+        biased;
+        signal = stop_signal((!args.once).then_some(&reload)) => signal?,
+        done = work => return done.map(|()| 0),
+    };
+    sync.hooks.stop(signal).await;
+    Ok(if args.once { by_signal(signal) } else { 0 })
+}
+
+/// Waits for a signal that ends the process. SIGHUP notifies `reload` instead, unless it means that the terminal is gone.
+async fn stop_signal(reload: Option<&Notify>) -> Result<SignalKind, CliError> {
+    let (mut signals, had_terminal) = (ShutdownSignals::listen()?, child::has_terminal());
+    let mut quit = signal(SignalKind::quit())
+        .map_err(|error| CliError::Failed(format!("cannot handle signals: {error}")))?;
+    loop {
+        let signal = tokio::select! {
+            signal = signals.recv() => signal,
+            _ = quit.recv() => SignalKind::quit(),
+        };
+        match reload {
+            Some(reload) if signal == SignalKind::hangup() && had_terminal == child::has_terminal() => {
+                reload.notify_one()
+            }
+            _ => return Ok(signal),
+        }
     }
 }
 
 struct FileSync<'a> {
     client: &'a Client,
     output: &'a Output,
-    args: SyncArgs,
-    has_synced: bool,
+    args: &'a SyncArgs,
+    hooks: Hooks<'a>,
+    /// Whether the command has yet to succeed with the current file. That is so at startup, because an earlier process may have
+    /// stopped just after writing the file.
+    is_command_due: bool,
+    /// The warnings about the last file, which are not repeated.
+    warned: Warnings,
+    /// The last problem that was reported, until it is solved.
+    problem: Option<String>,
+    /// Whether an outage was reported, and has not ended.
+    is_cut_off: bool,
+}
+
+/// The reason why the file or its reader is not current.
+enum Setback {
+    /// The keys or the file have a problem that points to a wrong setup at startup.
+    Setup(CliError),
+    /// There are no keys, or the check or the command has failed.
+    Passing(CliError),
 }
 
 impl FileSync<'_> {
-    /// Follows the keys forever. An error ends it only before the first success, when it points to a wrong setup.
-    async fn follow(&mut self) -> CliError {
-        let mut reported = None;
-        loop {
-            let (revision, problem) = match self.update().await {
-                Ok((revision, problem)) => (Some(revision), problem),
-                Err(error)
-                    if self.has_synced
-                        || matches!(&error, CliError::Read(read) if !is_rejection(&read.cause)) =>
-                {
-                    (None, Some(format!("{error}; keeping the file, and retrying")))
+    async fn once(&mut self) -> Result<(), CliError> {
+        let mirror = self.mirror().await?;
+        self.update(&mirror).await.map_err(|(Setback::Setup(error) | Setback::Passing(error))| error)
+    }
+
+    /// Follows the keys forever. An error ends it only at startup.
+    async fn follow(&mut self, reload: &Notify) -> CliError {
+        let mut mirror = loop {
+            match self.mirror().await {
+                Ok(mirror) => break mirror,
+                Err(CliError::Read(error)) if !is_rejection(&error.cause) => {
+                    self.report(format!("{error}; keeping the file"))
                 }
                 Err(error) => return error,
-            };
-            if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
-                self.output.note(&format!("warning: {}", self.output.escaped(problem)));
             }
-            reported = problem;
-            match revision {
-                Some(revision) => self.wait_for_burst(revision).await,
-                None => sleep(RETRY_PAUSE).await,
-            }
-        }
-    }
-
-    /// Brings the file up to date. Returns the revision, and any problem that only another change can solve.
-    async fn update(&mut self) -> Result<(u64, Option<String>), CliError> {
-        let revision = self.revision().await?;
-        let contents = match self.render(revision).await {
-            Ok(Some(contents)) => contents,
-            Ok(None) => return Ok((revision, Some(self.nothing_found()))),
-            Err(CliError::Failed(why)) if self.has_synced => {
-                return Ok((revision, Some(format!("{why}; keeping the file"))));
-            }
-            Err(error) => return Err(error),
+            sleep(RETRY_PAUSE_MIN).await;
         };
-        // The command always runs at startup, because an earlier process may have stopped just after writing the file.
-        if self.write(&contents)? || !self.has_synced {
-            self.output.note(&format!("{} is at revision {revision}", self.args.file.display()));
-            match self.run_command().await {
-                Err(error @ CliError::Usage(_)) if !self.has_synced => return Err(error),
-                Err(error) => {
-                    self.output.note(&format!("warning: {error}; it runs again after the next change"))
+        let (mut is_starting, mut retry_pause) = (true, RETRY_PAUSE_MIN);
+        loop {
+            let pause = match self.update(&mirror).await {
+                Err(Setback::Setup(error)) if is_starting => return error,
+                Err(Setback::Setup(error) | Setback::Passing(error)) => {
+                    self.report(error.to_string());
+                    let doubled = RETRY_PAUSE_MAX.min(2 * retry_pause);
+                    std::mem::replace(&mut retry_pause, doubled)
                 }
-                Ok(()) => {}
+                Ok(()) => {
+                    self.report_recovery();
+                    retry_pause = RETRY_PAUSE_MIN;
+                    REFRESH_INTERVAL
+                }
+            };
+            is_starting = false;
+            tokio::select! {
+                has_changed = self.wait(&mut mirror, Instant::now() + pause) => {
+                    if has_changed {
+                        retry_pause = RETRY_PAUSE_MIN;
+                    }
+                }
+                () = reload.notified() => {
+                    self.output.note("received SIGHUP; updating the file and running the command");
+                    self.is_command_due = true;
+                }
             }
         }
-        self.has_synced = true;
-        Ok((revision, None))
     }
 
-    async fn revision(&self) -> Result<u64, CliError> {
-        let page = self.client.range().prefix(&self.args.prefix).keys_only().limit(1).page().await?;
-        Ok(page.map_or(0, |page| page.revision))
+    async fn mirror(&self) -> Result<Mirror, CliError> {
+        let prefix = &self.args.prefix;
+        Ok(if self.args.raw {
+            self.client.mirror_key(prefix).await?
+        } else {
+            self.client.mirror(prefix).await?
+        })
     }
 
-    /// Returns the file's contents at a revision, or `None` if there are no keys.
-    async fn render(&self, revision: u64) -> Result<Option<Vec<u8>>, CliError> {
-        let SyncArgs { prefix, file, format, nested, raw, .. } = &self.args;
-        if revision == 0 {
-            return Ok(None);
+    /// Brings the file up to date, and runs the command if it is due.
+    async fn update(&mut self, mirror: &Mirror) -> Result<(), Setback> {
+        let (file, snapshot) = (&self.args.file, mirror.snapshot());
+        let keeping = |why: &dyn std::fmt::Display| CliError::Failed(format!("{why}; keeping the file"));
+        let rendered = match render::render(self.client, self.args, &snapshot).await {
+            Ok(Some(rendered)) => rendered,
+            Ok(None) => {
+                return Err(Setback::Passing(keeping(&format!("no key matches `{}`", self.args.prefix))));
+            }
+            Err(error @ CliError::Read(_)) => return Err(Setback::Passing(error)),
+            Err(error) => return Err(Setback::Setup(keeping(&error))),
+        };
+        for (problem, keys) in &rendered.warnings {
+            let known = self.warned.get(problem).map_or(&[][..], Vec::as_slice);
+            self.output.warn_about(keys.iter().filter(|key| known.binary_search(key).is_err()), problem);
         }
-        if *raw {
-            let Some(found) = self.client.get(prefix).at_revision(revision).raw().await? else {
-                return Ok(None);
-            };
-            let text = serde_json::from_slice::<String>(&found.bytes)
-                .ok()
-                .filter(|_| found.content_type == "application/json");
-            return Ok(Some(text.map_or_else(|| found.bytes.to_vec(), String::into_bytes)));
+        self.warned = rendered.warnings;
+        if !std::fs::read(file).is_ok_and(|old| old == rendered.contents) {
+            self.hooks.check(&rendered.contents).await.map_err(|error| Setback::Passing(keeping(&error)))?;
+            export::replace(self.output, file, &rendered.contents).map_err(Setback::Setup)?;
+            self.is_command_due = true;
         }
-        let mut items = files::relative(history::items(self.client, prefix, Some(revision)).await?, prefix);
-        if prefix.ends_with(|c| c != '/')
-            && items.iter().any(|item| item.key.is_empty() || item.key.starts_with('/'))
-        {
-            return Err(CliError::Failed(format!(
-                "`{prefix}` is a key or a folder; use --raw for a key, or add a slash for a folder"
-            )));
+        if self.is_command_due {
+            if !self.args.once {
+                self.output.note(&format!("{} is at revision {}", file.display(), snapshot.revision));
+            }
+            self.hooks.reload().await.map_err(|error| match error {
+                CliError::Usage(_) => Setback::Setup(error),
+                _ => Setback::Passing(error),
+            })?;
+            self.is_command_due = false;
         }
-        if let Some(item) = items.iter().find(|item| item.value.is_none()) {
-            return Err(CliError::Failed(format!(
-                "the value of `{prefix}{}` is not text; only --raw can write it",
-                item.key
-            )));
-        }
-        // Consul marks a folder with an empty value.
-        items.retain(|item| {
-            !((item.key.is_empty() || item.key.ends_with('/'))
-                && item.json::<String>().is_ok_and(|text| text.is_empty()))
-        });
-        let format = format.or(formats::by_name(file)).unwrap_or(FileFormat::Json);
-        let text = formats::write(&items, format, *nested)
-            .map_err(|error| CliError::Failed(format!("{error:#}")))?;
-        Ok((!items.is_empty()).then(|| text.into_bytes()))
+        Ok(())
     }
 
-    fn nothing_found(&self) -> String {
-        format!("no key matches `{}`; keeping the file", self.args.prefix)
-    }
-
-    /// Replaces the file if its contents differ, and returns whether they did.
-    fn write(&self, contents: &[u8]) -> Result<bool, CliError> {
-        if std::fs::read(&self.args.file).is_ok_and(|old| old == contents) {
-            return Ok(false);
+    /// Waits until the keys have changed and settled, or until `end`, and reports outages meanwhile. Returns whether the keys have
+    /// changed.
+    async fn wait(&mut self, mirror: &mut Mirror, end: Instant) -> bool {
+        loop {
+            let error = mirror.error();
+            match (&error, std::mem::replace(&mut self.is_cut_off, error.is_some())) {
+                (Some(cause), false) => {
+                    self.output.note(&format!(
+                        "warning: the keys cannot be read: {cause}; keeping the file, and retrying"
+                    ));
+                }
+                (None, true) => self.output.note("the keys can be read again"),
+                _ => {}
+            }
+            tokio::select! {
+                () = mirror.changed() => break,
+                () = sleep(HEALTH_INTERVAL) => {}
+                () = sleep_until(end) => return false,
+            }
         }
-        files::replace(&self.args.file, contents).map(|()| true)
+        let settle = self.args.settle;
+        let settled = async { while timeout(settle, mirror.changed()).await.is_ok() {} };
+        let _ = timeout(settle * BURST_FACTOR, settled).await;
+        true
     }
 
-    async fn run_command(&self) -> Result<(), CliError> {
-        let Some((program, arguments)) = self.args.command.split_first() else { return Ok(()) };
-        match tokio::process::Command::new(program).args(arguments).status().await {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(CliError::Failed(format!("{} failed with {status}", program.display()))),
-            Err(error) => Err(CliError::Usage(format!("cannot run {}: {error}", program.display()))),
+    fn report(&mut self, problem: String) {
+        if self.problem.as_ref() != Some(&problem) {
+            self.output.note(&format!("warning: {}; retrying", self.output.escaped(&problem)));
+            self.problem = Some(problem);
         }
     }
 
-    /// Waits for a change after `revision`, and then until the changes pause.
-    async fn wait_for_burst(&self, revision: u64) {
-        let SyncArgs { prefix, settle, raw, .. } = &self.args;
-        let watch = if *raw { self.client.watch_key(prefix) } else { self.client.watch_prefix(prefix) };
-        let mut watch = watch.from(revision + 1);
-        if timeout(REFRESH_INTERVAL, next_change(&mut watch)).await == Ok(false) {
-            return sleep(RETRY_PAUSE).await;
-        }
-        let settled = async { while timeout(*settle, next_change(&mut watch)).await == Ok(true) {} };
-        let _ = timeout(*settle * BURST_FACTOR, settled).await;
-    }
-}
-
-/// Waits for a change. Returns `false` if the watch fails.
-async fn next_change(watch: &mut Watch) -> bool {
-    loop {
-        match watch.next().await {
-            Ok(WatchEvent::Progress { .. }) => {}
-            event => return event.is_ok(),
+    fn report_recovery(&mut self) {
+        if self.problem.take().is_some() && !self.is_cut_off {
+            self.output.note(&format!("{} is current again", self.args.file.display()));
         }
     }
 }

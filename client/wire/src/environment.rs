@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 79] = [
+const KNOWN: [&str; 82] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
@@ -87,7 +87,10 @@ const KNOWN: [&str; 79] = [
     "WRITE_BYTES_IN_FLIGHT_MAX",
     // The environment variables that configure the `balsa` CLI.
     "CA",
+    "CONTEXT",
+    "CONTEXTS_FILE",
     "ENDPOINTS",
+    "EXPECTED_CLUSTER",
     "TOKEN",
     "TOKEN_FILE",
 ];

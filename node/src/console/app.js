@@ -65,6 +65,17 @@ function App() {
     setUser('');
     if (hasToken() && !needsToken) ask('v1/whoami', { quiet: true }).then(answer => setUser(JSON.parse(answer.text).name ?? '')).catch(() => {});
   }, [turn, needsToken, lostAt]);
+  useEffect(() => {
+    // After a lost connection, a port-forward may lead to another cluster.
+    if (needsToken || lostAt) return;
+    const read = () => ask('v1/cluster', { quiet: true }).then(answer => {
+      const told = JSON.parse(answer.text);
+      setName(told.name ?? (told.cluster ? `cluster ${told.cluster.slice(0, 8)}` : ''));
+    }).catch(() => {});
+    read();
+    const timer = setInterval(read, 10_000);
+    return () => clearInterval(timer);
+  }, [turn, needsToken, lostAt, at.view]);
   const askToken = () => askPerson({ title: 'Sign in', text: `${needsToken} The token is stored only in this browser tab.`, field: { label: 'Token', isSecret: true }, action: 'Continue', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
   useEffect(() => { if (needsToken && !page.dialog) askToken(); }, [needsToken]);
   const View = views[at.view] ?? null;
@@ -81,7 +92,7 @@ function App() {
     </div></header>
     ${lostAt ? html`<div class="lost" role="alert">No response from this node since ${clock(lostAt)}. Retrying. If you use a port-forward, restart it.</div>` : null}
     ${needsToken && !dialog ? html`<div class="lost" role="alert">${needsToken} <button class="button" onClick=${askToken}>Enter a token</button></div>` : null}
-    <main tabindex="-1">${View ? html`<${View} key=${turn} place=${at} onName=${setName} />` : null}</main>
+    <main tabindex="-1">${View ? html`<${View} key=${turn} place=${at} />` : null}</main>
     <footer class="foot"><div><span>Last request</span><code>${command()}</code><button class="button quiet" onClick=${() => copy(command())}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
     ${toast && html`<div class="toast" role="status">${toast.text}${toast.action && html`<button onClick=${() => { setPage({ toast: null }); toast.act?.(); }}>${toast.action}</button>`}</div>`}
     <${Dialog} />`;

@@ -91,8 +91,7 @@ const Backups = ({ backups: { newest, age_ms, destination, interval_ms, encrypte
   ].map(([name, value]) => html`<div><dt>${name}</dt><dd>${visible(value)}</dd></div>`)}</dl>
   ${notes.map(note => html`<p class="soft small">Note: ${visible(note)}.</p>`)}</section>`;
 
-/** @param {{ onName: (name: string) => void }} props */
-export function Cluster({ onName }) {
+export function Cluster() {
   const [seen, setSeen] = useState(/** @type {{ cluster: Seen, at: number } | null} */ (null));
   const [samples, setSamples] = useState(/** @type {Samples | null} */ (null));
   const newest = useRef(0), [why, setWhy] = useState('');
@@ -101,7 +100,6 @@ export function Cluster({ onName }) {
     if (cluster.status !== 200) return setWhy(cluster.problem?.detail ?? `The node responded with status ${cluster.status}.`);
     setWhy('');
     const told = JSON.parse(cluster.text);
-    onName(told.name ?? '');
     setSeen({ cluster: told, at: Date.now() });
     const more = await ask(`v1/samples${newest.current ? `?after=${newest.current}` : ''}`, { quiet: true });
     if (more.status !== 200) return;

@@ -136,6 +136,9 @@ enum Suite {
     /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a tight quota. Quick:
     /// fewer rounds, and no timing.
     Undo(suites::undo::Arguments),
+    /// Applies 5,000 keys 50 times, with leader kills and a competing writer, while `balsa sync` and a watcher follow. Quick: 10
+    /// times.
+    ConfigFlow,
     /// Among 20 callers, `balsa top` names the one that rewrites a large key and the one that lists a large prefix
     NoisyClient,
     /// Kills the leader's process and force-deletes its Pod under load.
@@ -196,6 +199,7 @@ fn main() -> ExitCode {
         Suite::K8sUpgrade => run(suites::k8s_upgrade::run(quick)),
         Suite::K8sOperator(arguments) => run(suites::k8s_operator::run(&arguments, quick)),
         Suite::Accident => run(suites::accident::run(quick)),
+        Suite::ConfigFlow => run(suites::config_flow::run(quick)),
         Suite::Undo(arguments) => run(suites::undo::run(&arguments, quick)),
         Suite::NoisyClient => run(suites::noisy_client::run(quick)),
         Suite::K8sFailover(arguments) => run(suites::k8s_failover::run(&arguments, quick)),

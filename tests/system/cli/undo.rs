@@ -8,7 +8,7 @@ const IMPORT: &str = "seq -w 2560 | sed 's/.*/k&=1/' | $balsa import shop/ - --f
 
 #[tokio::test]
 async fn an_operation_reports_all_its_revisions_and_a_part_of_it_is_noticed() -> Outcome<()> {
-    let mut store = Store::start(&["--log-filter", "info"]).await?;
+    let mut store = Store::start(&["--log-filter", "info", "--feature-level", "5"]).await?;
     let (_, hint) = store.sh(IMPORT, "").await?;
     assert!(hint.ends_with("run: balsa undo --revision 1-20 --prefix 'shop/'\n"), "{hint}");
     let (_, hint) = store.sh("$balsa delete-prefix shop/", "").await?;

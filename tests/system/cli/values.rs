@@ -125,7 +125,7 @@ impl Store {
     }
 
     /// Runs a bash script with the CLI in `$balsa`, and `argument` in `$1`.
-    async fn try_sh(&self, script: &str, argument: &str) -> Outcome<Output> {
+    pub(super) async fn try_sh(&self, script: &str, argument: &str) -> Outcome<Output> {
         let mut command = Command::new("bash");
         command.args(["-eo", "pipefail", "-c", script, "bash", argument]).current_dir(self.directory.path());
         command
@@ -147,7 +147,7 @@ impl Store {
         self.cluster.process(0).log()
     }
 
-    fn save(&self, bytes: impl AsRef<[u8]>) -> Outcome<()> {
+    pub(super) fn save(&self, bytes: impl AsRef<[u8]>) -> Outcome<()> {
         std::fs::write(self.directory.path().join("file"), bytes).context("write a file")
     }
 
@@ -245,7 +245,7 @@ impl Store {
         Ok(())
     }
 
-    async fn revision(&self) -> Outcome<u64> {
+    pub(super) async fn revision(&self) -> Outcome<u64> {
         Ok(self.client.range().keys_only().limit(1).page().await.context("read a page")?.unwrap().revision)
     }
 }

@@ -73,6 +73,18 @@ pub fn raise_open_files_limit() -> Option<u64> {
     limit.current
 }
 
+/// Makes a child process get SIGTERM when the thread that starts it ends, even by SIGKILL. Only Linux can do that.
+#[allow(unsafe_code, reason = "code between fork and exec has no safe wrapper")]
+pub fn tie_to_parent(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt as _;
+    let tie = || {
+        terminate_with_parent();
+        Ok(())
+    };
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(tie) };
+}
+
 /// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
 pub fn ignores_hangups() -> bool {
     ignores(Signal::HUP)

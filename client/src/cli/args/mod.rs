@@ -3,7 +3,9 @@
 mod access;
 mod check;
 mod cluster;
+mod context;
 mod duration;
+mod groups;
 mod kv;
 mod leases;
 mod load;
@@ -12,16 +14,20 @@ mod tree;
 
 pub(super) use access::{RoleCommand, TokenCommand};
 pub(super) use cluster::{BackupArgs, MemberArgs, MembersCommand, StatusArgs};
+pub(super) use context::ContextCommand;
 pub(super) use duration::FOREVER;
+#[cfg(test)]
+pub(super) use groups::GROUPS;
 pub(super) use kv::{Condition, DeleteArgs, Events, GetArgs, PutArgs, RangeArgs, WatchArgs};
 pub(super) use leases::{ElectArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
 pub(super) use tree::{
-    DiffArgs, ExportArgs, FileFormat, HistoryArgs, ImportArgs, LsArgs, SyncArgs, UndoArgs, WaitArgs,
+    ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
+    SyncArgs, UndoArgs, WaitArgs,
 };
 
 use balsa_wire::zone::TypedMoment;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Arg, Parser, Subcommand, ValueEnum};
 use duration::duration;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -35,6 +41,13 @@ const ENDPOINTS: &str = "http://127.0.0.1:3000";
 #[command(
     name = "balsa",
     version,
+    // A new field would break programs that construct this struct.
+    arg = Arg::new("context")
+        .long("context")
+        .global(true)
+        .env("BALSA_CONTEXT")
+        .value_name("NAME")
+        .help("Named context to connect with; see `balsa context`"),
     after_help = "\
 Examples:
   balsa put app/config '{\"color\":\"blue\"}'      valid JSON is stored as is, other text as a JSON string
@@ -42,6 +55,7 @@ Examples:
   balsa put app/config - < config.json          read the value from standard input
   balsa put app/lock me --if-absent             only create the key; exit code 1 if it exists
   balsa -o json get app/config | jq .revision
+  balsa apply app/ app.yaml --flatten           make the keys equal to a file, in one revision
   balsa ls app/                                 list keys; see also `balsa history KEY` and `balsa undo KEY`
   balsa --endpoints http://a:3000,http://b:3000 status
 
@@ -85,7 +99,8 @@ pub struct Args {
 impl Args {
     /// Returns the endpoints if they differ from those that the next command would use without `--endpoints`.
     pub(super) fn explicit_endpoints(&self) -> Option<String> {
-        let implied = std::env::var("BALSA_ENDPOINTS").unwrap_or_else(|_| ENDPOINTS.to_owned());
+        let implied = std::env::var("BALSA_ENDPOINTS").ok().filter(|text| !text.trim().is_empty());
+        let implied = implied.or_else(super::context::endpoints).unwrap_or_else(|| ENDPOINTS.to_owned());
         (self.endpoints != implied).then(|| self.endpoints.clone())
     }
 
@@ -105,6 +120,7 @@ impl Command {
             Command::Export(args) => args.from.is_none(),
             Command::FailoverTest(args) => !args.processes,
             Command::Status(_)
+            | Command::Context { .. }
             | Command::Complete { .. }
             | Command::Restore { .. }
             | Command::BenchBaseline
@@ -113,6 +129,31 @@ impl Command {
             | Command::Man { .. } => false,
             _ => true,
         }
+    }
+
+    /// Returns whether the command contacts the cluster that the endpoints name.
+    fn connects(&self) -> bool {
+        self.needs_one_cluster()
+            || matches!(self, Command::Status(_) | Command::Clear { .. } | Command::Complete { .. })
+    }
+
+    /// Returns whether the command can destroy much or cannot be undone, so that it names its cluster first.
+    pub(super) fn is_destructive(&self) -> bool {
+        matches!(
+            self,
+            Command::Apply(_)
+                | Command::Import(_)
+                | Command::Undo(_)
+                | Command::DeletePrefix { .. }
+                | Command::Clear { .. }
+                | Command::Compact { .. }
+                | Command::FeatureLevel { .. }
+                | Command::Unlock { .. }
+                | Command::Lease { command: LeaseCommand::Revoke { .. } }
+                | Command::Role { command: RoleCommand::Delete { .. } }
+                | Command::Token { command: TokenCommand::Delete { .. } }
+                | Command::Members { command: Some(MembersCommand::Remove { .. }) }
+        ) || matches!(self, Command::FailoverTest(args) if !args.processes)
     }
 
     /// Returns whether the command normally finishes at once, so that a delay is worth a notice on the terminal.
@@ -182,8 +223,26 @@ Examples:
 For a key, the columns are revision, age and author, action, and value. Otherwise they are revision, time, author, counts
 and keys. They are separated by tabs.")]
     History(HistoryArgs),
-    /// Compare two keys or folders, or compare one with its state at an earlier revision
-    #[command(after_help = "Exit codes: 0 no difference, 1 differences, 3 the keys could not be read.")]
+    /// Make the keys with a prefix equal to a file: show the differences, and write them in one revision
+    #[command(after_help = "\
+Examples:
+  balsa apply shop/ shop.yaml --flatten --dry-run    only show the differences
+  balsa apply shop/ shop.yaml --flatten              write them, and print the command that undoes this
+
+Keys that are not in the file are deleted. Keys with a lease or a TTL are left alone. If another key with the prefix changes
+after it was read, nothing is written, and the exit code is 1. One revision holds 10,000 changes or about 3 MiB; below feature
+level 6, it holds 128 changes or about 1 MiB.")]
+    Apply(ApplyArgs),
+    /// Compare a key or folder with another one, an earlier revision, a file or another cluster
+    #[command(after_help = "\
+Examples:
+  balsa diff shop/ --at '1h ago'
+  balsa diff shop/ --file shop.yaml --flatten --hide-values    what `balsa apply` would change
+  balsa diff shop/ --context production --against staging      what would make production equal to staging
+
+With --file and --against, keys with a lease or a TTL are not compared.
+
+Exit codes: 0 no difference, 1 differences, 2 invalid arguments or file, 3 the keys could not be read.")]
     Diff(DiffArgs),
     /// Revert one change, or restore keys to an earlier revision or time
     #[command(after_help = "\
@@ -194,22 +253,27 @@ Examples:
     Undo(UndoArgs),
     /// Export the keys with a prefix to a human-readable file
     Export(ExportArgs),
-    /// Import keys from JSON, YAML, TOML, .env or Java properties, or from the output of `consul kv export` or `etcdctl
-    /// get -w json`
-    #[command(
-        after_help = "Up to 128 changes (about 1 MiB) are applied atomically. Larger imports use several transactions, and each key that
-has a lease is written separately."
-    )]
+    /// Add the keys of a file, or of an export from Consul or etcd
+    #[command(after_help = "\
+Reads JSON, YAML, TOML, .env, Java properties, and the output of `consul kv export` or `etcdctl get -w json`. To make a prefix
+equal to a file, `balsa apply` is safer than --prune.
+
+Up to 10,000 changes or about 3 MiB are applied atomically. Below feature level 6, the limits are 128 changes and about 1 MiB, and
+each key that has a lease is written separately.")]
     Import(ImportArgs),
     /// Keep a file equal to the keys with a prefix, and run a command after it has changed
     #[command(after_help = "\
 Examples:
   balsa sync app/ app.yaml --nested -- systemctl reload app
-  balsa sync web/nginx.conf nginx.conf --raw -- sh -c 'nginx -t && nginx -s reload'
+  balsa sync web/nginx.conf nginx.conf --raw --check 'nginx -t -c \"$1\"' -- nginx -s reload
 
-The file is replaced atomically with the keys of one revision. It stays as it is during an outage, and while the prefix is
-empty or does not fit the format. The command runs at startup, and once after each burst that changes the file. It runs
-without a shell, and the next update waits for it to exit.")]
+The file is replaced atomically with the keys of one revision, and keeps its owner, group, mode and ACL. It stays as it is during
+an outage, while the prefix is empty or does not fit the format, and if the check fails.
+
+The command runs without a shell: at startup, after each burst that changes the file, and after SIGHUP. The next update waits for
+it. If it fails, it is retried after 1 s, and then after up to 5 minutes. SIGTERM and SIGINT are forwarded to it.
+
+A container that bind-mounts the file itself keeps seeing the old one after a replacement. Mount its directory instead.")]
     Sync(SyncArgs),
     /// Show the keys, bytes and history of each folder, largest first
     #[command(after_help = "\
@@ -382,6 +446,22 @@ and --backup-key FILE decrypts an encrypted one.",
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         arguments: Vec<OsString>,
     },
+    /// Save the endpoints and credentials of clusters under names, and switch between them
+    #[command(after_help = "\
+Examples:
+  balsa context add production --endpoints https://balsa.example.com --ca ca.crt --token-file production.token
+  balsa --context production get shop/color
+  balsa context use production
+
+A context remembers its cluster's ID, and commands do not write to any other. Flags and BALSA_ variables take precedence over its
+settings. The current context is ignored if --endpoints or BALSA_ENDPOINTS is given.
+
+The file is $BALSA_CONTEXTS_FILE, or else balsa/contexts.json in $XDG_CONFIG_HOME or ~/.config. It contains no secrets.")]
+    Context {
+        /// The context subcommand; `list` if omitted
+        #[command(subcommand)]
+        command: Option<ContextCommand>,
+    },
     /// Show the name that this client is authenticated as, and its permissions
     Whoami,
     /// Manage roles for role-based access control (RBAC)
@@ -406,7 +486,7 @@ Examples:
     Status(StatusArgs),
     /// Raise the cluster's feature level. Afterwards, it cannot roll back to a version that lacks this level
     FeatureLevel {
-        /// The new level. From 5, the cluster records the time and author of each change, and keeps a day of history
+        /// The new level. 5 records the time and author of each change; 6 makes large applies, imports and undos atomic
         level: u32,
     },
     /// Show or change the members of the cluster

@@ -1,7 +1,9 @@
-//! Command line parsing on top of clap: accepts values that begin with a dash, and treats an empty `BALSA_ENDPOINTS` as
-//! unset.
+//! Command line parsing on top of clap: accepts values that begin with a dash, treats an empty `BALSA_ENDPOINTS` as unset, and
+//! selects the context.
 
+use super::groups::with_groups;
 use super::{Args, ENDPOINTS};
+use crate::cli::context;
 use balsa_wire::address;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -17,18 +19,48 @@ const DESTRUCTIVE: [&str; 2] = ["clear", "delete-prefix"];
 impl Args {
     /// Parses the arguments of this process. On a usage error, prints the error and exits.
     pub fn of_process() -> Args {
-        Args::read(&std::env::args_os().collect::<Vec<_>>())
-            .unwrap_or_else(|error| without_secrets(error).exit())
+        let line: Vec<OsString> = std::env::args_os().collect();
+        let with_context = |(mut args, matches): (Args, ArgMatches)| {
+            let named = matches.get_one::<String>("context").map(|name| name.trim());
+            // An empty variable counts as unset, but `--context "$UNSET"` must not select another cluster.
+            let named = named.filter(|name| {
+                !name.is_empty() || matches.value_source("context") == Some(ValueSource::CommandLine)
+            });
+            let has_endpoints = has_endpoints(&matches);
+            if args.command.connects() {
+                let endpoints = context::select(named, has_endpoints);
+                let endpoints =
+                    endpoints.map_err(|error| Error::raw(ErrorKind::InvalidValue, format!("{error}\n")))?;
+                args.endpoints = endpoints.filter(|_| !has_endpoints).unwrap_or(args.endpoints);
+            }
+            Ok(args)
+        };
+        Args::with_matches(&line).and_then(with_context).unwrap_or_else(|error| without_secrets(error).exit())
     }
 
+    #[cfg(test)]
     pub(in crate::cli) fn read(line: &[OsString]) -> Result<Args, Error> {
+        Args::with_matches(line).map(|(args, _)| args)
+    }
+
+    fn with_matches(line: &[OsString]) -> Result<(Args, ArgMatches), Error> {
         let matches = matches(line).map_err(|error| improve_error(error, line))?;
         let mut args = Args::from_arg_matches(&matches)?;
-        let from_variable = matches.value_source("endpoints") == Some(ValueSource::EnvVariable);
-        if from_variable && address::endpoints(&args.endpoints).next().is_none() {
-            args.endpoints = ENDPOINTS.to_owned(); // treat an empty `BALSA_ENDPOINTS` as unset
+        if !has_endpoints(&matches) {
+            args.endpoints = ENDPOINTS.to_owned();
         }
-        Ok(args)
+        Ok((args, matches))
+    }
+}
+
+/// Returns whether the flag or the variable gives endpoints. An empty variable counts as unset.
+fn has_endpoints(matches: &ArgMatches) -> bool {
+    match matches.value_source("endpoints") {
+        Some(ValueSource::CommandLine) => true,
+        Some(ValueSource::EnvVariable) => matches
+            .get_one::<String>("endpoints")
+            .is_some_and(|text| address::endpoints(text).next().is_some()),
+        _ => false,
     }
 }
 
@@ -49,7 +81,8 @@ fn improve_error(mut error: Error, line: &[OsString]) -> Error {
         return error;
     }
     // clap's usage line would list options that are set by the environment as if they were required.
-    let without = Args::command().mut_arg("endpoints", |endpoints| endpoints.env(None::<&str>));
+    let without = Args::command()
+        .mut_args(|argument| if argument.is_global_set() { argument.env(None::<&str>) } else { argument });
     let again = without.try_get_matches_from(line).err().filter(|again| again.kind() == error.kind());
     if let Some(usage) = again.and_then(|again| again.get(ContextKind::Usage).cloned()) {
         error.insert(ContextKind::Usage, usage);
@@ -60,7 +93,7 @@ fn improve_error(mut error: Error, line: &[OsString]) -> Error {
 /// Parses the command line. An argument that begins with a dash is tried as an option first, and as a value only if
 /// that fails.
 fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
-    Args::command().try_get_matches_from(line).or_else(|mut error| {
+    with_groups(Args::command()).try_get_matches_from(line).or_else(|mut error| {
         if error.kind() == ErrorKind::MissingRequiredArgument && lacks(&error, "<VALUE>") {
             let tip = "`-` takes the value from standard input, as in `balsa put KEY - < FILE`".to_owned();
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

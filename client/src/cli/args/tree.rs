@@ -1,10 +1,11 @@
-//! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `import`, `sync` and `wait`.
+//! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `apply`, `import`, `sync` and `wait`.
 
 use super::duration::duration;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::time::Moment;
 use balsa_wire::zone::TypedMoment;
 use clap::{Args as ClapArgs, ValueEnum};
+use serde::Serialize;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -53,11 +54,23 @@ pub struct DiffArgs {
     /// Key to compare, or a folder (a prefix that ends with a slash)
     pub a: String,
     /// Key or folder to compare it with [default: the current state of A]
-    #[arg(required_unless_present = "revision")]
+    #[arg(required_unless_present_any = ["revision", "file", "against"])]
     pub b: Option<String>,
     /// Read A as it was at this revision or time, such as 14:02 (UTC) or "1h ago"
     #[arg(long, visible_alias = "at", value_name = "WHEN")]
     pub revision: Option<Moment>,
+    /// Compare the keys with the prefix A with this file; `-` for standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["b", "revision", "against"])]
+    pub file: Option<PathBuf>,
+    /// The interpretation of the file
+    #[command(flatten)]
+    pub source: SourceArgs,
+    /// Read B from another cluster: the name of a context, or URLs
+    #[arg(long, value_name = "CLUSTER")]
+    pub against: Option<String>,
+    /// Show only the keys that differ, as for a CI log
+    #[arg(long)]
+    pub hide_values: bool,
 }
 
 /// Arguments of `balsa undo`.
@@ -108,7 +121,7 @@ pub struct ExportArgs {
     /// File format
     #[arg(long, value_enum, default_value_t = FileFormat::Json)]
     pub format: FileFormat,
-    /// Write the key db/host as the field host of db, or as the property db.host; the inverse of `import --flatten`
+    /// Write the key db/host as the field host of db, as the property db.host, or as the variable DB_HOST
     #[arg(long, alias = "flatten")]
     pub nested: bool,
     /// Leave out the keys that have a lease or a TTL
@@ -132,13 +145,10 @@ pub struct ExportArgs {
     pub cluster: Option<String>,
 }
 
-/// Arguments of `balsa import`.
+/// The arguments that say how a file becomes keys.
 #[derive(Clone, Debug, ClapArgs)]
-pub struct ImportArgs {
-    /// Prefix to prepend to each key in the file
-    pub prefix: String,
-    /// File to read; `-` for standard input
-    pub file: PathBuf,
+#[group(requires = "file", multiple = true)]
+pub struct SourceArgs {
     /// File format [default: auto-detect]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
@@ -148,6 +158,55 @@ pub struct ImportArgs {
     /// Store the field host of db, or the property db.host, as the key db/host. Lists stay whole
     #[arg(long)]
     pub flatten: bool,
+}
+
+/// A likely mistake, which `balsa apply` rejects unless it is allowed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Hazard {
+    /// A prefix that is empty, or has an empty part
+    EmptyPrefix,
+    /// A prefix without a final slash, such as shop, which also covers shopping/
+    OpenPrefix,
+    /// A file without keys, which deletes them all
+    EmptyFile,
+    /// Deleting more than half of the keys
+    MassDelete,
+    /// Writing in several revisions, between which readers see a mixture
+    Batches,
+}
+
+/// Arguments of `balsa apply`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct ApplyArgs {
+    /// Prefix to prepend to each key in the file, such as shop/
+    pub prefix: String,
+    /// File to read, in any format of `balsa import`; `-` for standard input
+    pub file: PathBuf,
+    /// The interpretation of the file
+    #[command(flatten)]
+    pub source: SourceArgs,
+    /// Only show the differences
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Show only the keys that differ, as for a CI log
+    #[arg(long)]
+    pub hide_values: bool,
+    /// Allow what is normally rejected as a likely mistake
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "HAZARD")]
+    pub allow: Vec<Hazard>,
+}
+
+/// Arguments of `balsa import`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct ImportArgs {
+    /// Prefix to prepend to each key in the file
+    pub prefix: String,
+    /// File to read; `-` for standard input
+    pub file: PathBuf,
+    /// The interpretation of the file
+    #[command(flatten)]
+    pub source: SourceArgs,
     /// Leave out the keys that had a lease, a TTL or a session, instead of making them permanent
     #[arg(long)]
     pub skip_leased: bool,
@@ -169,7 +228,7 @@ pub struct SyncArgs {
     /// File format [default: by the file's extension, otherwise json]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
-    /// Write the key db/host as the field host of db, or as the property db.host
+    /// Write the key db/host as the field host of db, as the property db.host, or as the variable DB_HOST
     #[arg(long)]
     pub nested: bool,
     /// Treat PREFIX as one key, and write its value byte for byte
@@ -181,6 +240,12 @@ pub struct SyncArgs {
     /// Write the file and run the command once, then exit; exit code 1 if there are no keys or the command fails
     #[arg(long)]
     pub once: bool,
+    /// Shell command that must accept a new file, which is "$1", before it replaces the old one
+    #[arg(long, value_name = "COMMAND")]
+    pub check: Option<String>,
+    /// Stop the check or the command after this time, and retry [default: only warn about a slow one]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub command_timeout: Option<Duration>,
     /// Command to run after the file has changed
     #[arg(last = true)]
     pub command: Vec<OsString>,

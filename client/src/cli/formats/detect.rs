@@ -39,7 +39,10 @@ pub(super) fn format(text: &str, file: &Path, warnings: &mut Warnings) -> anyhow
         "hcl" | "tfvars" => "HCL",
         "csv" | "tsv" => "a table",
         _ if first.starts_with('<') => "XML",
-        "json" => return Ok(FileFormat::Env),
+        // `export --format env` can write to any name.
+        "json" if env::read(text, &mut Warnings::new()).is_ok() => return Ok(FileFormat::Env),
+        "json" | "jsonc" | "json5" => return Ok(FileFormat::Json),
+        "jsonl" | "ndjson" if env::read(text, &mut Warnings::new()).is_err() => return Ok(FileFormat::Items),
         _ if first.starts_with("---")
             || first.starts_with("%YAML")
             || name.is_some_and(|name| !name.contains(['=', '['])) =>
@@ -47,7 +50,7 @@ pub(super) fn format(text: &str, file: &Path, warnings: &mut Warnings) -> anyhow
             return Ok(FileFormat::Yaml);
         }
         _ if text.len() > DOCUMENT_BYTES_MAX => return Ok(FileFormat::Env),
-        _ => match (toml::read(text), env::read(text, &mut Warnings::new())) {
+        _ => match (toml::read(text, &mut Warnings::new()), env::read(text, &mut Warnings::new())) {
             (Ok(as_toml), Ok(as_env)) => {
                 return Ok(toml_or_env(
                     &as_toml,

@@ -9,12 +9,14 @@ use anyhow::{anyhow, ensure};
 use balsa_wire::kv::Item;
 
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
+/// The characters that a shell needs escaped in double quotes.
+const ESCAPED: [char; 4] = ['"', '\\', '$', '`'];
 
 pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     let line = |item: &Item| {
         ensure!(
             is_shell_variable(&item.key),
-            "`{}` cannot be the name of a variable; use --format json",
+            "`{}` cannot be the name of a variable; --nested writes db/host as DB_HOST, and --format json takes any name",
             item.key.escape_debug()
         );
         Ok(format!("{}={}\n", item.key, quoted(&text_of(item))))
@@ -64,14 +66,27 @@ fn is_shell_variable(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// Quotes a value for a shell. Line breaks stay literal, because a shell does not interpret `\n`.
+/// Returns whether a value has no spelling that shells, Node and python-dotenv all read correctly.
+pub(super) fn is_ambiguous(value: &str) -> bool {
+    // Even in single quotes, python-dotenv expands `${NAME}` and decodes `\\`.
+    value.contains('\'') && value.contains(ESCAPED)
+        || value.ends_with('\\')
+        || [r"\\", "${", "\r"].iter().any(|part| value.contains(part))
+}
+
+/// Quotes a value for a shell, and for other readers too if one spelling suits them all. Docker's `--env-file` keeps any quotes.
+/// Line breaks stay literal, because a shell does not interpret `\n`.
 fn quoted(value: &str) -> String {
-    if value.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:@%+,".contains(c)) {
+    let has_tilde_prefix = value.starts_with('~') || value.contains(":~");
+    if value.chars().all(|c| c.is_alphanumeric() || "_-./:@%+,=?*!^~[]{}".contains(c)) && !has_tilde_prefix {
         return value.to_owned();
+    }
+    if value.contains(ESCAPED) && !value.contains('\'') && !value.ends_with('\\') && !value.contains(r"\\") {
+        return format!("'{value}'");
     }
     let mut text = "\"".to_owned();
     for c in value.chars() {
-        if matches!(c, '"' | '\\' | '$' | '`') {
+        if ESCAPED.contains(&c) {
             text.push('\\');
         }
         text.push(c);

@@ -59,6 +59,11 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Option
     serde_json::from_str::<Vec<&RawValue>>(text).is_ok().then(|| consul(text, warnings)).transpose()
 }
 
+/// Returns whether a text has the field that every entry of a Consul export has.
+pub(super) fn mentions_flags(text: &str) -> bool {
+    text.contains("\"flags\"") || text.contains("\"Flags\"")
+}
+
 /// Fails if a JSON object is another program's wrapper around keys and values.
 pub(super) fn reject_envelope(object: &str, format: &str) -> anyhow::Result<()> {
     match json_format(&serde_json::from_str(object)?) {

@@ -1,6 +1,7 @@
-//! Conversion between keys such as `db/host` and a file's own hierarchy: nested objects, or dots in properties.
+//! Conversion between keys such as `db/host` and a file's own hierarchy: nested objects, dots in properties, or
+//! underscores in variables.
 
-use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, object, value_json};
+use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, Warnings, object, value_json};
 use crate::cli::args::FileFormat;
 use crate::cli::terminal::compact;
 use crate::cli::value::json_item;
@@ -9,13 +10,23 @@ use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, HashSet};
 
-const FLAT: &str = "only json, yaml, toml and properties can be nested or flattened";
+const SLASH: &str = "the slash in this name becomes a level, so --nested gives another structure; without --flatten, it stays";
 
 /// Replaces each non-empty object with one item for each of its fields, recursively.
-pub(super) fn flatten(items: Vec<Item>, format: FileFormat) -> anyhow::Result<Vec<Item>> {
+pub(super) fn flatten(
+    items: Vec<Item>,
+    format: FileFormat,
+    warnings: &mut Warnings,
+) -> anyhow::Result<Vec<Item>> {
+    let mut check_name = |name: &str, key: &str| {
+        if name.contains('/') {
+            warnings.entry(SLASH).or_default().push(key.to_owned());
+        }
+    };
+    items.iter().for_each(|item| check_name(&item.key, &item.key));
     match format {
-        FileFormat::Env | FileFormat::Items => bail!(FLAT),
-        FileFormat::Properties => return Ok(renamed(&items, '.', "/")),
+        FileFormat::Env | FileFormat::Items => bail!("only json, yaml, toml and properties can be flattened"),
+        FileFormat::Properties => return Ok(renamed(&items, |key| key.replace('.', "/"))),
         FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => {}
     }
     let (mut level, mut leaves, mut key_bytes) = (items, Vec::new(), 0);
@@ -28,7 +39,9 @@ pub(super) fn flatten(items: Vec<Item>, format: FileFormat) -> anyhow::Result<Ve
             for field in object::read(&value_json(&item))? {
                 key_bytes += item.key.len() + field.key.len();
                 ensure!(key_bytes <= EXPANDED_BYTES_MAX, "the flattened keys exceed 64 MiB");
-                level.push(Item { key: format!("{}/{}", item.key, field.key), ..field });
+                let key = format!("{}/{}", item.key, field.key);
+                check_name(&field.key, &key);
+                level.push(Item { key, ..field });
             }
         }
     }
@@ -38,8 +51,10 @@ pub(super) fn flatten(items: Vec<Item>, format: FileFormat) -> anyhow::Result<Ve
 
 /// Returns whether [`flatten`] turns an item into other keys.
 pub(in crate::cli) fn is_split(item: &Item, format: FileFormat) -> bool {
-    if format == FileFormat::Properties {
-        return item.key.contains('.');
+    match format {
+        FileFormat::Properties => return item.key.contains('.'),
+        FileFormat::Env => return false,
+        _ => {}
     }
     let fields = item.value.as_ref().and_then(|value| value.get().strip_prefix('{'));
     fields.is_some_and(|fields| fields.trim_start().starts_with('"'))
@@ -48,8 +63,11 @@ pub(in crate::cli) fn is_split(item: &Item, format: FileFormat) -> bool {
 /// Gathers the keys of each folder into one object.
 pub(super) fn nest(items: &[Item], format: FileFormat) -> anyhow::Result<Vec<Item>> {
     match format {
-        FileFormat::Env | FileFormat::Items => bail!(FLAT),
-        FileFormat::Properties => ensure_distinct(renamed(items, '/', ".")),
+        FileFormat::Items => bail!("the format items cannot be nested"),
+        FileFormat::Env => {
+            ensure_distinct(renamed(items, |key| key.replace(['/', '.', '-'], "_").to_ascii_uppercase()))
+        }
+        FileFormat::Properties => ensure_distinct(renamed(items, |key| key.replace('/', "."))),
         FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => nest_folder(items.to_vec(), ""),
     }
 }
@@ -76,8 +94,8 @@ fn nest_folder(items: Vec<Item>, path: &str) -> anyhow::Result<Vec<Item>> {
     Ok(fields.into_values().collect())
 }
 
-fn renamed(items: &[Item], from: char, to: &str) -> Vec<Item> {
-    items.iter().map(|item| Item { key: item.key.replace(from, to), ..item.clone() }).collect()
+fn renamed(items: &[Item], rename: impl Fn(&str) -> String) -> Vec<Item> {
+    items.iter().map(|item| Item { key: rename(&item.key), ..item.clone() }).collect()
 }
 
 fn ensure_distinct(items: Vec<Item>) -> anyhow::Result<Vec<Item>> {

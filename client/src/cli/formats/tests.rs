@@ -53,7 +53,11 @@ fn a_file_that_would_be_misread_is_rejected_with_the_reason() {
         ("-", "a: 1\na: 2", "duplicate"),
         ("-", "a: !secret b", "tag"),
         ("a.yaml", "- a", "mapping"),
-        ("a.json", "error: refused", "line 1"),
+        ("a.json", "error: refused", "not a JSON object"),
+        ("a.json", "// note\n{}", "not a JSON object"),
+        ("a.json", "[1]", "not a JSON object"),
+        ("a.yaml", "[1]", "mapping"),
+        ("a.yml", "a: 1\n---\na: 2", "line 2 starts a second YAML document"),
         ("-", "apiVersion: v1\nkind: ConfigMap\nmetadata: {}", "--format yaml"),
         ("-", "<a b=\"c\"/>", "XML"),
         ("-", "{\"a\":", "not a JSON object"),
@@ -102,6 +106,7 @@ fn documents_keep_their_meaning() {
         ("a.yaml", "a: 1\n---\n", "a=1"),
         ("a.yaml", "# nothing\n", ""),
         ("a.toml", r#"{"a": 1}"#, "a=1"),
+        ("a.toml", r#"["tool"]"#, "tool={}"),
         ("-", "ports = [1, 2]\nday = 2026-01-02", r#"day="2026-01-02" ports=[1,2]"#),
         ("-", "[server]\nport=80", r#"server={"port":80}"#),
         ("-", "PORT=80\nLIST=[1]", r#"PORT="80" LIST="[1]""#),
@@ -122,6 +127,30 @@ fn documents_keep_their_meaning() {
     }
     let latin1 = read(&b"a=caf\xe9"[..], Path::new("a.properties"), None, false).unwrap();
     assert_eq!(value_json(&latin1.items[0]), r#""café""#);
+}
+
+#[test]
+fn a_warning_names_each_entry_that_changes_its_meaning() {
+    for (name, text, expected) in [
+        ("a.yaml", "a: {mode: 0440, port: 80, tag: '0440', none: 0, v: 1.10, ip: 10.0.0.1}", &["a/mode"][..]),
+        ("a.yaml", "a:\n- 22:22\n- 8080:80\n- {b: [x, 1:30.5]}", &["a[0]", "a[2]/b[1]"]),
+        ("a.yaml", "on: push\nx: &x No\ny: *x\nz: !!str yes\nw: \"on\"", &["on", "x"]),
+        ("a.yaml", "day: 2026-01-02\nid: 2026-01-02-a", &["day"]),
+        ("a.yaml", "a: {k8s.io/class: x}\nb: [{c/d: 1}]", &["a/k8s.io/class"]),
+        ("a.toml", "[a]\nday = 2026-01-02\n'b/c' = 1", &["a/day", "a/b/c"]),
+        ("a.properties", "a=1\n#---\nb=2\n# ---\nc/d=1", &["b", "c/d", "c/d"]),
+    ] {
+        let warnings = read(text.as_bytes(), Path::new(name), None, true).unwrap().warnings;
+        assert_eq!(warnings.into_values().flatten().collect::<Vec<_>>(), expected, "{text}");
+    }
+}
+
+#[test]
+fn flattened_keys_become_variables() {
+    let items = |text: &str| read(text.as_bytes(), Path::new("a.yaml"), None, true).unwrap().items;
+    let text = write(&items("db: {pool-size: 5, key: a==, hash: $2b}"), FileFormat::Env, true).unwrap();
+    assert_eq!(text, "DB_HASH='$2b'\nDB_KEY=a==\nDB_POOL_SIZE=5\n");
+    assert!(write(&items("a: {b: 1}\na_b: 2"), FileFormat::Env, true).is_err());
 }
 
 #[test]

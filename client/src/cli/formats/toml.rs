@@ -1,7 +1,7 @@
 //! The `toml` file format. Dates and times become strings.
 
-use super::DEPTH_MAX;
 use super::document::Document;
+use super::{DEPTH_MAX, Warnings};
 use crate::cli::value::json_item;
 use anyhow::{Context as _, anyhow, ensure};
 use balsa_wire::kv::Item;
@@ -33,7 +33,7 @@ fn to_toml(value: Document) -> Option<Value> {
     }
 }
 
-pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
+pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
     // The parser's own message quotes the line, which may hold a secret.
     let table: Table = toml::from_str(text).map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
@@ -43,11 +43,27 @@ pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
             error.message()
         )
     })?;
-    let item = |(key, value)| {
+    let item = |(key, value): (String, Value)| {
+        warn_about_times(&key, &value, warnings);
         let value = to_json(value, 1).with_context(|| format!("`{key}`"))?;
         Ok(json_item(key, to_raw_value(&value)?))
     };
     table.into_iter().map(item).collect()
+}
+
+fn warn_about_times(path: &str, value: &Value, warnings: &mut Warnings) {
+    match value {
+        Value::Datetime(_) => {
+            warnings.entry("a date or time becomes a string").or_default().push(path.to_owned())
+        }
+        Value::Array(list) => list.iter().for_each(|value| warn_about_times(path, value, warnings)),
+        Value::Table(table) => {
+            table
+                .iter()
+                .for_each(|(name, value)| warn_about_times(&format!("{path}/{name}"), value, warnings));
+        }
+        _ => {}
+    }
 }
 
 fn to_json(value: Value, depth: usize) -> anyhow::Result<Json> {

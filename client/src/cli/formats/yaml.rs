@@ -10,6 +10,7 @@ use balsa_wire::kv::Item;
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
+use serde_saphyr::granit_parser::{Event, Parser};
 use serde_saphyr::{Budget, Options, UserMessageFormatter};
 use std::fmt;
 
@@ -78,7 +79,14 @@ pub(super) fn to_json(text: &str) -> anyhow::Result<String> {
     };
     // Generated files often end with the separator of a document that does not follow.
     let text = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')).unwrap_or(text);
-    let value: Value = serde_saphyr::from_str_with_options(text, options()).map_err(invalid)?;
+    let value: Value = serde_saphyr::from_str_with_options(text, options()).map_err(|error| {
+        match second_document_line(text) {
+            Some(line) => anyhow!(
+                "line {line} starts a second YAML document, such as a Spring profile; use one file and prefix for each document"
+            ),
+            None => invalid(error),
+        }
+    })?;
     if value.is_null() {
         return Ok("{}".to_owned());
     }
@@ -89,7 +97,15 @@ pub(super) fn to_json(text: &str) -> anyhow::Result<String> {
     .map_err(invalid)
 }
 
-fn options() -> Options {
+fn second_document_line(text: &str) -> Option<usize> {
+    let events = Parser::new_from_str(text).map_while(Result::ok).take(2 * NODES_MAX);
+    events
+        .filter(|(event, _)| matches!(event, Event::DocumentStart(..)))
+        .nth(1)
+        .map(|(_, span)| span.start.line())
+}
+
+pub(super) fn options() -> Options {
     let mut budget = Budget::default();
     budget.max_depth = DEPTH_MAX;
     budget.max_nodes = NODES_MAX;

@@ -11,11 +11,13 @@ use balsa_harness::page;
 use std::time::Duration;
 
 /// The documentation pages with commands to run.
-const PAGES: [&str; 11] = [
+const PAGES: [&str; 13] = [
     "README.md",
     "docs/getting-started/tour.md",
     "docs/using/http-api.md",
     "docs/using/cli.md",
+    "docs/using/files.md",
+    "docs/using/config-from-git.md",
     "docs/using/client-examples.md",
     "docs/operating/machines.md",
     "docs/operating/backup.md",

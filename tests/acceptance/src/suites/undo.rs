@@ -44,12 +44,16 @@ struct Lab {
 /// Runs the `undo` test, and returns a summary.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let (mut random, rounds) = (Random::new(arguments.seed), if quick { 12 } else { 80 });
-    let (mut lab, mut stopped) = (Lab::start(3, &[]).await?, 0);
-    for round in 0..rounds {
-        let outcome = undo_random_operation(&mut lab, &mut random, round).await;
-        stopped += lab.cluster.explain(outcome.context(format!("seed {}, round {round}", arguments.seed)))?;
+    let mut stopped = 0;
+    // Only below feature level 6 do these operations take many revisions.
+    for (level, rounds) in [("5", 0..rounds * 2 / 3), ("6", rounds * 2 / 3..rounds)] {
+        let mut lab = Lab::start(3, &["--feature-level", level]).await?;
+        for round in rounds {
+            let outcome = undo_random_operation(&mut lab, &mut random, round).await;
+            stopped +=
+                lab.cluster.explain(outcome.context(format!("seed {}, round {round}", arguments.seed)))?;
+        }
     }
-    drop(lab);
     for percent in [random.between(15, 35), random.between(50, 75)] {
         undo_near_the_quota(&mut random, percent).await.context(format!("at {percent}% of the quota"))?;
     }

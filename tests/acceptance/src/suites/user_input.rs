@@ -65,7 +65,9 @@ async fn area(steps: &[Step]) -> Outcome<Vec<String>> {
     let scripts: Vec<String> = steps.iter().map(|step| format!("(\n{}) 2>&1\n", step.command)).collect();
     let page = shell_on_cluster::run(PRELUDE, &scripts, AREA_TIME).await?;
     let compared = steps.iter().zip(&page.ran).filter_map(|(step, ran)| {
-        let result = transcript::result(&ran.out, ran.status);
+        // The notice of destructive commands has a random cluster ID. A system test covers it.
+        let lines = ran.out.split_inclusive('\n').filter(|line| !line.contains("using cluster "));
+        let result = transcript::result(&lines.collect::<String>(), ran.status);
         (!step.matches(&result)).then(|| {
             format!(
                 "line {}: {}\n$ {}--- expected:\n{}--- got:\n{result}",

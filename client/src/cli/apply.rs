@@ -1,0 +1,199 @@
+//! `balsa apply` and `balsa import`, which write a file's keys. `apply` fails where `import` only warns.
+
+use super::args::{ApplyArgs, Hazard, ImportArgs};
+use super::batch::{self, Change, Writer, print_applied, print_planned, warn_about_siblings};
+use super::error::CliError;
+use super::output::{Output, name};
+use super::plan::{self, Leased, Mode, Plan};
+use super::signals::ShutdownSignals;
+use super::{difference, hints};
+use crate::Client;
+use balsa_wire::bulk::{self, Unchanged};
+use balsa_wire::problem::{Code, Outcome};
+use balsa_wire::revisions::Revisions;
+use std::collections::{BTreeMap, VecDeque};
+
+pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> Result<(), CliError> {
+    let check = |hazards: Vec<(Hazard, String)>| match hazards
+        .iter()
+        .find(|(hazard, _)| !args.allow.contains(hazard))
+    {
+        Some((hazard, why)) => Err(CliError::Usage(format!(
+            "{why}; nothing was written. If that is intended, add --allow {}",
+            name(hazard)
+        ))),
+        None => Ok(()),
+    };
+    check(Vec::from_iter(plan::hazard_of_prefix(&args.prefix)))?;
+    let mut plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, Mode::APPLY).await?;
+    if !difference::print_changes(output, &plan.changes, args.hide_values) {
+        return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
+    }
+    check(plan.hazards())?;
+    let (all, deleted) = (plan.changes.len(), plan.deleted().count());
+    let writer = Writer::new(client, output, "apply").await?;
+    let batches = writer.split(std::mem::take(&mut plan.changes));
+    let job = Job { writer, plan: &plan, is_guarded: true, may_split: args.allow.contains(&Hazard::Batches) };
+    if batches.len() > 1 && !job.may_split {
+        return Err(job.too_large(all));
+    }
+    if args.dry_run {
+        output.note(&format!(
+            "nothing was changed; without --dry-run: {} put, {deleted} deleted",
+            all - deleted
+        ));
+        return Ok(());
+    }
+    job.run(batches).await
+}
+
+pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
+    let mode =
+        Mode { prune: args.prune, leased: if args.skip_leased { Leased::Skipped } else { Leased::Included } };
+    let mut plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
+    plan.warn_about_hazards(output);
+    warn_about_siblings(output, &plan.prefix, plan.deleted());
+    if args.dry_run {
+        let put = plan.changes.iter().filter(|change| change.new.is_some()).map(|change| change.key.as_str());
+        print_planned(output, put, plan.deleted());
+        return Ok(());
+    }
+    let writer = Writer::new(client, output, "import").await?;
+    let batches = writer.split(std::mem::take(&mut plan.changes));
+    Job { writer, plan: &plan, is_guarded: false, may_split: true }.run(batches).await
+}
+
+/// The writing of a plan's changes.
+struct Job<'a> {
+    writer: Writer<'a>,
+    plan: &'a Plan,
+    /// Whether any change to an unleased key of the prefix is a conflict, even if the plan does not change that key.
+    is_guarded: bool,
+    /// Whether the changes may take several revisions.
+    may_split: bool,
+}
+
+impl Job<'_> {
+    async fn run(&self, mut left: VecDeque<Vec<Change>>) -> Result<(), CliError> {
+        let (output, prefix) = (self.writer.output, &self.plan.prefix);
+        let all = left.iter().map(Vec::len).sum();
+        let deleted = left.iter().flatten().filter(|change| change.new.is_none()).count();
+        if left.len() > 1 {
+            output.note(&format!(
+                "these {all} changes do not fit in one transaction, so they are applied in several batches"
+            ));
+        }
+        let (mut revisions, mut done, mut signals) = (Revisions::default(), 0, ShutdownSignals::listen()?);
+        while let Some(mut part) = left.pop_front() {
+            let (why, is_known) = match signals.finish(self.write(&part, revisions.last())).await {
+                Some(Ok(revision)) => {
+                    revisions.insert(revision);
+                    done += part.len();
+                    if left.is_empty() || !signals.was_received() {
+                        continue;
+                    }
+                    (CliError::interrupted(), true)
+                }
+                Some(Err(CliError::Write(error)))
+                    if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 =>
+                {
+                    if !self.may_split {
+                        return Err(self.too_large(all));
+                    }
+                    left.push_front(part.split_off(part.len() / 2));
+                    left.push_front(part);
+                    continue;
+                }
+                Some(Err(error)) => {
+                    let is_known =
+                        !matches!(&error, CliError::Write(error) if error.outcome() != Outcome::NotApplied);
+                    (error, is_known)
+                }
+                None => (CliError::Indeterminate(Box::new(CliError::interrupted())), false),
+            };
+            hints::how_to_undo_part(output, &revisions, is_known, prefix);
+            return Err(if done == 0 {
+                why
+            } else {
+                CliError::PartiallyApplied { done, all, why: why.to_string() }
+            });
+        }
+        print_applied(output, all - deleted, deleted, &revisions);
+        hints::how_to_undo(output, "to undo this", &revisions, prefix);
+        self.check_afterwards(&revisions).await
+    }
+
+    /// Writes one batch, and returns its revision. `previous` is the revision of the batch before it.
+    async fn write(&self, part: &[Change], previous: Option<u64>) -> Result<u64, CliError> {
+        let Job { writer, plan, is_guarded, .. } = self;
+        let written = if writer.has_bulk {
+            let unchanged =
+                Unchanged { prefix: plan.prefix.clone(), since: previous.unwrap_or(plan.revision) };
+            writer.bulk(part, is_guarded.then_some(unchanged)).await?
+        } else if *is_guarded && previous.is_none() {
+            if let Some(key) = self.first_changed_key(None).await? {
+                return Err(self.conflict(Some(key)));
+            }
+            writer.transact(part, &plan.unleased).await?
+        } else {
+            writer.small(part).await?
+        };
+        match written {
+            Some(revision) => Ok(revision),
+            None if *is_guarded && previous.is_none() => {
+                Err(self.conflict(self.first_changed_key(None).await.ok().flatten()))
+            }
+            None => Err(self.conflict(None)),
+        }
+    }
+
+    /// Reports a concurrent write that the conditions of a transaction could not cover.
+    async fn check_afterwards(&self, revisions: &Revisions) -> Result<(), CliError> {
+        let before = revisions.ranges().first().map(|first| first.start() - 1);
+        if self.writer.has_bulk
+            || !self.is_guarded
+            || before.is_none_or(|before| before == self.plan.revision)
+        {
+            return Ok(());
+        }
+        let why = match self.first_changed_key(before).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(key)) => format!("somebody else changed `{key}` at the same time"),
+            Err(error) => format!("other writes cannot be ruled out: {error}"),
+        };
+        let message = format!("the changes were applied, but {why}; run the command again");
+        Err(CliError::Indeterminate(Box::new(CliError::Failed(message))))
+    }
+
+    /// Returns an unleased key that differs, at a revision or now, from when the plan was made.
+    async fn first_changed_key(&self, at: Option<u64>) -> Result<Option<String>, CliError> {
+        let range = self.writer.client.range().prefix(&self.plan.prefix).keys_only();
+        let items = at.into_iter().fold(range, |range, at| range.revision(at)).await?;
+        let unleased = items.into_iter().filter(|item| item.lease.is_none());
+        let (now, then) =
+            (BTreeMap::from_iter(unleased.map(|item| (item.key, item.revision))), &self.plan.unleased);
+        Ok(then.keys().chain(now.keys()).find(|key| then.get(*key) != now.get(*key)).cloned())
+    }
+
+    fn conflict(&self, key: Option<String>) -> CliError {
+        let key = key.map_or_else(|| "one of the keys".to_owned(), |key| format!("`{key}`"));
+        CliError::Failed(format!("somebody else changed {key} meanwhile: try again"))
+    }
+
+    fn too_large(&self, changes: usize) -> CliError {
+        let limit = if self.writer.has_bulk {
+            "which holds 10,000 changes or about 3 MiB. Split the file".to_owned()
+        } else {
+            format!(
+                "which holds {} changes or about 1 MiB below feature level {level}. Once all nodes are upgraded, run `balsa \
+                 feature-level {level}`, which rules out a rollback to 0.3",
+                batch::TXN_OPS_MAX,
+                level = bulk::FEATURE_LEVEL
+            )
+        };
+        CliError::Failed(format!(
+            "nothing was written: these {changes} changes do not fit in one revision, {limit}, or add --allow batches to write them \
+             in several"
+        ))
+    }
+}

@@ -1,0 +1,110 @@
+//! `balsa diff`: compares keys with other keys, an earlier revision, a file or another cluster.
+
+use super::args::DiffArgs;
+use super::error::CliError;
+use super::keys::{self, Items};
+use super::output::Output;
+use super::plan::{Mode, Plan};
+use super::tree::DELIMITER;
+use super::{batch, context, difference, revisions};
+use crate::Client;
+use std::collections::BTreeSet;
+
+/// The exit code if there are differences.
+const DIFFERENT: u8 = 1;
+
+/// Prints the differences, and returns the exit code.
+pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
+    let differ = match (&args.file, &args.against) {
+        (Some(file), _) => {
+            let plan = Plan::read(client, output, &args.a, file, &args.source, Mode::APPLY).await;
+            plan.map(|plan| {
+                plan.warn_about_hazards(output);
+                print(output, &plan.changes, &args)
+            })
+        }
+        (_, Some(other)) => with_cluster(client, output, other, &args).await,
+        _ => with_keys(client, output, &args).await,
+    };
+    match differ {
+        Ok(differ) => Ok(if differ { DIFFERENT } else { 0 }),
+        Err(error @ CliError::Usage(_)) => Err(error),
+        // Exit code 1 means that there are differences, so no error may use it.
+        Err(error) => Err(CliError::Indeterminate(Box::new(error))),
+    }
+}
+
+fn print(output: &Output, changes: &[batch::Change], args: &DiffArgs) -> bool {
+    difference::print_changes(output, changes, args.hide_values);
+    !changes.is_empty()
+}
+
+/// Prints the changes that would make the keys equal to those of another cluster.
+async fn with_cluster(
+    client: &Client,
+    output: &Output,
+    other: &str,
+    args: &DiffArgs,
+) -> Result<bool, CliError> {
+    let (other, expected) = context::connect(other, client.timeout())?;
+    let (own_id, other_id) = (client.status().await?.cluster, other.status().await?.cluster);
+    let other_name = args.b.as_deref().unwrap_or(&args.a);
+    if let Some(expected) = expected.filter(|expected| Some(expected) != other_id.as_ref()) {
+        let found = other_id.unwrap_or_default();
+        return Err(CliError::Usage(format!(
+            "--against leads to cluster {found}, but its context expects {expected}"
+        )));
+    }
+    if own_id == other_id && other_name == args.a && args.revision.is_none() {
+        return Err(CliError::Usage(
+            "both sides are the same cluster; check --context and BALSA_ENDPOINTS".to_owned(),
+        ));
+    }
+    let [mut own, mut theirs] = read_sides([client, &other], output, args).await?;
+    if own.is_empty() && theirs.is_empty() {
+        output.note("warning: neither cluster has such a key; the name of a folder ends with a slash");
+    }
+    let leased = own.iter().chain(&theirs).filter(|(_, item)| item.lease.is_some());
+    let leased: BTreeSet<String> = leased.map(|(name, _)| name.clone()).collect();
+    output.warn_about(leased.iter(), "not compared, because of a TTL or lease");
+    for side in [&mut own, &mut theirs] {
+        let compared = std::mem::take(side).into_iter().filter(|(name, _)| !leased.contains(name));
+        *side = compared.map(|(name, item)| (format!("{}{name}", args.a), item)).collect();
+    }
+    Ok(print(output, &batch::changes(own, theirs), args))
+}
+
+async fn with_keys(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
+    let [old, new] = read_sides([client, client], output, args).await?;
+    let (other, mut differ) = (args.b.as_deref().unwrap_or(&args.a), false);
+    for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+        let sides = [old.get(key), new.get(key)];
+        if matches!(sides, [Some(one), Some(two)] if keys::is_same(one, two)) {
+            continue;
+        }
+        differ = true;
+        if !output.line(&difference::describe(output, &format!("{other}{key}"), sides, args.hide_values)) {
+            break;
+        }
+    }
+    Ok(differ)
+}
+
+async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> Result<[Items; 2], CliError> {
+    let other = args.b.as_deref().unwrap_or(&args.a);
+    if args.a.ends_with(DELIMITER) != other.ends_with(DELIMITER) {
+        return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
+    }
+    let at = revisions::resolve_if_given(clients[0], output, args.revision).await?;
+    Ok([read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?])
+}
+
+/// Reads a single key, or all keys in a folder. The map's keys are relative to `name`.
+async fn read_side(client: &Client, name: &str, revision: Option<u64>) -> Result<Items, CliError> {
+    if !name.ends_with(DELIMITER) {
+        let request = revision.into_iter().fold(client.get(name), |get, at| get.at_revision(at));
+        return Ok(request.await?.into_iter().map(|item| (String::new(), item)).collect());
+    }
+    let (items, _) = keys::read(client, name, revision).await?;
+    Ok(items.into_iter().map(|(key, item)| (key[name.len()..].to_owned(), item)).collect())
+}

@@ -1,0 +1,95 @@
+//! Finding the scalars that YAML 1.1 reads in another way than YAML 1.2. Helm, Spring, Ansible and PyYAML use 1.1.
+
+use super::{Warnings, yaml};
+use serde_json::Value;
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+const BOOLEAN: &str =
+    "stored as a string, but YAML 1.1 (Helm, Spring) reads a boolean; write true or false, or use quotes";
+const NUMBER: &str = "stored as a string, but YAML 1.1 (Helm, Spring) reads an octal or other number; write it in decimal, or use quotes";
+const DATE: &str = "stored as a string, but YAML 1.1 (Spring, PyYAML) reads a date; use quotes";
+
+/// An open mapping or list.
+enum Level {
+    /// A mapping, with the name whose value comes next.
+    Mapping(Option<String>),
+    /// A list, with the index of its next element.
+    List(usize),
+}
+
+/// Adds a warning for each unquoted scalar of a valid document that becomes a string only in YAML 1.2.
+pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
+    let mut open: Vec<Level> = Vec::new();
+    for (event, _) in Parser::new_from_str(text).map_while(Result::ok) {
+        match event {
+            Event::MappingStart(..) => open.push(Level::Mapping(None)),
+            Event::SequenceStart(..) => open.push(Level::List(0)),
+            Event::MappingEnd | Event::SequenceEnd => {
+                open.pop();
+                advance(&mut open, "");
+            }
+            Event::Alias(_) => advance(&mut open, ""),
+            Event::Scalar(scalar, style, _, tag) => {
+                let is_name = matches!(open.last(), Some(Level::Mapping(None)));
+                // Coordinates named `y` are common, and no program means a boolean by them.
+                if let Some(problem) =
+                    problem(&scalar).filter(|_| style == ScalarStyle::Plain && tag.is_none())
+                    && !(is_name && scalar.len() == 1)
+                {
+                    warnings.entry(problem).or_default().push(path(&open, &scalar));
+                }
+                advance(&mut open, &scalar);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Moves past a complete node. `text` is its name if it is the key of a mapping.
+fn advance(open: &mut [Level], text: &str) {
+    match open.last_mut() {
+        Some(Level::Mapping(name @ None)) => *name = Some(text.to_owned()),
+        Some(Level::Mapping(name)) => *name = None,
+        Some(Level::List(index)) => *index += 1,
+        None => {}
+    }
+}
+
+fn path(open: &[Level], scalar: &str) -> String {
+    let part = |level: &Level| match level {
+        Level::Mapping(name) => format!("/{}", name.as_deref().unwrap_or(scalar)),
+        Level::List(index) => format!("[{index}]"),
+    };
+    open.iter().map(part).collect::<String>().split_off(1)
+}
+
+fn problem(scalar: &str) -> Option<&'static str> {
+    let is_digits =
+        |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
+    let unsigned = scalar.strip_prefix(['-', '+']).unwrap_or(scalar);
+    let whole = unsigned
+        .split_once('.')
+        .filter(|(_, rest)| rest.is_empty() || is_digits(rest))
+        .map_or(unsigned, |(whole, _)| whole);
+    let mut places = whole.split(':');
+    let is_number = whole.starts_with(|c: char| c.is_ascii_digit())
+        && places.next().is_some_and(|first| is_digits(first.strip_prefix("0b").unwrap_or(first)))
+        && places.all(|place| place.len() <= 2 && place.parse::<u8>().is_ok_and(|place| place < 60));
+    let date: Vec<&str> = scalar.split(['T', 't', ' ']).next()?.split('-').collect();
+    let problem = if ["y", "n", "yes", "no", "on", "off"].iter().any(|word| word.eq_ignore_ascii_case(scalar))
+    {
+        BOOLEAN
+    } else if is_number || [".inf", ".nan"].iter().any(|word| word.eq_ignore_ascii_case(unsigned)) {
+        NUMBER
+    } else if date.iter().map(|part| part.len()).eq([4, 2, 2]) && date.into_iter().all(is_digits) {
+        DATE
+    } else {
+        return None;
+    };
+    let is_plain_number = scalar.parse::<serde_json::Number>().is_ok();
+    let is_string = || {
+        serde_saphyr::from_str_with_options::<Value>(scalar, yaml::options())
+            .is_ok_and(|value| value.is_string())
+    };
+    (!is_plain_number && is_string()).then_some(problem)
+}

@@ -1,0 +1,102 @@
+//! The check and the command of `balsa sync`. At most one of them runs at a time.
+
+use crate::AtomicFile;
+use crate::cli::args::SyncArgs;
+use crate::cli::child::{self, ChildProcess};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use balsa_wire::duration::spoken;
+use rustix::process::Signal;
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::time::Duration;
+use tempfile::TempPath;
+use tokio::process::Command;
+use tokio::signal::unix::SignalKind;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The running time of the first warning about a slow command. The next ones follow each time that it has doubled.
+const SLOW: Duration = Duration::from_secs(10);
+/// How long a command may take to exit after a signal before it gets SIGKILL.
+const GRACE: Duration = Duration::from_secs(5);
+
+pub(super) struct Hooks<'a> {
+    output: &'a Output,
+    args: &'a SyncArgs,
+    /// The running process. It is kept here so that it can still be stopped after its future was dropped.
+    running: Option<ChildProcess>,
+}
+
+impl<'a> Hooks<'a> {
+    pub(super) fn new(output: &'a Output, args: &'a SyncArgs) -> Result<Hooks<'a>, CliError> {
+        if args
+            .check
+            .as_ref()
+            .is_some_and(|check| !["$1", "${1", "$@"].iter().any(|name| check.contains(name)))
+        {
+            let why = r#"--check must use the new file, which is "$1"; in a shell, put the command in single quotes"#;
+            return Err(CliError::Usage(why.to_owned()));
+        }
+        Ok(Hooks { output, args, running: None })
+    }
+
+    /// Runs the check on a private copy of the new file. The copy is next to the file, so that relative includes work.
+    pub(super) async fn check(&mut self, contents: &[u8]) -> Result<(), CliError> {
+        let Some(check) = &self.args.check else { return Ok(()) };
+        let mut name = OsString::from(".new.");
+        name.extend(self.args.file.file_name());
+        let copy = std::path::absolute(self.args.file.with_file_name(name)).and_then(|path| {
+            // A link with this name must not redirect the write.
+            let _ = std::fs::remove_file(&path);
+            let mut copy = AtomicFile::create_private(&path)?;
+            copy.write_all(contents)?;
+            copy.finish()?;
+            TempPath::try_from_path(path)
+        });
+        let copy =
+            copy.map_err(|error| CliError::Failed(format!("cannot write the file to check: {error}")))?;
+        let mut command = Command::new("sh");
+        command.args(["-c", check, "sh"]).arg(&copy);
+        self.run("the check of the new file", command).await
+    }
+
+    pub(super) async fn reload(&mut self) -> Result<(), CliError> {
+        let Some((program, arguments)) = self.args.command.split_first() else { return Ok(()) };
+        let mut command = Command::new(program);
+        command.args(arguments);
+        self.run(&program.to_string_lossy(), command).await
+    }
+
+    /// Forwards a signal to the running process, and waits until it has ended.
+    pub(super) async fn stop(&mut self, signal: SignalKind) {
+        if let Some(mut running) = self.running.take() {
+            let signal = Signal::from_named_raw(signal.as_raw_value()).unwrap_or(Signal::TERM);
+            let _ = running.end(signal, sleep(GRACE)).await; // its result no longer matters
+        }
+    }
+
+    async fn run(&mut self, name: &str, mut command: Command) -> Result<(), CliError> {
+        let limit = self.args.command_timeout;
+        balsa_sys::tie_to_parent(command.as_std_mut());
+        let running =
+            self.running.insert(ChildProcess::start(command, limit.is_some() || !child::has_terminal())?);
+        let (started, mut slow) = (Instant::now(), SLOW);
+        let failure = loop {
+            let waited = limit.map_or(slow, |limit| limit.min(slow));
+            let time = spoken(waited.as_millis().try_into().unwrap_or(u64::MAX));
+            match timeout_at(started + waited, running.wait()).await {
+                Ok(status) => break Some(status?).filter(|status| !status.success()).map(|status| format!("failed with {status}")),
+                Err(_) if Some(waited) == limit => {
+                    running.end(Signal::TERM, sleep(GRACE)).await?;
+                    break Some(format!("timed out after {time}"));
+                }
+                Err(_) => self.output.note(&format!(
+                    "warning: {name} has been running for {time}, and updates wait for it; --command-timeout sets a limit"
+                )),
+            }
+            slow *= 2;
+        };
+        self.running = None;
+        failure.map_or(Ok(()), |why| Err(CliError::Failed(format!("{name} {why}"))))
+    }
+}

@@ -1,0 +1,43 @@
+//! Giving a replacement the owner, group, mode and ACL of the file that it replaces.
+
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
+use std::fs::{File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+
+const ACL: &str = "system.posix_acl_access";
+const SELINUX_LABEL: &str = "security.selinux";
+/// The size limit of an extended attribute on Linux.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+const GROUP_BITS: u32 = 0o070;
+
+/// Copies who may access the file at `path` to `new`, and returns what could not be copied. Apart from the writer, nobody gains
+/// access.
+pub(crate) fn copy(path: &Path, old: &Metadata, new: &File) -> io::Result<Vec<&'static str>> {
+    // Only root can give a file away, but any member of a group can choose that group. The results are checked below.
+    let _ = fchown(new, None, Some(old.gid()));
+    let _ = fchown(new, Some(old.uid()), None);
+    let _ = fremovexattr(new, ACL); // the directory's default ACL
+    let now = new.metadata()?;
+    let copies = |name| {
+        let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+        let bytes = getxattr(path, name, &mut value[..]).ok()?;
+        Some(now.gid() == old.gid() && fsetxattr(new, name, &value[..bytes], XattrFlags::empty()).is_ok())
+    };
+    let (has_group, has_acl) = (now.gid() == old.gid(), copies(ACL) != Some(false));
+    let mode = if has_group && has_acl {
+        old.mode()
+    } else {
+        old.mode() & !GROUP_BITS | (old.mode() << 3 & GROUP_BITS)
+    };
+    new.set_permissions(Permissions::from_mode(mode))?;
+    let kept = [
+        (now.uid() == old.uid(), "its owner"),
+        (has_group, "its group"),
+        (has_acl, "its ACL"),
+        (copies(SELINUX_LABEL) != Some(false), "its SELinux label"),
+        (old.nlink() == 1, "its other hard links"),
+    ];
+    Ok(kept.into_iter().filter(|(is_kept, _)| !is_kept).map(|(_, what)| what).collect())
+}

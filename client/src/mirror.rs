@@ -1,0 +1,193 @@
+//! Mirrors: local copies of the keys with a prefix, which a background task keeps current.
+//!
+//! The task reads the keys, and then applies a watch's events one whole revision at a time. If the watch cannot continue, after
+//! a compaction or a restore, it reads the keys again.
+
+use crate::boot_clock::BootInstant;
+use crate::client::Client;
+use crate::error::{Cause, ReadError};
+use crate::watch::{Watch, WatchError, WatchEvent};
+use balsa_wire::kv::Item;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch::{self, Receiver, Sender};
+use tokio::task::JoinSet;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// A copy of some keys that follows their changes. During an outage, it keeps its last state. Clones share one background task,
+/// which ends with the last of them.
+///
+/// ```no_run
+/// # async fn example(client: balsa_client::Client) -> Result<(), balsa_client::ReadError> {
+/// let mut config = client.mirror("shop/").await?;
+/// loop {
+///     println!("{:?}", config.snapshot().items.get("color"));
+///     config.changed().await;
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Mirror {
+    state: Receiver<State>,
+    _task: Arc<JoinSet<()>>,
+}
+
+/// The keys of a [`Mirror`] at one revision.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// A revision at which the cluster had exactly these items.
+    pub revision: u64,
+    /// The items, by their keys without the prefix.
+    pub items: BTreeMap<String, Arc<Item>>,
+}
+
+#[derive(Debug)]
+struct State {
+    snapshot: Arc<Snapshot>,
+    confirmed_at: BootInstant,
+    error: Option<Cause>,
+}
+
+impl Client {
+    /// Reads the keys with a prefix, and keeps them current in the background.
+    pub async fn mirror(&self, prefix: &str) -> Result<Mirror, ReadError> {
+        Source { client: self.clone(), prefix: prefix.to_owned(), is_one_key: false }.start().await
+    }
+
+    /// Mirrors a single key, whose name in the snapshots is empty.
+    pub async fn mirror_key(&self, key: &str) -> Result<Mirror, ReadError> {
+        Source { client: self.clone(), prefix: key.to_owned(), is_one_key: true }.start().await
+    }
+}
+
+impl Mirror {
+    /// Returns the newest state.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.state.borrow().snapshot)
+    }
+
+    /// Waits until there is a newer snapshot than when this method last returned. Cancel-safe.
+    pub async fn changed(&mut self) {
+        if self.state.changed().await.is_err() {
+            std::future::pending().await // the runtime is shutting down
+        }
+    }
+
+    /// Returns the time since the cluster last confirmed that the mirror was current. A healthy cluster does so every 5 s.
+    pub fn staleness(&self) -> Duration {
+        self.state.borrow().confirmed_at.elapsed()
+    }
+
+    /// Returns why the mirror cannot follow the cluster at present, if it has failed to.
+    pub fn error(&self) -> Option<Cause> {
+        self.state.borrow().error.clone()
+    }
+}
+
+struct Source {
+    client: Client,
+    prefix: String,
+    is_one_key: bool,
+}
+
+impl Source {
+    async fn start(self) -> Result<Mirror, ReadError> {
+        let (state, watch) = self.load().await?;
+        let ((sender, state), mut task) = (watch::channel(state), JoinSet::new());
+        task.spawn(self.run(sender, watch));
+        Ok(Mirror { state, _task: Arc::new(task) })
+    }
+
+    /// Reads the keys, and returns them with a watch of the changes that follow.
+    async fn load(&self) -> Result<(State, Watch), ReadError> {
+        let (client, prefix) = (&self.client, &self.prefix);
+        let (mut range, watch) = if self.is_one_key {
+            (client.range().start(prefix).end(format!("{prefix}\0")), client.watch_key(prefix))
+        } else {
+            (client.range().prefix(prefix), client.watch_prefix(prefix))
+        };
+        let (mut snapshot, confirmed_at) = (Snapshot::default(), BootInstant::now());
+        while let Some(page) = range.page().await? {
+            snapshot.revision = page.revision;
+            for item in page.items {
+                if let Some(other) = snapshot.items.insert(self.name(&item.key), Arc::new(item)) {
+                    let why = format!("the key `{}` is not UTF-8", other.key.escape_debug());
+                    return Err(ReadError { cause: Cause::Invalid(why) });
+                }
+            }
+        }
+        let watch = watch.from(snapshot.revision + 1).in_cluster(range.cluster);
+        Ok((State { snapshot: Arc::new(snapshot), confirmed_at, error: None }, watch))
+    }
+
+    async fn run(self, state: Sender<State>, mut watch: Watch) {
+        loop {
+            self.follow(&state, watch).await;
+            watch = loop {
+                match self.load().await {
+                    Ok((loaded, watch)) => {
+                        state.send_replace(loaded);
+                        break watch;
+                    }
+                    Err(error) => pause_after(&state, error.cause).await,
+                }
+            };
+        }
+    }
+
+    /// Applies the events of a watch until the keys must be read again.
+    async fn follow(&self, state: &Sender<State>, mut watch: Watch) {
+        let mut pending = VecDeque::new();
+        loop {
+            match watch.next().await {
+                Ok(WatchEvent::Progress { .. }) => {}
+                // Several keys that are not UTF-8 may have the same name here.
+                Ok(WatchEvent::Put { item: Item { key, .. }, .. } | WatchEvent::Delete { key, .. })
+                    if key.contains(char::REPLACEMENT_CHARACTER) =>
+                {
+                    return;
+                }
+                Ok(change) => pending.push_back(change),
+                Err(WatchError::Failed(cause)) => {
+                    pause_after(state, cause).await;
+                    continue;
+                }
+                Err(WatchError::Compacted { .. } | WatchError::OtherCluster(_)) => return,
+            }
+            let Some(complete) = watch.delivered_revision() else { continue };
+            state.send_if_modified(|state| {
+                state.error = None;
+                state.confirmed_at = watch.confirmed_at().unwrap_or(state.confirmed_at);
+                let count = pending.partition_point(|change| change.revision() <= complete);
+                pending
+                    .drain(..count)
+                    .for_each(|change| self.apply(Arc::make_mut(&mut state.snapshot), change));
+                count > 0
+            });
+        }
+    }
+
+    fn apply(&self, snapshot: &mut Snapshot, change: WatchEvent) {
+        snapshot.revision = change.revision();
+        match change {
+            WatchEvent::Put { item, .. } => snapshot.items.insert(self.name(&item.key), Arc::new(item)),
+            WatchEvent::Delete { key, .. } => snapshot.items.remove(&self.name(&key)),
+            WatchEvent::Progress { .. } => None,
+        };
+    }
+
+    fn name(&self, key: &str) -> String {
+        key.strip_prefix(&self.prefix).unwrap_or(key).to_owned()
+    }
+}
+
+async fn pause_after(state: &Sender<State>, cause: Cause) {
+    state.send_if_modified(|state| {
+        state.error = Some(cause);
+        false
+    });
+    tokio::time::sleep(RETRY_PAUSE).await;
+}

@@ -1,0 +1,60 @@
+//! `balsa sync` and the commands that it runs.
+
+use super::values::Store;
+use balsa_harness::failure::Outcome;
+
+/// Runs a script in which `follow ARGUMENT…` syncs the key `a` to `file`, and `await COMMAND` waits until the command succeeds.
+async fn scenario(script: &str) -> Outcome<String> {
+    let prelude = r#"follow() { $balsa sync a file --raw --settle 10ms "$@" >log 2>&1 & sync=$!; }
+        await() { until eval "$1" 2>/dev/null; do ((SECONDS < 60)) || { cat log >&2; echo "never: $1" >&2; exit 1; }; sleep 0.02; done; }
+        gone() { [ "$(ps -o stat= -p $(cat $1) | grep -cv Z)" = 0 ]; }
+        put() { $balsa put a $1 >/dev/null; }
+        trap 'kill $sync 2>/dev/null || true' EXIT
+        put 1"#;
+    Ok(Store::start(&[]).await?.sh(&format!("{prelude}\n{script}"), "").await?.0)
+}
+
+#[tokio::test]
+async fn changes_during_the_command_lead_to_one_more_run() -> Outcome<()> {
+    let script = r#"follow -- sh -c 'cat file >>seen; until [ -e go ]; do sleep 0.02; done'
+        await '[ -s seen ]'; put 2; put 3; cat file; touch go
+        await '[ "$(cat seen)" = 13 ]'
+        kill -HUP $sync; await '[ "$(cat seen)" = 133 ]'"#;
+    assert_eq!(scenario(script).await?, "1");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_command_is_retried_without_a_change() -> Outcome<()> {
+    let script = r#"follow -- test -e ready; await 'grep -q failed log'; touch ready; await 'grep -q "current again" log'"#;
+    scenario(script).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_rejected_file_does_not_replace_the_good_one() -> Outcome<()> {
+    let script = r#"follow --check 'grep -q "^[0-9]" "$1"' -- sh -c 'cat file >>seen'
+        await '[ -s seen ]'; put bad; await 'grep -q "check of the new file failed" log'; cat file
+        put 2; await '[ "$(cat seen)" = 12 ]'; ls -A"#;
+    assert_eq!(scenario(script).await?, "1file\nlog\nseen\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_command_outlives_its_timeout_or_a_signal() -> Outcome<()> {
+    let script = r#"follow --command-timeout 1s -- sh -c 'sleep 100 & [ -s first ] || echo $! >first; wait'
+        await 'grep -q "timed out" log'; await 'gone first'; kill $sync; wait $sync
+        for signal in TERM KILL; do
+            rm -f pid; follow -- sh -c 'echo $$ >pid; exec sleep 100'
+            await '[ -s pid ]'; kill -$signal $sync; await 'gone pid'
+        done"#;
+    scenario(script).await.map(drop)
+}
+
+#[tokio::test]
+async fn the_file_keeps_its_mode_and_a_lost_link_is_reported() -> Outcome<()> {
+    let script =
+        "install -m 640 /dev/null file; ln file other; $balsa sync a file --raw --once 2>&1; stat -c %a file";
+    let said = scenario(script).await?;
+    assert!(said.contains("has lost its other hard links") && said.ends_with("\n640\n"), "{said}");
+    Ok(())
+}
