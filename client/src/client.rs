@@ -98,7 +98,8 @@ impl Builder {
         self
     }
 
-    /// Rejects writes to any cluster but the one with this ID, at the cost of one more round trip for each. The default is the
+    /// Rejects writes to any cluster but the one with this ID, at the cost of one more round trip for each. Mirrors do not follow
+    /// another cluster either. The default is the
     /// variable `BALSA_EXPECTED_CLUSTER`.
     pub fn expect_cluster(mut self, id: impl Into<String>) -> Builder {
         self.expected_cluster = Some(id.into());

@@ -12,6 +12,11 @@ import sys
 from collections.abc import Iterator
 
 
+def lists_commands(heading: str) -> bool:
+    """Whether a section of a help text lists commands. `balsa --help` has one for each task."""
+    return re.fullmatch(r"(Commands|Keys|Configuration files|History|\w+ and \w+|\w+ a cluster|Help):", heading) is not None
+
+
 def flags(command: list[str]) -> Iterator[str]:
     """The facts in the help of a command and those below it."""
     name = " ".join(command)
@@ -22,7 +27,7 @@ def flags(command: list[str]) -> Iterator[str]:
         indent = len(line) - len(line.lstrip())
         if line and indent == 0:
             section, flag = line, ""
-        elif section == "Commands:" and words and indent == 2 and words[0] != "help":
+        elif lists_commands(section) and words and indent == 2 and words[0] != "help":
             yield f"{name} {words[0]}"
             yield from (f"{name} {alias}" for alias in named(line, "alias(?:es)?").split(", ") if alias)
             yield from flags([*command, words[0]])

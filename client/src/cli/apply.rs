@@ -105,6 +105,13 @@ impl Job<'_> {
                     continue;
                 }
                 Some(Err(error)) => {
+                    // The node names an invalid change by its position.
+                    let at = error
+                        .problem()
+                        .and_then(|problem| problem.path.as_ref()?.split('/').nth(2)?.parse().ok());
+                    if let Some(change) = at.and_then(|at: usize| part.get(at)) {
+                        output.note(&format!("the key `{}` cannot be written", output.escaped(&change.key)));
+                    }
                     let is_known =
                         !matches!(&error, CliError::Write(error) if error.outcome() != Outcome::NotApplied);
                     (error, is_known)

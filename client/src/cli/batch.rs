@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// The maximum number of operations, and of conditions, in one transaction.
 pub(super) const TXN_OPS_MAX: usize = 128;
 /// The approximate total size of the values that a node with default settings accepts in one transaction.
-const TXN_BYTES_MAX: usize = 1 << 20;
+pub(super) const TXN_BYTES_MAX: usize = 1 << 20;
 const OCTET_STREAM: &str = "application/octet-stream";
 
 /// A put or delete of one key.
@@ -61,7 +61,7 @@ impl Change {
         })
     }
 
-    fn value_bytes(&self) -> usize {
+    pub(super) fn value_bytes(&self) -> usize {
         let Some(put) = self.put() else { return 0 };
         put.value.map_or(put.value_base64.map_or(0, |text| text.len() / 4 * 3), |value| value.get().len())
     }

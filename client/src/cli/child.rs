@@ -66,7 +66,8 @@ impl ChildProcess {
     }
 
     fn signal(&self, signal: Signal) {
-        let Some(pid) = self.pid else { return };
+        // The ID of a process that has been waited for may belong to another one by now.
+        let Some(pid) = self.pid.filter(|_| self.has_group || self.child.id().is_some()) else { return };
         // Failing to send the signal means that the child process has already exited.
         let _ = if self.has_group {
             process::kill_process_group(pid, signal)

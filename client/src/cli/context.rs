@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The name and the endpoints of the context that this process uses.
-static SELECTED: OnceLock<(String, String)> = OnceLock::new();
+/// The context that this process uses, with its name.
+static SELECTED: OnceLock<(String, Context)> = OnceLock::new();
 
 /// The contents of the file.
 #[derive(Default, Serialize, Deserialize)]
@@ -92,10 +92,10 @@ pub(super) fn select(named: Option<&str>, has_endpoints: bool) -> Result<Option<
     }
     let mut all = Contexts::load()?;
     let Some(name) = named.map(str::to_owned).or(all.current.clone()) else { return Ok(None) };
-    let Context { endpoints, ca, token_file, cluster } = all.get(&name)?.clone();
+    let context = all.get(&name)?.clone();
+    let Context { endpoints, ca, token_file, cluster } = SELECTED.get_or_init(|| (name, context)).1.clone();
     let settings = [("BALSA_CA", ca), ("BALSA_TOKEN_FILE", token_file), ("BALSA_EXPECTED_CLUSTER", cluster)];
     FALLBACKS.get_or_init(|| settings.into_iter().filter_map(|(name, value)| Some((name, value?))).collect());
-    SELECTED.get_or_init(|| (name, endpoints.clone()));
     Ok(Some(endpoints))
 }
 
@@ -106,7 +106,12 @@ pub(super) fn selected() -> Option<&'static str> {
 
 /// Returns the endpoints of the context that this process uses.
 pub(super) fn endpoints() -> Option<String> {
-    SELECTED.get().map(|(_, endpoints)| endpoints.clone())
+    SELECTED.get().map(|(_, context)| context.endpoints.clone())
+}
+
+/// Returns the cluster that the context of this process expects.
+pub(super) fn expected_cluster() -> Option<&'static str> {
+    SELECTED.get()?.1.cluster.as_deref()
 }
 
 /// Returns the variable that makes a child process use the same context.

@@ -168,6 +168,9 @@ pub(super) fn losses(items: &[Item], format: FileFormat) -> Warnings {
             FileFormat::Properties if is_structured => {
                 "a list or an object is written as JSON text, which Spring does not bind"
             }
+            FileFormat::Yaml if Document::of(item).is_ok_and(|value| yaml_1_1::has_bare_exponent(&value)) => {
+                "PyYAML reads a number such as 1e-7 as a string; store it as 1.0e-7"
+            }
             _ if !is_preserved(item, format) => {
                 "this format does not preserve the type or exact bytes; --format items does"
             }

@@ -7,7 +7,12 @@ use balsa_wire::revisions::Revisions;
 /// Prints the command that reverts exactly `revisions`, if there are any.
 pub(super) fn how_to_undo(output: &Output, purpose: &str, revisions: &Revisions, prefix: &str) {
     if !revisions.is_empty() {
-        suggest(output, purpose, &format!("undo --revision {revisions}{}", prefix_option(output, prefix)));
+        let cluster = output.cluster.get().map(|id| format!(" --cluster {id}")).unwrap_or_default();
+        suggest(
+            output,
+            purpose,
+            &format!("undo --revision {revisions}{}{cluster}", prefix_option(output, prefix)),
+        );
     }
 }
 

@@ -30,6 +30,7 @@ pub(super) async fn cluster_id(client: &Client) -> Result<String, CliError> {
 pub(super) async fn announce(client: &Client, output: &Output) {
     let Some(response) = first_response(client, "/v1/cluster").await else { return };
     let id = text(&response.headers, header::CLUSTER).unwrap_or_default();
+    output.cluster.get_or_init(|| id.to_owned());
     let name = parse::<Outlook>(&response).ok().and_then(|outlook| outlook.name);
     let cluster = name.map_or_else(|| id.to_owned(), |name| format!("{} ({id})", output.escaped(&name)));
     let context = context::selected().map(|name| format!(", context {name}")).unwrap_or_default();

@@ -63,7 +63,7 @@ mod reference;
 pub use args::Args;
 pub use error::{EXIT_NOT_APPLIED, EXIT_UNKNOWN, EXIT_USAGE};
 
-use crate::{Client, ExactlyOnce};
+use crate::{Builder, Client, ExactlyOnce};
 use args::{Command, ContextCommand, MembersCommand};
 use balsa_wire::address;
 use error::CliError;
@@ -148,6 +148,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Backup(_) => timeout.max(BACKUP_TIMEOUT_MIN),
         _ => timeout,
     };
+    let expected_cluster = if let Command::Undo(args) = &command { args.cluster.clone() } else { None };
     let built = LazyLock::new(|| {
         if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
             output.note(&warning);
@@ -156,6 +157,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
             output.note("warning: BALSA_TOKEN is set, so BALSA_TOKEN_FILE is ignored; unset BALSA_TOKEN to use the file");
         }
         let building = Client::builder().endpoints(endpoints.iter().copied()).timeout(timeout);
+        let building = expected_cluster.iter().fold(building, Builder::expect_cluster);
         building.exactly_once(ExactlyOnce::IdempotencyKey).build()
     });
     let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));

@@ -32,6 +32,8 @@ pub(super) struct Output {
     has_notes: bool,
     /// The value of `--endpoints`, if a suggested command must repeat it to reach the same cluster.
     explicit_endpoints: Option<String>,
+    /// The ID of the cluster that the command has reached, once it is known.
+    pub(super) cluster: Arc<OnceLock<String>>,
     /// The first error from writing to standard output, other than a broken pipe.
     failure: Arc<OnceLock<OutputFailure>>,
 }
@@ -55,6 +57,7 @@ impl Output {
             colours: wanted && is_terminal,
             has_notes: true,
             explicit_endpoints: None,
+            cluster: Arc::default(),
             failure: Arc::default(),
         }
     }

@@ -87,13 +87,13 @@ impl Plan {
         now.retain(|key, old| {
             wanted.contains_key(key) || mode.prune && (mode.leased == Leased::Included || old.lease.is_none())
         });
-        Ok(Plan {
-            prefix: prefix.to_owned(),
-            revision,
-            unleased,
-            changes: batch::changes(now, wanted),
-            is_file_empty,
-        })
+        let changes = batch::changes(now, wanted);
+        let large = changes
+            .iter()
+            .filter(|change| change.value_bytes() > batch::TXN_BYTES_MAX)
+            .map(|change| &change.key);
+        output.warn_about(large, "larger than 1 MiB, the default limit of a value");
+        Ok(Plan { prefix: prefix.to_owned(), revision, unleased, changes, is_file_empty })
     }
 
     pub(super) fn deleted(&self) -> impl Iterator<Item = &str> + Clone {

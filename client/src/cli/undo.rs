@@ -9,7 +9,7 @@ use super::output::Output;
 use super::signals::ShutdownSignals;
 use super::tree::DELIMITER;
 use super::{hints, revisions};
-use crate::Client;
+use crate::{Client, WriteError};
 use balsa_wire::history::{RevertAnswer, RevertRequest, RevisionTime};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
@@ -203,7 +203,7 @@ impl Undo<'_> {
         request.dry_run = true;
         while !request.revisions.is_empty() {
             let mut batch =
-                self.client.revert(&request).await.map_err(|error| self.explain(require_response(error)))?;
+                self.send(&request).await.map_err(|error| self.explain(require_response(error)))?;
             totals.add(&mut batch);
             request.cursor = batch.cursor.take();
             if !visit(&mut batch) || request.cursor.is_none() {
@@ -218,7 +218,7 @@ impl Undo<'_> {
         let (mut request, mut totals) = (self.request.clone(), Totals::default());
         let (mut signals, mut reported) = (ShutdownSignals::listen()?, Instant::now());
         while !request.revisions.is_empty() {
-            let mut batch = match signals.finish(self.client.revert(&request)).await {
+            let mut batch = match signals.finish(self.send(&request)).await {
                 Some(Ok(batch)) => batch,
                 Some(Err(error)) if error.outcome() == Outcome::NotApplied && totals.revisions.is_empty() => {
                     return Err(self.explain(error.into()));
@@ -244,6 +244,15 @@ impl Undo<'_> {
             }
         }
         Ok(totals)
+    }
+
+    /// Sends one request. A single revision goes in the form that nodes of 0.3 understand too.
+    async fn send(&self, request: &RevertRequest) -> Result<RevertAnswer, WriteError> {
+        let mut request = request.clone();
+        if matches!(request.revisions.ranges(), [only] if only.start() == only.end()) {
+            request.revision = std::mem::take(&mut request.revisions).last();
+        }
+        self.client.revert(&request).await
     }
 
     /// Reports an undo that ended early. `is_known` is false if one more batch may have been applied.
@@ -273,7 +282,7 @@ impl Undo<'_> {
                 hints::how_to_export(output, key.as_ref().unwrap_or(prefix), self.revision_before());
             }
             Some(problem) if problem.status == 400 && problem.detail.contains("unknown field") => {
-                output.note("this undo needs nodes of 0.4 or later; until they are upgraded, use the balsa of their version");
+                output.note("this undo needs a node of 0.4 or later; choose an upgraded one with --endpoints, or use the balsa of 0.3");
             }
             _ => {}
         }

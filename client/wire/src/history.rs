@@ -84,7 +84,7 @@ pub struct RevertRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// Also reverts the keys that are otherwise listed as `leased`. No lease is restored: a key keeps its current one, if any.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub include_leased: bool,
     /// The `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -148,11 +148,11 @@ async fn one_revision_holds_ten_thousand_changes_and_so_does_its_undo() -> Outco
     assert!(
         shown.starts_with("create shop/k1\ncreate") && shown.ends_with("10000 put, 0 deleted, revision 1\n")
     );
-    assert!(hint.ends_with("run: balsa undo --revision 1 --prefix 'shop/'\n"), "{hint}");
+    assert!(hint.contains("run: balsa undo --revision 1 --prefix 'shop/' --cluster "), "{hint}");
     let (_, hint) = store.sh("$balsa undo --revision 1", "").await?;
-    assert!(hint.ends_with("run: balsa undo --revision 2\n"), "{hint}");
+    assert!(hint.contains("run: balsa undo --revision 2 --cluster "), "{hint}");
     let (_, hint) = store.sh(&format!("{apply} --allow batches"), "10001").await?;
-    assert!(hint.ends_with("run: balsa undo --revision 3-4 --prefix 'shop/'\n"), "{hint}");
+    assert!(hint.contains("run: balsa undo --revision 3-4 --prefix 'shop/' --cluster "), "{hint}");
     Ok(())
 }
 

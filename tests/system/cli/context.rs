@@ -34,10 +34,10 @@ async fn a_context_writes_only_to_its_own_cluster() -> Outcome<()> {
     sh("! $balsa --context '' put shop/a 3").await?;
 
     let (_, said) = sh("$balsa delete-prefix shop/").await?;
-    assert!(
-        said.contains("using cluster Shop (") && said.ends_with("--prefix 'shop/' --context production\n"),
-        "{said}"
-    );
+    assert!(said.contains("using cluster Shop (") && said.ends_with(" --context production\n"), "{said}");
+
+    let pasted = r#"hint=$(BALSA_ENDPOINTS=$1 $balsa delete-prefix shop/ 2>&1); ! eval "$balsa ${hint##*run: balsa }""#;
+    assert!(sh(pasted).await?.1.contains("is meant for cluster"));
 
     // The same endpoints now lead to another cluster, as after a restore.
     sh(r#"sed -i "s|$own|$1|" $BALSA_CONTEXTS_FILE; ! $balsa put shop/a 3"#).await?;

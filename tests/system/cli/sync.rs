@@ -43,6 +43,8 @@ async fn a_rejected_file_does_not_replace_the_good_one() -> Outcome<()> {
 async fn no_command_outlives_its_timeout_or_a_signal() -> Outcome<()> {
     let script = r#"follow --command-timeout 1s -- sh -c 'sleep 100 & [ -s first ] || echo $! >first; wait'
         await 'grep -q "timed out" log'; await 'gone first'; kill $sync; wait $sync
+        rm first; follow -- sh -c 'sleep 100 & [ -s first ] || echo $! >first; exit 1'
+        await 'grep -q failed log'; await 'gone first'; kill $sync; wait $sync
         for signal in TERM KILL; do
             rm -f pid; follow -- sh -c 'echo $$ >pid; exec sleep 100'
             await '[ -s pid ]'; kill -$signal $sync; await 'gone pid'

@@ -10,12 +10,12 @@ const IMPORT: &str = "seq -w 2560 | sed 's/.*/k&=1/' | $balsa import shop/ - --f
 async fn an_operation_reports_all_its_revisions_and_a_part_of_it_is_noticed() -> Outcome<()> {
     let mut store = Store::start(&["--log-filter", "info", "--feature-level", "5"]).await?;
     let (_, hint) = store.sh(IMPORT, "").await?;
-    assert!(hint.ends_with("run: balsa undo --revision 1-20 --prefix 'shop/'\n"), "{hint}");
+    assert!(hint.contains("run: balsa undo --revision 1-20 --prefix 'shop/' --cluster "), "{hint}");
     let (_, hint) = store.sh("$balsa delete-prefix shop/", "").await?;
-    assert!(hint.ends_with("run: balsa undo --revision 21-23 --prefix 'shop/'\n"), "{hint}");
+    assert!(hint.contains("run: balsa undo --revision 21-23 --prefix 'shop/' --cluster "), "{hint}");
     let (_, warning) = store.sh("$balsa put shop/k0001 later; $balsa undo --revision 23", "").await?;
     assert!(
-        warning.contains("only a part") && warning.ends_with("run: balsa undo --revision 21-23\n"),
+        warning.contains("only a part") && warning.contains("run: balsa undo --revision 21-23 --cluster "),
         "{warning}"
     );
     let (totals, hint) = store.sh("$balsa undo --revision 21-22,23", "").await?;
@@ -23,7 +23,7 @@ async fn an_operation_reports_all_its_revisions_and_a_part_of_it_is_noticed() ->
         totals.contains("1999 put, 0 deleted; left alone: 1 changed since, 0 leased, 560 already"),
         "{totals}"
     );
-    assert!(hint.ends_with("run: balsa undo --revision 30-45\n"), "{hint}");
+    assert!(hint.contains("run: balsa undo --revision 30-45 --cluster "), "{hint}");
 
     let lines =
         [r#"change="import" revisions="20""#, r#"revisions="21-23""#, r#"change="undo" revisions="45""#];

@@ -296,11 +296,16 @@ async fn check_export_and_import(store: &Store, expected: &State) -> Outcome<()>
             // Lock values are leased, and some of the random names start with a slash.
             assert!(warning.contains("--skip-leased"), "{warning}");
             let is_expected = |line: &str| {
-                ["--skip-leased", "with a slash", "to undo"].iter().any(|text| line.contains(text))
+                ["--skip-leased", "with a slash", "to undo", "using cluster"]
+                    .iter()
+                    .any(|text| line.contains(text))
             };
             assert!(warning.lines().all(is_expected), "{warning}");
         } else {
-            assert!(warning.contains(&format!(" {changed} values")), "{changed} values changed: {warning}");
+            assert!(
+                warning.contains(&format!(" and {} more: this format", changed - 3)),
+                "{changed} values changed: {warning}"
+            );
         }
         let revision = store.revision().await?;
         store.sh("$balsa import v/ export --prune", "").await?;
@@ -379,7 +384,11 @@ async fn a_shell_reads_an_env_export_as_it_was_stored() -> Outcome<()> {
     let text = FRAGMENTS.concat() + "\n";
     store.client.put("v/TEXT", &text).await.context("put")?;
     let script = r#"$balsa export v/ --format env >env; . ./env; printf %s "$TEXT"; $balsa import copy/ env &>/dev/null"#;
-    assert_eq!(store.sh(script, "").await?, (text.clone(), String::new()));
+    let (read, warning) = store.sh(script, "").await?;
+    assert!(
+        read == text && warning.contains("`TEXT`: shells, Node and python-dotenv"),
+        "{read:?}: {warning}"
+    );
     store.assert_state("copy/", &store.state(PREFIX).await?, "export and import").await?;
     assert_eq!(store.sh("$balsa get v/TEXT --exact", "").await?.0, text);
 
@@ -390,7 +399,10 @@ async fn a_shell_reads_an_env_export_as_it_was_stored() -> Outcome<()> {
     let script =
         "$balsa put v/NUMBER 1 >&2; $balsa export v/ --format env >env; $balsa import v/ env --prune";
     let (receipt, warning) = store.sh(script, "").await?;
-    assert!(receipt.contains("nothing") && warning.contains(" 2 values"), "{receipt}{warning}");
+    assert!(
+        receipt.contains("nothing") && warning.contains("`BYTES`, `NUMBER`: this format"),
+        "{receipt}{warning}"
+    );
 
     for (number, name) in ["$(id)", "a;b", "a/b", "a.b", "1a", "é"].into_iter().enumerate() {
         store.client.put(format!("{number}/{name}"), &1).await.context("put")?;
@@ -405,7 +417,7 @@ async fn prune_warns_about_keys_that_only_share_the_prefix() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     store.sh(r#"echo '{"app/old":1,"apple/y":2}' | $balsa import '' -"#, "").await?;
     let (_, note) = store.sh(r#"echo '{"x":1}' | $balsa import app/ - --prune --dry-run"#, "").await?;
-    assert!(!note.contains("warning"), "{note}");
+    assert!(!note.contains("outside") && note.contains("would need --allow mass-delete"), "{note}");
     let (receipt, note) = store.sh(r#"echo '{"/x":1}' | $balsa import app - --prune"#, "").await?;
     assert!(
         receipt.starts_with("1 put, 2 deleted") && note.contains("1 keys outside `app/`, such as `apple/y`"),

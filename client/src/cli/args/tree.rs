@@ -88,6 +88,9 @@ pub struct UndoArgs {
     /// Revert only these revisions, such as 7 or 2-4,7. Keys that were written since are listed and left alone
     #[arg(long, value_name = "N", group = "target", num_args = 1..)]
     pub revision: Vec<Revisions>,
+    /// Fail unless the cluster has this ID, because the same revisions are other changes in another cluster
+    #[arg(long, value_name = "ID")]
+    pub cluster: Option<String>,
     /// Only show which keys would be written or deleted
     #[arg(long)]
     pub dry_run: bool,

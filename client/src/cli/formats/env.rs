@@ -44,6 +44,12 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
         if text_of(&item).contains('$') && has_variable(&rest[..rest.len() - after.len()]) {
             warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
         }
+        if differs_in_node(&rest[..rest.len() - after.len()], &text_of(&item)) {
+            warnings
+                .entry("Node reads this value in another way; put it in single quotes")
+                .or_default()
+                .push(item.key.clone());
+        }
         items.push(item);
         rest = after.trim_start();
     }
@@ -59,6 +65,15 @@ fn has_variable(assignment: &str) -> bool {
             .split('$')
             .skip(1)
             .any(|after| after.starts_with(|c: char| c.is_ascii_alphabetic() || "{(_".contains(c)))
+}
+
+fn differs_in_node(assignment: &str, value: &str) -> bool {
+    let written = assignment.split_once('=').unwrap_or_default().1.trim_start();
+    match written.chars().next() {
+        Some('\'') => false,
+        Some('"') => value.contains('\t') && !written.contains('\t'),
+        first => first == Some('`') || value.contains('#'),
+    }
 }
 
 fn is_shell_variable(name: &str) -> bool {
@@ -91,7 +106,8 @@ fn quoted(value: &str) -> String {
         }
         text.push(c);
     }
-    text + "\""
+    // python-dotenv takes a final `\\"` for an escaped quote, and would read on into the next variables.
+    text + if value.ends_with('\\') { "\" #\"" } else { "\"" }
 }
 
 fn split_line(text: &str) -> (&str, &str) {

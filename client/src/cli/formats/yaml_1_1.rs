@@ -1,5 +1,6 @@
 //! Finding the scalars that YAML 1.1 reads in another way than YAML 1.2. Helm, Spring, Ansible and PyYAML use 1.1.
 
+use super::document::Document;
 use super::{Warnings, yaml};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
@@ -45,6 +46,19 @@ pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
     }
 }
 
+/// Returns whether a value has a number that YAML 1.1 reads as a string, because its exponent lacks a dot or a sign.
+pub(super) fn has_bare_exponent(value: &Document) -> bool {
+    match value {
+        Document::Object(fields) => fields.values().any(has_bare_exponent),
+        Document::List(list) => list.iter().any(has_bare_exponent),
+        Document::Text(_) => false,
+        Document::Literal(text) => text.split_once(['e', 'E']).is_some_and(|(digits, exponent)| {
+            !text.starts_with(char::is_alphabetic)
+                && !(digits.contains('.') && exponent.starts_with(['-', '+']))
+        }),
+    }
+}
+
 /// Moves past a complete node. `text` is its name if it is the key of a mapping.
 fn advance(open: &mut [Level], text: &str) {
     match open.last_mut() {
@@ -73,8 +87,17 @@ fn problem(scalar: &str) -> Option<&'static str> {
         .map_or(unsigned, |(whole, _)| whole);
     let mut places = whole.split(':');
     let is_number = whole.starts_with(|c: char| c.is_ascii_digit())
-        && places.next().is_some_and(|first| is_digits(first.strip_prefix("0b").unwrap_or(first)))
+        && places.next().is_some_and(|first| is_digits(first))
         && places.all(|place| place.len() <= 2 && place.parse::<u8>().is_ok_and(|place| place < 60));
+    // Go ignores underscores anywhere in a number, and accepts upper-case prefixes.
+    let plain = unsigned.replace('_', "").to_ascii_lowercase();
+    let has_radix = |(prefix, radix)| {
+        plain.strip_prefix(prefix).is_some_and(|digits| u64::from_str_radix(digits, radix).is_ok())
+    };
+    let is_number = is_number
+        || unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.')
+            && (plain.parse::<f64>().is_ok()
+                || [("0x", 16), ("0o", 8), ("0b", 2)].into_iter().any(has_radix));
     let date: Vec<&str> = scalar.split(['T', 't', ' ']).next()?.split('-').collect();
     let problem = if ["y", "n", "yes", "no", "on", "off"].iter().any(|word| word.eq_ignore_ascii_case(scalar))
     {

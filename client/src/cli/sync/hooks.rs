@@ -2,13 +2,15 @@
 
 use crate::AtomicFile;
 use crate::cli::args::SyncArgs;
-use crate::cli::child::{self, ChildProcess};
+use crate::cli::child::ChildProcess;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-use balsa_wire::duration::spoken;
+use balsa_wire::duration::format_ms;
 use rustix::process::Signal;
 use std::ffi::OsString;
-use std::io::Write as _;
+use std::fs::Permissions;
+use std::io::{IsTerminal as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 use tempfile::TempPath;
 use tokio::process::Command;
@@ -51,6 +53,9 @@ impl<'a> Hooks<'a> {
             let mut copy = AtomicFile::create_private(&path)?;
             copy.write_all(contents)?;
             copy.finish()?;
+            if self.args.file.metadata().is_ok_and(|old| old.permissions().mode() & 0o100 != 0) {
+                std::fs::set_permissions(&path, Permissions::from_mode(0o700))?;
+            }
             TempPath::try_from_path(path)
         });
         let copy =
@@ -78,16 +83,15 @@ impl<'a> Hooks<'a> {
     async fn run(&mut self, name: &str, mut command: Command) -> Result<(), CliError> {
         let limit = self.args.command_timeout;
         balsa_sys::tie_to_parent(command.as_std_mut());
-        let running =
-            self.running.insert(ChildProcess::start(command, limit.is_some() || !child::has_terminal())?);
+        let may_prompt = limit.is_none() && std::io::stdin().is_terminal();
+        let running = self.running.insert(ChildProcess::start(command, !may_prompt)?);
         let (started, mut slow) = (Instant::now(), SLOW);
         let failure = loop {
             let waited = limit.map_or(slow, |limit| limit.min(slow));
-            let time = spoken(waited.as_millis().try_into().unwrap_or(u64::MAX));
+            let time = format_ms(waited.as_millis().try_into().unwrap_or(u64::MAX));
             match timeout_at(started + waited, running.wait()).await {
                 Ok(status) => break Some(status?).filter(|status| !status.success()).map(|status| format!("failed with {status}")),
                 Err(_) if Some(waited) == limit => {
-                    running.end(Signal::TERM, sleep(GRACE)).await?;
                     break Some(format!("timed out after {time}"));
                 }
                 Err(_) => self.output.note(&format!(
@@ -96,6 +100,10 @@ impl<'a> Hooks<'a> {
             }
             slow *= 2;
         };
+        // A successful command may have started a daemon, but each retry of a failed one would leave more processes behind.
+        if failure.is_some() {
+            running.end(Signal::TERM, sleep(GRACE)).await?;
+        }
         self.running = None;
         failure.map_or(Ok(()), |why| Err(CliError::Failed(format!("{name} {why}"))))
     }

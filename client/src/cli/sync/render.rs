@@ -5,6 +5,7 @@ use crate::cli::error::CliError;
 use crate::cli::formats::{self, Warnings};
 use crate::cli::keys;
 use crate::{Client, Snapshot};
+use balsa_wire::base64;
 use balsa_wire::kv::Item;
 
 pub(super) struct Rendered {
@@ -21,12 +22,8 @@ pub(super) async fn render(
 ) -> Result<Option<Rendered>, CliError> {
     let SyncArgs { prefix, file, format, nested, raw, .. } = args;
     if *raw {
-        // A watch event does not preserve the line breaks between the parts of a JSON value.
-        let Some(found) = client.get(prefix).raw().await? else { return Ok(None) };
-        let text = serde_json::from_slice::<String>(&found.bytes)
-            .ok()
-            .filter(|_| found.content_type == "application/json");
-        let contents = text.map_or_else(|| found.bytes.to_vec(), String::into_bytes);
+        let Some(item) = snapshot.items.get("") else { return Ok(None) };
+        let contents = bytes_of(client, item).await;
         return Ok(Some(Rendered { contents, warnings: Warnings::new() }));
     }
     if snapshot.items.keys().any(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
@@ -57,4 +54,19 @@ pub(super) async fn render(
         formats::write(&items, format, *nested).map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let warnings = formats::losses(&items, format);
     Ok((!items.is_empty()).then(|| Rendered { contents: text.into_bytes(), warnings }))
+}
+
+/// Returns a string without its quotes, and any other value as it was stored.
+async fn bytes_of(client: &Client, item: &Item) -> Vec<u8> {
+    let Some(json) = &item.value else {
+        return item.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
+    };
+    // A watch event turns a carriage return between the parts of a JSON value into a line feed.
+    if json.get().contains("\n\n")
+        && let Ok(Some(stored)) = client.get(&item.key).raw().await
+        && stored.revision == item.revision
+    {
+        return stored.bytes.into();
+    }
+    item.json::<String>().unwrap_or_else(|_| json.get().to_owned()).into_bytes()
 }
