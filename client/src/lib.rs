@@ -58,6 +58,7 @@ mod client;
 
 mod access;
 mod backup;
+mod fence;
 mod history;
 mod leases;
 mod mirror;
@@ -85,6 +86,7 @@ pub use backup::{Backup, VerifyError, check_stdout as check_backup_stdout, verif
 pub use balsa_wire as wire;
 pub use client::{Builder, Client};
 pub use error::{BuildError, Cause, ReadError, WriteError};
+pub use fence::Fence;
 pub use history::History;
 pub use mirror::{Mirror, Snapshot};
 pub use range::{DeleteRange, Range};

@@ -2,13 +2,17 @@
 
 use crate::client::{Client, RequestFuture};
 use crate::error::{Cause, ReadError, WriteError};
+use crate::fence::{Condition, Fence};
 use crate::transport::{BufferedResponse, Request, Retry, parse, plain, text};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
-use balsa_wire::percent;
 use balsa_wire::problem::Code;
+use balsa_wire::txn::{KeyOp, Op, OpResult, PutOp};
+use balsa_wire::{base64, percent};
 use bytes::Bytes;
 use reqwest::Method;
 use serde::Serialize;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::time::Duration;
 
@@ -148,12 +152,12 @@ impl IntoFuture for GetRaw {
     }
 }
 
-/// The precondition of a write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Condition {
-    Revision(u64),
-    Exists,
-    Absent,
+/// The expiry of a key after a put.
+#[derive(Clone, Copy, Debug)]
+enum Expiry {
+    Lease(u64),
+    Ttl(Duration),
+    Keep,
 }
 
 /// The options that [`Put`] and [`Delete`] share.
@@ -163,17 +167,22 @@ struct Change {
     key: String,
     condition: Option<Condition>,
     prev: bool,
-    /// The `ttl` or `lease` query parameter, which determines when the key expires.
-    ends: Option<String>,
+    expiry: Option<Expiry>,
+    fence: Option<Fence>,
 }
 
 impl Change {
     fn new(client: Client, key: String) -> Change {
-        Change { client, key, condition: None, prev: false, ends: None }
+        Change { client, key, condition: None, prev: false, expiry: None, fence: None }
     }
 
     fn request(&self, method: Method) -> Result<Request, WriteError> {
-        let query: Vec<&str> = self.prev.then_some("prev").into_iter().chain(self.ends.as_deref()).collect();
+        let expiry = self.expiry.map(|expiry| match expiry {
+            Expiry::Lease(lease) => format!("lease={lease}"),
+            Expiry::Ttl(ttl) => format!("ttl={}ms", ttl.as_millis()),
+            Expiry::Keep => "lease=keep".to_owned(),
+        });
+        let query: Vec<&str> = self.prev.then_some("prev").into_iter().chain(expiry.as_deref()).collect();
         let target = key_target(&self.key, &query).map_err(WriteError::NotApplied)?;
         let mut request = plain(method, target, Retry::Deduplicated);
         request.headers.extend(self.condition.map(|condition| match condition {
@@ -216,19 +225,26 @@ impl Put {
     /// Attaches the key to a lease ([`crate::recipes::KeptLease::lease`]), so that it is deleted when the lease expires
     /// or is revoked.
     pub fn lease(mut self, lease: u64) -> Put {
-        self.change.ends = Some(format!("lease={lease}"));
+        self.change.expiry = Some(Expiry::Lease(lease));
         self
     }
 
     /// Deletes the key after `ttl`, unless it is overwritten first.
     pub fn ttl(mut self, ttl: Duration) -> Put {
-        self.change.ends = Some(format!("ttl={}ms", ttl.as_millis()));
+        self.change.expiry = Some(Expiry::Ttl(ttl));
         self
     }
 
     /// Keeps the key's current lease or TTL. By default, overwriting a key removes its expiry.
     pub fn keep_lease(mut self) -> Put {
-        self.change.ends = Some("lease=keep".to_owned());
+        self.change.expiry = Some(Expiry::Keep);
+        self
+    }
+
+    /// Writes only while a lock is held, and fails with `Code::LockLost` otherwise. Cannot be combined with [`Put::ttl`] or
+    /// [`Put::keep_lease`].
+    pub fn fence(mut self, fence: impl Into<Fence>) -> Put {
+        self.change.fence = Some(fence.into());
         self
     }
 
@@ -242,11 +258,37 @@ impl Put {
 impl Put {
     /// Sends the request. `operation` names the command that it is a part of, for the audit log.
     pub(crate) async fn send(self, operation: Option<&str>) -> Result<PutAnswer, WriteError> {
+        if let Change { client, key, condition, prev, fence: Some(fence), .. } = &self.change {
+            let put = self.to_op().map_err(WriteError::NotApplied)?;
+            let (done, prev) = fence.write(client, key, Op::Put(put), *condition, *prev).await?;
+            return Ok(PutAnswer { key: key.clone(), revision: done.revision, prev });
+        }
         let mut request = self.change.request(Method::PUT)?;
         request.body = self.body.map_err(WriteError::NotApplied)?;
         request.headers.push(("content-type", self.content_type));
         request.headers.extend(operation.map(|name| (balsa_wire::header::OPERATION, name.to_owned())));
         self.change.client.write(&request).await
+    }
+
+    /// Returns this put as an operation of a transaction.
+    fn to_op(&self) -> Result<PutOp, Cause> {
+        let lease = match self.change.expiry {
+            None => None,
+            Some(Expiry::Lease(lease)) => Some(lease),
+            Some(_) => return Err(Cause::Invalid("a fenced write can have a lease, but no TTL".to_owned())),
+        };
+        let (body, put) =
+            (self.body.clone()?, PutOp { key: self.change.key.clone(), lease, ..PutOp::default() });
+        if self.content_type != "application/json" {
+            return Ok(PutOp {
+                value_base64: Some(base64::encode(&body)),
+                content_type: Some(self.content_type.clone()),
+                ..put
+            });
+        }
+        let mut fields: BTreeMap<String, Box<RawValue>> =
+            serde_json::from_slice(&body).map_err(|error| Cause::Invalid(error.to_string()))?;
+        Ok(PutOp { value: fields.remove("value"), ..put })
     }
 }
 
@@ -277,6 +319,12 @@ impl Delete {
         self
     }
 
+    /// Deletes the key only while a lock is held, and fails with `Code::LockLost` otherwise.
+    pub fn fence(mut self, fence: impl Into<Fence>) -> Delete {
+        self.0.fence = Some(fence.into());
+        self
+    }
+
     /// Includes the deleted value in the response.
     pub fn prev(mut self) -> Delete {
         self.0.prev = true;
@@ -290,6 +338,14 @@ impl IntoFuture for Delete {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
+            if let Change { client, key, condition, prev, fence: Some(fence), .. } = &self.0 {
+                let (done, prev) = fence
+                    .write(client, key, Op::Delete(KeyOp { key: key.clone() }), *condition, *prev)
+                    .await?;
+                let deleted =
+                    matches!(done.results.first(), Some(OpResult::Delete(result)) if result.deleted);
+                return Ok(DeleteAnswer { key: key.clone(), deleted, revision: done.revision, prev });
+            }
             let request = self.0.request(Method::DELETE)?;
             self.0.client.write(&request).await
         })

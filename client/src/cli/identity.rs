@@ -43,19 +43,15 @@ pub(super) async fn mismatch(client: &Client) -> Option<String> {
     let response = first_response(client, "/livez").await?;
     let found = text(&response.headers, header::CLUSTER).filter(|found| *found != expected)?;
     let endpoint = &response.endpoint;
-    Some(
-        match context::selected()
-            .filter(|_| crate::credentials::set_variable("BALSA_EXPECTED_CLUSTER").is_none())
-        {
-            Some(name) => format!(
-                "the context {name} expects cluster {expected}, but {endpoint} belongs to {found}. Check --endpoints, BALSA_ENDPOINTS \
+    Some(match context::selected().filter(|_| context::expected_cluster() == Some(expected)) {
+        Some(name) => format!(
+            "the context {name} expects cluster {expected}, but {endpoint} belongs to {found}. Check --endpoints, BALSA_ENDPOINTS \
              and any port-forward. If the cluster was restored or recovered, run: balsa context accept {name}"
-            ),
-            None => {
-                format!("BALSA_EXPECTED_CLUSTER is {expected}, but {endpoint} belongs to cluster {found}")
-            }
-        },
-    )
+        ),
+        None => format!(
+            "this command is meant for cluster {expected}, but {endpoint} belongs to {found}; check --endpoints or --context"
+        ),
+    })
 }
 
 /// Sends a request to all endpoints, and returns the first response of a node that has a leader.

@@ -2,6 +2,7 @@
 
 use super::args::{Condition, DeleteArgs, Format, GetArgs, PutArgs};
 use super::error::CliError;
+use super::lock;
 use super::output::Output;
 use super::{input, permitted, revisions, value};
 use crate::Client;
@@ -116,6 +117,9 @@ pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> 
     if args.prev {
         request = request.prev();
     }
+    if let Some(name) = &args.fence {
+        request = request.fence(lock::fence(name)?);
+    }
     let done = request.await?;
     output.written(&done);
     if let Ok(Some(old)) = tokio::time::timeout(WARNING_TIMEOUT, replaced_item(client, &done)).await {
@@ -157,6 +161,9 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         }
         if args.prev {
             request = request.prev();
+        }
+        if let Some(name) = &args.fence {
+            request = request.fence(lock::fence(name)?);
         }
         output.deleted(&request.await?);
     }

@@ -7,7 +7,7 @@ use super::output::Output;
 use super::signals::ShutdownSignals;
 use super::{locks, value};
 use crate::recipes::{KeptLease, Lock, LockRequest};
-use crate::{Client, WriteError};
+use crate::{Client, Fence, WriteError};
 use balsa_wire::problem::Code;
 use rustix::process::Signal;
 use std::path::Path;
@@ -55,6 +55,17 @@ pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Re
         }
         ran => ran,
     }
+}
+
+/// Returns the fence of a command that runs under the lock `name`.
+pub(super) fn fence(name: &str) -> Result<Fence, CliError> {
+    let token = std::env::var(TOKEN_VARIABLE).ok().and_then(|token| token.trim().parse().ok());
+    let why = || {
+        CliError::Usage(format!(
+            "--fence needs a number in {TOKEN_VARIABLE}; run this under `balsa lock` or `balsa elect`"
+        ))
+    };
+    Ok(Fence::new(name, token.ok_or_else(why)?))
 }
 
 /// Returns the owner label that `balsa locks` shows: the host name and the program. The program's arguments are left

@@ -4,6 +4,7 @@
 use super::lock::Lock;
 use crate::client::Client;
 use crate::error::{ReadError, WriteError};
+use crate::fence::Fence;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -72,5 +73,11 @@ impl Leadership {
     /// Resigns the leadership, and waits for the cluster to confirm the resignation.
     pub async fn resign(self) -> Result<(), WriteError> {
         self.0.release().await
+    }
+}
+
+impl From<&Leadership> for Fence {
+    fn from(leadership: &Leadership) -> Fence {
+        Fence::from(&leadership.0)
     }
 }

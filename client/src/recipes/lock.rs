@@ -7,6 +7,7 @@ use super::validity::{Renewal, Schedule, Validity};
 use crate::boot_clock::BootInstant;
 use crate::client::{Client, RequestFuture, with_json};
 use crate::error::{Cause, WriteError};
+use crate::fence::Fence;
 use crate::leases::{duration_text, lock_target};
 use crate::transport::{CallState, Request, Retry, parse};
 use balsa_wire::leases::{AcquireLock, LockAnswer};
@@ -291,7 +292,7 @@ impl Lock {
     }
 
     /// Returns the fencing token, which is higher than that of any former holder. Use it as a condition of writes
-    /// ([`crate::Txn::if_lock`]), or send it to other systems that reject a token lower than the highest they have
+    /// ([`crate::Put::fence`]), or send it to other systems that reject a token lower than the highest they have
     /// seen.
     pub fn token(&self) -> u64 {
         self.token
@@ -338,6 +339,12 @@ impl Lock {
         self.client.release_lock(&self.name, self.token).await?;
         self.is_released = true;
         Ok(())
+    }
+}
+
+impl From<&Lock> for Fence {
+    fn from(lock: &Lock) -> Fence {
+        Fence::new(lock.name(), lock.token)
     }
 }
 

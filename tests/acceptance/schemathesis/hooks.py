@@ -157,3 +157,15 @@ def before_load_schema(context, raw_schema):
                 examples += [example["value"] for example in content.get("examples", {}).values()]
                 for example in examples:
                     validate(content["schema"], example, f"{method} {path}")
+
+
+@schemathesis.hook
+def after_call(context, case, response):
+    """Checks the two things that the document says outside its schemas, which generators could not use."""
+    if response.status_code == 200 and case.method == "GET" and case.operation.path.endswith("/{key}"):
+        if str((case.query or {}).get("raw", False)).lower() not in ("false", "0", "no", "off"):
+            response.headers["content-type"] = ["application/octet-stream"]  # a raw JSON value is not an Item
+    documented = case.operation.definition.raw["responses"].get(str(response.status_code), {})
+    if "$ref" in documented and case.method.lower() == case.operation.method.lower():
+        codes = case.operation.schema.raw_schema["components"]["responses"][documented["$ref"].rsplit("/", 1)[-1]]["x-codes"]
+        assert response.json()["code"] in codes, f"{response.json()['code']} is not among {codes}"

@@ -29,7 +29,7 @@ struct Args {
 enum Suite {
     /// Runs the README's curl commands on each node of a dev cluster, before and after a restart.
     SeedCurl,
-    /// Runs every command in the documentation, with a new cluster for each page.
+    /// Runs every command in the documentation, with a new cluster for each page. Quick: no Go and Java.
     Docs,
     /// Checks that realistic user input gives either the expected result or an error that names the cause.
     UserInput(suites::user_input::Arguments),
@@ -139,6 +139,9 @@ enum Suite {
     /// Applies 5,000 keys 50 times, with leader kills and a competing writer, while `balsa sync` and a watcher follow. Quick: 10
     /// times.
     ConfigFlow,
+    /// Makes the calls of the suite `clients` with the Rust client.
+    #[command(hide = true)]
+    ClientDriver,
     /// Among 20 callers, `balsa top` names the one that rewrites a large key and the one that lists a large prefix
     NoisyClient,
     /// Kills the leader's process and force-deletes its Pod under load.
@@ -151,7 +154,7 @@ fn main() -> ExitCode {
     let name = matches.subcommand_name().unwrap_or_default();
     let outcome = match suite {
         Suite::SeedCurl => run(suites::seed_curl::run()),
-        Suite::Docs => run(suites::docs::run()),
+        Suite::Docs => run(suites::docs::run(quick)),
         Suite::UserInput(arguments) => run(suites::user_input::run(name, &arguments)),
         Suite::CliOutput(arguments) => run(suites::user_input::run(name, &arguments)),
         Suite::Released(arguments) => run(suites::released::run(&arguments, quick)),
@@ -199,6 +202,7 @@ fn main() -> ExitCode {
         Suite::K8sUpgrade => run(suites::k8s_upgrade::run(quick)),
         Suite::K8sOperator(arguments) => run(suites::k8s_operator::run(&arguments, quick)),
         Suite::Accident => run(suites::accident::run(quick)),
+        Suite::ClientDriver => return suites::client_driver::run(),
         Suite::ConfigFlow => run(suites::config_flow::run(quick)),
         Suite::Undo(arguments) => run(suites::undo::run(&arguments, quick)),
         Suite::NoisyClient => run(suites::noisy_client::run(quick)),

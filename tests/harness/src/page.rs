@@ -2,7 +2,8 @@
 //!
 //! Every code fence must be tagged, so that no command goes untested by accident. `sh run` blocks are executed.
 //! `sh shown` blocks are skipped, for example because they need another
-//! tool or machine. An `output` fence directly after a block gives its expected output, in which `…` matches any text
+//! tool or machine. A block such as `python file=app.py` is saved under that name.
+//! An `output` fence directly after a block gives its expected output, in which `…` matches any text
 //! within a line. In tables, each cell of the columns `Balsa`, `balsa` and `curl` is executed.
 
 use crate::failure::{Failure, Outcome, ensure};
@@ -49,6 +50,10 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
                 "sh run" => {
                     steps.push(Step { line: at + 1, script: block, output: None });
                     may_have_output = true;
+                }
+                info if let Some((_, name)) = info.split_once(" file=") => {
+                    let script = format!("cat >{name} <<'END_OF_FILE'\n{block}END_OF_FILE\n");
+                    steps.push(Step { line: at + 1, script, output: None });
                 }
                 "sh shown" => shown += 1,
                 "output" => {

@@ -413,6 +413,22 @@ async fn a_shell_reads_an_env_export_as_it_was_stored() -> Outcome<()> {
 }
 
 #[tokio::test]
+async fn a_fenced_write_needs_the_lock() -> Outcome<()> {
+    let store = Store::start(&[]).await?;
+    let script = r#"$balsa lock job -- sh -c '$balsa put a 1 --fence job --if-absent; $balsa put b x --plain --fence job --prev
+            $balsa put a 2 --fence job --if-absent; $balsa delete b --fence job --prev; echo $BALSA_LOCK_TOKEN >token'
+        export BALSA_LOCK_TOKEN=$(cat token); ! $balsa put a 3 --fence job --if-exists; ! $balsa delete a --fence job; $balsa get a"#;
+    let (printed, said) = store.sh(script, "").await?;
+    assert_eq!(printed, "revision 1\nrevision 2\ndeleted, revision 3\n\"x\"\n1\n");
+    assert_eq!(
+        (said.matches("(precondition_failed)").count(), said.matches("(lock_lost)").count()),
+        (1, 2),
+        "{said}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
 async fn prune_warns_about_keys_that_only_share_the_prefix() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     store.sh(r#"echo '{"app/old":1,"apple/y":2}' | $balsa import '' -"#, "").await?;

@@ -70,6 +70,9 @@ pub struct PutArgs {
     /// The precondition of the write
     #[command(flatten)]
     pub condition: ConditionArgs,
+    /// Write only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which `balsa lock` sets
+    #[arg(long, value_name = "LOCK", conflicts_with_all = ["ttl", "keep_ttl"])]
+    pub fence: Option<String>,
 }
 
 /// Arguments of `balsa delete`.
@@ -87,6 +90,9 @@ pub struct DeleteArgs {
     /// Print the previous value
     #[arg(long)]
     pub prev: bool,
+    /// Delete only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which `balsa lock` sets
+    #[arg(long, value_name = "LOCK")]
+    pub fence: Option<String>,
 }
 
 /// The mutually exclusive precondition flags of `balsa put`.

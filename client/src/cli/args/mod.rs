@@ -371,7 +371,7 @@ If the lock is about to be lost, the command gets SIGTERM, and SIGKILL if it is 
 If another client releases the lock, the command is killed as soon as that is noticed, normally within a second.
 Do not kill `balsa lock` itself with -9: the command would keep running without the lock.
 
-The command receives its fencing token in BALSA_LOCK_TOKEN. Make writes conditional on the token, so that a former
+The command receives its fencing token in BALSA_LOCK_TOKEN. With `balsa put --fence NAME`, a former
 holder's writes are rejected.")]
     Lock(LockArgs),
     /// List the held locks with their holders, how long they have been held, and the number of waiters

@@ -194,7 +194,11 @@ fn console() -> Operation {
     Operation::new("GET", Route::Ui, "Health", "console", "Get a file of the console")
         .description("Open `/ui/` to use the console. Its files are static and contain no cluster data.")
         .fails(&[Code::NoSuchRoute])
-        .response_with(200, "The file", json!({ "*/*": { "schema": {} } }))
+        .response_with(
+            200,
+            "The file",
+            json!({ "text/html": { "schema": { "type": "string" } }, "*/*": { "schema": {} } }),
+        )
         .response_with(304, "The client's cached copy is current", Value::Null)
 }
 

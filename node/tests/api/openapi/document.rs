@@ -35,8 +35,13 @@ fn document() -> Value {
             "license": { "name": "MIT", "identifier": "MIT" },
         },
         "servers": [{ "url": "/", "description": "The node that served this document" }],
+        "security": [{ "bearer": [] }, { "basic": [] }, {}],
         "paths": paths,
         "components": {
+            "securitySchemes": {
+                "bearer": { "type": "http", "scheme": "bearer", "description": "A token of Balsa, or of a Kubernetes service account." },
+                "basic": { "type": "http", "scheme": "basic", "description": "A token as the password." },
+            },
             "schemas": schemas::all(),
             "parameters": parameters::request_headers(),
             "headers": parameters::response_headers(),

@@ -69,7 +69,7 @@ fn put(route: Route) -> Operation {
                         "schema": reference("schemas", "NewValue"),
                         "examples": { "json": { "value": { "value": { "color": "blue" } } } },
                     },
-                    "application/octet-stream": { "schema": {} },
+                    "application/octet-stream": { "schema": { "type": "string", "format": "binary" } },
                     "text/plain": { "schema": { "type": "string" } },
                 }),
             ),
@@ -89,9 +89,9 @@ fn get(route: Route) -> Operation {
         .fails(&[Code::KeyNotFound, Code::InvalidCondition, Code::PreconditionFailed])
         .response_with(
             200,
-            "The key; with `raw`, the value's bytes with their original content type",
+            "The key. With `raw`, the body is only the value, with its original content type, even if that is JSON",
             json!({
-                "application/json": { "schema": {}, "example": item() },
+                "application/json": { "schema": reference("schemas", "Item"), "example": item() },
                 "*/*": { "schema": {} },
             }),
         )

@@ -232,6 +232,9 @@ impl Operation {
             "summary": self.summary,
             "responses": responses,
         });
+        if self.route.access() == Access::Public {
+            operation["security"] = json!([]);
+        }
         if !self.description.is_empty() {
             operation["description"] = self.description.into();
         }
@@ -277,15 +280,11 @@ fn problem(status: u16, codes: &[About]) -> Value {
         503 => &["Retry-After"],
         _ => &[],
     };
-    let schema = json!({
-        "allOf": [
-            reference("schemas", "Problem"),
-            { "properties": { "status": { "const": status }, "code": { "enum": names } } },
-        ]
-    });
+    // Generators cannot combine a reference with a narrower `code`, so the codes are an extension.
     json!({
         "description": lines.join(". "),
         "headers": headers(more),
-        "content": { CONTENT_TYPE: { "schema": schema } },
+        "content": { CONTENT_TYPE: { "schema": reference("schemas", "Problem") } },
+        "x-codes": names,
     })
 }

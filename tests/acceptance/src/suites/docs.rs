@@ -18,7 +18,7 @@ const PAGES: [&str; 13] = [
     "docs/using/cli.md",
     "docs/using/files.md",
     "docs/using/config-from-git.md",
-    "docs/using/client-examples.md",
+    "docs/using/recipes.md",
     "docs/operating/machines.md",
     "docs/operating/backup.md",
     "docs/operating/scheduled-backups.md",
@@ -26,8 +26,10 @@ const PAGES: [&str; 13] = [
     "docs/getting-started/migrate-from-etcd.md",
     "docs/getting-started/migrate-from-consul.md",
 ];
+/// A page whose compilers and libraries take minutes to install.
+const SLOW_PAGE: &str = "docs/using/recipes-go-java.md";
 /// How long the commands of one documentation page may take.
-const PAGE_TIME: Duration = Duration::from_secs(120);
+const PAGE_TIME: Duration = Duration::from_secs(300);
 
 /// Shell code that runs before the commands of each documentation page.
 const PRELUDE: &str = r#"set -e
@@ -42,9 +44,10 @@ curl() {
 "#;
 
 /// Runs the commands of all documentation pages, and returns a summary of how many were run and checked.
-pub(crate) async fn run() -> Outcome<String> {
+pub(crate) async fn run(quick: bool) -> Outcome<String> {
     let (mut ran, mut compared, mut shown) = (0, 0, 0);
-    for page in PAGES {
+    let pages = Vec::from_iter(PAGES.into_iter().chain((!quick).then_some(SLOW_PAGE)));
+    for page in &pages {
         let figures = run_page(page).await.map_err(|Failure(why)| Failure(format!("{page}: {why}")))?;
         println!(
             "{page}: {} steps run, {} outputs compared, {} blocks only shown",
@@ -56,7 +59,7 @@ pub(crate) async fn run() -> Outcome<String> {
     }
     Ok(format!(
         "{ran} steps of {} pages run, {compared} outputs compared, {shown} blocks only shown",
-        PAGES.len()
+        pages.len()
     ))
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod bad_input;
 pub(crate) mod bench_pairs;
 pub(crate) mod bench_ratio;
 pub(crate) mod bench_secure;
+pub(crate) mod client_driver;
 pub(crate) mod config_flow;
 pub(crate) mod crash_loop;
 pub(crate) mod degraded;

@@ -98,7 +98,21 @@ impl<'a> Comparison<'a> {
                 let is_kept = members(&now["headers"]).any(|(now, _)| now.eq_ignore_ascii_case(header));
                 self.ensure(is_kept, &place, &format!("has lost the header {header}"));
             }
-            self.content(&place, Producer::Node, &response["content"], &now["content"]);
+            // Released error responses narrowed the problem's `code`, and today's list the codes in an extension.
+            match (response.pointer("/content/application~1problem+json/schema/allOf"), now.get("x-codes")) {
+                (Some(parts), Some(codes)) => {
+                    self.schema(
+                        &place,
+                        Producer::Node,
+                        &parts[0],
+                        &now["content"]["application/problem+json"]["schema"],
+                    );
+                    for code in elements(&parts[1]["properties"]["code"]["enum"]) {
+                        self.ensure(elements(codes).contains(code), &place, &format!("has lost {code}"));
+                    }
+                }
+                _ => self.content(&place, Producer::Node, &response["content"], &now["content"]),
+            }
         }
     }
 
@@ -106,6 +120,7 @@ impl<'a> Comparison<'a> {
         for (kind, content) in members(released) {
             match today.get(kind) {
                 None => self.ensure(false, place, &format!("has lost the type {kind}")),
+                Some(now) if now["schema"]["format"] == "binary" => {} // any bytes
                 Some(now) => self.schema(place, by, &content["schema"], &now["schema"]),
             }
         }

@@ -1,0 +1,57 @@
+"""The Python client for Balsa, with failover and exactly-once writes. Start with `connect` or `connect_async`.
+
+The protocol is written once, as coroutines that do their I/O through `_runtime`. The blocking client runs the same coroutines on
+a runtime that blocks instead of suspending.
+"""
+
+from ._blocking import Client, connect
+from ._client import AsyncClient, connect_async
+from ._errors import (
+    BalsaError,
+    ClusterChanged,
+    Compacted,
+    Conflict,
+    Denied,
+    LeaseLost,
+    LockBusy,
+    LockLost,
+    NotApplied,
+    OutcomeUnknown,
+    SettingsError,
+    Unavailable,
+)
+from ._items import Item
+from ._leases import Lease, Registration
+from ._locks import Lock
+from ._mirror import Mirror, Snapshot
+from ._txn import Txn, TxnResult
+from ._watch import Change, Watch
+
+__all__ = [
+    "AsyncClient",
+    "BalsaError",
+    "Change",
+    "Client",
+    "ClusterChanged",
+    "Compacted",
+    "Conflict",
+    "Denied",
+    "Item",
+    "Lease",
+    "LeaseLost",
+    "Lock",
+    "LockBusy",
+    "LockLost",
+    "Mirror",
+    "NotApplied",
+    "OutcomeUnknown",
+    "Registration",
+    "SettingsError",
+    "Snapshot",
+    "Txn",
+    "TxnResult",
+    "Unavailable",
+    "Watch",
+    "connect",
+    "connect_async",
+]

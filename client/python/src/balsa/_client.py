@@ -1,0 +1,219 @@
+"""The asyncio client. The blocking client has the same methods."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import random
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import Conflict, LeaseLost, NotApplied
+from ._items import Item, duration, encode, parse_item, path, raw_value
+from ._leases import Lease, Registration
+from ._locks import Lock
+from ._mirror import Mirror
+from ._ranges import read_range
+from ._resource import Owner, opens
+from ._runtime import TaskRuntime, now
+from ._settings import FilePath, resolve
+from ._transport import Call, Kind, Transport, post
+from ._txn import Txn, TxnResult, parse_result
+from ._watch import Watch
+
+_CONFLICT_PAUSE_MAX_SECONDS = 0.1
+
+
+def connect_async(
+    endpoints: str | list[str] | None = None,
+    *,
+    context: str | None = None,
+    token: str | None = None,
+    token_file: FilePath | None = None,
+    ca: FilePath | None = None,
+    timeout: float = 10,
+) -> AsyncClient:
+    """Creates a client for asyncio. The arguments are those of `connect`."""
+    return AsyncClient(Transport(resolve(endpoints, context, token, token_file, ca, timeout), TaskRuntime))
+
+
+class AsyncClient(Owner):
+    """A client of one cluster, for any number of tasks on one event loop. Times are in seconds."""
+
+    def __init__(self, transport: Transport) -> None:
+        super().__init__()
+        self._transport = transport
+
+    async def aclose(self) -> None:
+        """Releases the client's locks and leases, and closes its mirrors, watches and connections."""
+        runtime = self._transport.runtime
+        try:
+            await self._close_resources(self._transport.pid)
+        finally:
+            self._transport.is_closed = True
+            await runtime.close()
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Returns a key's value, or `default` if the key does not exist."""
+        item = await self.item(key)
+        return default if item is None else item.value
+
+    async def item(self, key: str, *, revision: int | None = None) -> Item | None:
+        """Returns a key's value with its revision, now or as it was at `revision`."""
+        query = None if revision is None else {"revision": revision}
+        try:
+            return parse_item(await self._transport.json(Call(Kind.READ, "GET", path("kv", key), query)))
+        except NotApplied as error:
+            if error.code != "key_not_found":
+                raise
+            return None
+
+    async def range(
+        self,
+        prefix: str | None = None,
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        limit: int | None = None,
+        revision: int | None = None,
+    ) -> list[Item]:
+        """Returns the items with a prefix, or from `start` up to but not including `end`, in key order and at one revision."""
+        given = {"prefix": prefix, "start": start, "end": end, "revision": revision}
+        query = {name: value for name, value in given.items() if isinstance(value, str | int)}
+        return (await read_range(self._transport, query, limit)).items
+
+    async def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        if_revision: int | None = None,
+        fence: Lock | None = None,
+        ttl: float | None = None,
+        lease: Lease | None = None,
+        content_type: str | None = None,
+    ) -> int:
+        """Sets a key, and returns the revision. Bytes, and text with a `content_type`, are stored as they are; the rest as JSON.
+
+        With `if_revision`, raises `Conflict` unless the key has that revision, where 0 means that it does not exist. With
+        `fence`, raises `LockLost` unless that lock is still held. With `ttl` or `lease`, the key expires.
+        """
+        if ttl is not None and (lease or fence):
+            raise ValueError("ttl cannot be combined with lease or fence; use a lease instead")
+        if fence or content_type == "":
+            write = Txn().put(key, value, content_type=content_type, lease=lease)
+            return (await self._conditional(write, key, if_revision, fence)).revision
+        query = {"ttl": duration(ttl)} if ttl is not None else {"lease": str(lease.id)} if lease else None
+        return await self._put(key, value, content_type, if_revision, query)
+
+    async def delete(self, key: str, *, if_revision: int | None = None, fence: Lock | None = None) -> bool:
+        """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
+        if fence:
+            return bool((await self._conditional(Txn().delete(key), key, if_revision, fence)).results[0])
+        call = Call(Kind.WRITE, "DELETE", path("kv", key), headers=_precondition(if_revision))
+        return bool((await self._transport.json(call))["deleted"])
+
+    async def delete_prefix(self, prefix: str) -> int:
+        """Deletes the keys with a prefix, 1,000 in each revision, and returns their number."""
+        if not prefix:
+            raise ValueError("the prefix is empty")
+        return int((await self._transport.json(Call(Kind.WRITE, "DELETE", "/v1/kv", {"prefix": prefix})))["deleted"])
+
+    async def update(self, key: str, change: Callable[[Any], Any], *, fence: Lock | None = None) -> Any:
+        """Replaces a value with `change(value)` exactly once, and returns the result. A missing key has the value `None`.
+
+        `change` runs again if another client writes the key first. The key keeps its content type and its lease.
+        """
+        pause = 0.0
+        while True:
+            started, old = now(), await self.item(key)
+            value = change(old.value if old else None)
+            if inspect.isawaitable(value):
+                value = await value
+            revision, content_type, lease = (old.revision, old.content_type, old.lease) if old else (0, None, None)
+            with contextlib.suppress(Conflict):
+                if fence or content_type == "":
+                    await self._update_in_txn(key, Txn().put(key, value, content_type=content_type, lease=lease), old, fence)
+                else:
+                    await self._put(key, value, content_type, revision, {"lease": "keep"} if lease else None)
+                return value
+            pause = min(max(2 * pause, now() - started), _CONFLICT_PAUSE_MAX_SECONDS)
+            await self._transport.sleep(random.uniform(0, 2 * pause))
+
+    async def txn(self, txn: Txn) -> TxnResult:
+        """Runs a transaction. A condition that does not hold is not an error: check `succeeded`."""
+        writes = any("get" not in operation for operation in txn._body["then"] + txn._body["else"])
+        return parse_result(await self._transport.json(post(Kind.WRITE if writes else Kind.READ, "/v1/txn", txn._body)))
+
+    @opens
+    async def watch(self, prefix: str | None = None, *, key: str | None = None, after: int | None = None) -> Watch:
+        """Watches the keys with a prefix, or one key, from now on or after a revision."""
+        if (prefix is None) == (key is None):
+            raise ValueError("give either a prefix or a key")
+        return await Watch(self._transport, {"prefix": prefix or ""} if key is None else {"key": key}, after)._start()
+
+    @opens
+    async def mirror(self, prefix: str) -> Mirror:
+        """Reads the keys with a prefix, and keeps them current in the background."""
+        return await Mirror(self._transport, prefix)._start()
+
+    @opens
+    async def lease(self, ttl: float = 10) -> Lease:
+        """Grants a lease, and renews it in the background."""
+        lease = Lease(self._transport, ttl)
+        await lease._grant()
+        return lease
+
+    @opens
+    async def register(self, key: str, value: Any, *, ttl: float = 10) -> Registration:
+        """Sets a key that is deleted when the registration is closed, or at most `ttl` after this process dies."""
+        return await Registration(self._transport, ttl, lambda lease: self.put(key, value, lease=lease))._start()
+
+    @opens
+    async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Lock:
+        """Acquires a lock, in order of arrival. Waits without a limit by default, or raises `LockBusy` after `wait`.
+
+        If this process dies, the lock is released after `ttl`. An outage of that length ends the wait with `LeaseLost`.
+        """
+        return await Lock(self._transport, name, ttl)._acquire(wait, {})
+
+    @opens
+    async def elect(self, name: str, value: Any, *, ttl: float = 10, wait: float | None = None) -> Lock:
+        """Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value."""
+        return await Lock(self._transport, name, ttl)._acquire(wait, {"key": name, "value": value})
+
+    async def _put(self, key: str, value: Any, kind: str | None, revision: int | None, query: dict[str, str] | None) -> int:
+        body, kind = raw_value(value, kind) or (encode({"value": value}), "application/json")
+        call = Call(Kind.WRITE, "PUT", path("kv", key), query, body, {"content-type": kind, **_precondition(revision)})
+        return int((await self._transport.json(call))["revision"])
+
+    async def _update_in_txn(self, key: str, write: Txn, old: Item | None, fence: Lock | None) -> None:
+        try:
+            await self._conditional(write, key, old.revision if old else 0, fence)
+        except LeaseLost:
+            raise NotApplied(f"a transaction cannot keep the TTL of {key!r}; attach the key to a lease of this client") from None
+
+    async def _conditional(self, write: Txn, key: str, revision: int | None, fence: Lock | None) -> TxnResult:
+        """Runs a transaction with the conditions of `put`, and raises the error for the one that does not hold."""
+        if fence:
+            write.if_lock(fence)
+        if revision is not None:
+            write.if_revision(key, revision).otherwise().get(key)
+        if result := await self.txn(write):
+            return result
+        current = result.results[0].revision if result.results and result.results[0] else 0
+        if fence and revision in (None, current):
+            raise fence._error()
+        raise Conflict(f"the key {key!r} has the revision {current}", "precondition_failed")
+
+
+def _precondition(revision: int | None) -> dict[str, str]:
+    if revision is None:
+        return {}
+    return {"if-match": f'"{revision}"'} if revision else {"if-none-match": "*"}

@@ -1,0 +1,64 @@
+"""Keys and values, and their encoding in requests and responses."""
+
+import base64
+import json
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import quote
+
+BYTES = "application/octet-stream"
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """A key with its value, which is parsed JSON. A value with a `content_type` is `str` or `bytes` instead."""
+
+    key: str
+    value: Any
+    revision: int
+    create_revision: int
+    version: int
+    lease: int | None = None
+    content_type: str | None = None
+
+
+def key_of(data: dict[str, Any]) -> str:
+    """Returns an item's key. etcd clients can write keys that are not UTF-8, whose other bytes become lone surrogates."""
+    if "key_base64" in data:
+        return base64.b64decode(data["key_base64"]).decode(errors="surrogateescape")
+    return str(data["key"])
+
+
+def parse_item(data: dict[str, Any]) -> Item:
+    content_type, value = data.get("content_type"), data.get("value")
+    if "value_base64" in data:
+        value = base64.b64decode(data["value_base64"])
+    elif content_type == BYTES:
+        value = str(value).encode()
+    return Item(key_of(data), value, data["revision"], data["create_revision"], data["version"], data.get("lease"), content_type)
+
+
+def encode(data: Any) -> bytes:
+    return json.dumps(data, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+
+
+def raw_value(value: Any, content_type: str | None) -> tuple[bytes, str] | None:
+    """Returns the bytes and the content type to store, or `None` if the value is stored as JSON."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value), BYTES if content_type is None else content_type
+    if content_type is None:
+        return None
+    if not isinstance(value, str):
+        raise TypeError(f"a value with the content type {content_type!r} must be str or bytes, not {type(value).__name__}")
+    return value.encode(), content_type
+
+
+def path(route: str, name: str) -> str:
+    """Returns the URL path of a key or a lock."""
+    if name in ("", ".", ".."):
+        raise ValueError(f"{name!r} cannot be the name of a key or a lock")
+    return f"/v1/{route}/{quote(name, safe='')}"
+
+
+def duration(seconds: float) -> str:
+    return f"{round(seconds * 1000)}ms"

@@ -1,0 +1,139 @@
+"""Leases that renew themselves, and keys that exist for as long as their process does.
+
+A lease counts as valid from when its last confirmed renewal was sent, so it ends here before it does in the cluster. Once it
+has ended, it stays lost.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Awaitable, Callable
+
+from ._errors import BalsaError, LeaseLost
+from ._items import duration
+from ._resource import Resource, log
+from ._runtime import now
+from ._transport import Call, Kind, Transport, post
+
+_RENEWALS_PER_TTL = 3
+# The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift.
+_TRUSTED_SHARE = 0.9
+_RETRY_PAUSE_SECONDS = 0.1
+_REGISTER_PAUSE_SECONDS = 0.5
+
+
+class Lease(Resource):
+    """A lease that is renewed until it is closed. Closing it deletes its keys."""
+
+    def __init__(self, transport: Transport, ttl: float) -> None:
+        super().__init__(transport)
+        self.id = 0
+        self.ttl = ttl
+        self._mutex = threading.Lock()
+        self._valid_until = 0.0
+        self._lost = transport.runtime.event()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it may have expired, or is closed."""
+        with self._mutex:
+            if now() >= self._valid_until:
+                self._lost.set()
+            return self._lost.is_set()
+
+    async def await_lost(self, timeout: float | None = None) -> bool:
+        """Waits up to `timeout` seconds until it `is_lost`, and returns whether it is."""
+        end = now() + (float("inf") if timeout is None else timeout)
+        while not self.is_lost and now() < end:
+            # Timers stop during a suspend, so one long wait could end too late.
+            await self._lost.wait_for(min(self._valid_until - now(), end - now(), 1))
+        return self.is_lost
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """The blocking form of `await_lost`."""
+        return self._block(lambda: self.await_lost(timeout))
+
+    async def _grant(self) -> None:
+        sent = now()
+        self.id = (await self._transport.json(post(Kind.WRITE, "/v1/leases", {"ttl": duration(self.ttl)})))["lease"]
+        if now() - sent > self.ttl / _RENEWALS_PER_TTL:
+            # After a slow grant, a valid lease could count as lost before its first renewal.
+            sent = now()
+            await self._renew(self._transport.settings.timeout)
+        self._valid_until = sent + self.ttl * _TRUSTED_SHARE
+        self._cancel = self._transport.runtime.spawn(self._keep_alive(sent))
+
+    async def _renew(self, timeout: float) -> None:
+        path = f"/v1/leases/{self.id}/keepalive"
+        await self._transport.send(Call(Kind.READ, "POST", path, timeout=timeout, is_abandoned=self._lost.is_set))
+
+    async def _keep_alive(self, sent: float) -> None:
+        due = sent + self.ttl / _RENEWALS_PER_TTL
+        while not await self.await_lost(due - now()):
+            sent = now()
+            try:
+                await self._renew(self._valid_until - sent)
+            except LeaseLost:
+                return self._lost.set()
+            except BalsaError:
+                due = now() + _RETRY_PAUSE_SECONDS
+                continue
+            with self._mutex:
+                if now() < self._valid_until:
+                    self._valid_until = sent + self.ttl * _TRUSTED_SHARE
+            due = sent + self.ttl / _RENEWALS_PER_TTL
+            await self._after_renewal(due - now())
+
+    async def _after_renewal(self, seconds: float) -> None:
+        """Does further checks within the time until the next renewal."""
+
+    async def _release(self) -> None:
+        self._lost.set()
+        timeout = min(self._transport.settings.timeout, max(self._valid_until - now(), 1))
+        try:
+            await self._transport.send(Call(Kind.READ, "DELETE", f"/v1/leases/{self.id}", timeout=timeout))
+        except LeaseLost:
+            pass
+        except BalsaError as error:
+            log.warning("lease %d was not revoked, and will expire instead: %s", self.id, error)
+
+
+class Registration(Resource):
+    """A key that exists until this is closed or the process dies. If its lease is lost, the key is written again."""
+
+    def __init__(self, transport: Transport, ttl: float, write: Callable[[Lease], Awaitable[object]]) -> None:
+        super().__init__(transport)
+        self._write = write
+        self._lease = Lease(transport, ttl)
+
+    @property
+    def is_registered(self) -> bool:
+        return not self._lease.is_lost
+
+    async def _start(self) -> Registration:
+        await self._register()
+        self._cancel = self._transport.runtime.spawn(self._keep_registered())
+        return self
+
+    async def _register(self) -> None:
+        lease = Lease(self._transport, self._lease.ttl)
+        await lease._grant()
+        try:
+            await self._write(lease)
+        except BaseException:
+            await lease.aclose()
+            raise
+        self._lease = lease
+        if self._closed.is_set():
+            await lease.aclose()
+
+    async def _keep_registered(self) -> None:
+        while await self._lease.await_lost() and not self._closed.is_set():
+            try:
+                await self._register()
+            except BalsaError as error:
+                log.warning("a key is not registered at present: %s", error)
+                await self._closed.wait_for(_REGISTER_PAUSE_SECONDS)
+
+    async def _release(self) -> None:
+        await self._lease.aclose()

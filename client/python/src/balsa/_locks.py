@@ -1,0 +1,77 @@
+"""Fair locks with fencing tokens. Each has its own lease, so revoking that lease cleans up after any failure."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from typing import Any
+from urllib.parse import quote
+
+from ._errors import BalsaError, LeaseLost, LockBusy, LockLost, NotApplied
+from ._items import duration, path
+from ._leases import Lease
+from ._runtime import now
+from ._transport import Call, Kind, Transport, post
+
+_WAIT_MAX_SECONDS = 365 * 86_400
+# The time after the end of a wait in which the node's response can still arrive.
+_GRACE_SECONDS = 1
+
+
+class Lock(Lease):
+    """A held lock. `is_lost` becomes true before the next holder can start, unless this process is paused or the lock is forced
+    open. Pass the lock as `fence` to make a write safe in those cases too. A `with` block raises `LockLost` if it was lost.
+    """
+
+    def __init__(self, transport: Transport, name: str, ttl: float) -> None:
+        super().__init__(transport, ttl)
+        self.name = name
+        #: The fencing token, which is greater than that of every earlier holder.
+        self.token = 0
+        self._path = path("locks", name)
+
+    async def _acquire(self, wait: float | None, shown: dict[str, Any]) -> Lock:
+        wait = _WAIT_MAX_SECONDS if wait is None else min(wait, _WAIT_MAX_SECONDS)
+        end = now() + wait
+        try:
+            await self._grant()
+            wait = max(end - now(), 0)
+            call = post(Kind.WAIT if wait else Kind.WRITE, self._path, {"lease": self.id, "wait": duration(wait), **shown})
+            call.headers["balsa-owner"] = quote(f"{socket.gethostname()[:64]}: {os.getpid()}")
+            call.timeout, call.is_abandoned = wait + _GRACE_SECONDS if wait else None, lambda: self.is_lost
+            self.token = (await self._transport.json(call))["token"]
+            if self.is_lost:
+                raise LockLost(f"the lock {self.name!r} was lost before it could be used", "lock_lost")
+            return self
+        except BaseException as error:
+            was_lost = self.id != 0 and self.is_lost
+            if self.id:
+                await self.aclose()
+            if not isinstance(error, BalsaError):
+                raise
+            raise self._not_acquired(error, was_lost, end) from None
+
+    def _not_acquired(self, error: BalsaError, was_lost: bool, end: float) -> BalsaError:
+        """Restates an error. The outcome is always known, because the lease has ended or is about to."""
+        if error.code == "lock_busy" or (error.code == "lock_lost" and not was_lost and now() + _GRACE_SECONDS >= end):
+            return LockBusy(f"another client holds the lock {self.name!r}", "lock_busy")
+        if was_lost or error.code in ("lock_lost", "lease_not_found"):
+            return LeaseLost(f"the lease was lost while waiting for the lock {self.name!r}", "lease_not_found")
+        return error.__cause__ if isinstance(error.__cause__, NotApplied) else error
+
+    async def _after_renewal(self, seconds: float) -> None:
+        # The lease survives `balsa unlock`, so renewals do not prove that the lock is still held.
+        if token := self.token:
+            with contextlib.suppress(BalsaError):
+                holder = (await self._transport.json(Call(Kind.READ, "GET", self._path, timeout=seconds / 2)))["holder"]
+                if holder is None or holder["token"] != token:
+                    self._lost.set()
+
+    def _error(self) -> LockLost:
+        self._lost.set()
+        return LockLost(f"the lock {self.name!r} was lost", "lock_lost")
+
+    def _check_on_exit(self) -> None:
+        if self.is_lost:
+            raise self._error()

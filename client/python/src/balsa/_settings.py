@@ -1,0 +1,152 @@
+"""The endpoints and credentials: from arguments, variables, a context of the command line tool, or a Pod's mounted secrets."""
+
+import ipaddress
+import json
+import os
+import re
+import ssl
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import httpx
+
+from ._errors import SettingsError
+from ._runtime import now
+
+FilePath = str | os.PathLike[str]
+_POD_SECRETS = Path("/var/run/secrets/balsa")
+_TOKEN_REREAD_SECONDS = 10
+
+
+class Token:
+    """A bearer token, or a file with one that can be rotated."""
+
+    def __init__(self, text: str | None, file: FilePath | None) -> None:
+        self._file = None if text or not file else Path(file).absolute()
+        self._text = _checked_token(_read_text(self._file, "the token file") if self._file else text)
+        self._read_at = now()
+        if self._file and not self._text:
+            raise SettingsError("the token file is empty")
+
+    def current(self) -> str | None:
+        if now() - self._read_at > _TOKEN_REREAD_SECONDS:
+            self.reread()
+        return self._text
+
+    def reread(self) -> str | None:
+        """Reads the file again. It may be missing or empty for a moment while it is replaced."""
+        self._read_at = now()
+        if self._file and self._file.is_file():
+            try:
+                self._text = _checked_token(_read_text(self._file, "the token file")) or self._text
+            except SettingsError:
+                pass
+        return self._text
+
+
+@dataclass
+class Settings:
+    endpoints: list[str]
+    token: Token
+    ca: FilePath | None = field(repr=False)
+    expected_cluster: str | None
+    timeout: float
+
+    def tls(self) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if self.endpoints[0].startswith("https:"):
+            self.load_ca(context)
+        return context
+
+    def load_ca(self, context: ssl.SSLContext) -> None:
+        if self.ca is None:
+            return context.load_default_certs()
+        text = str(self.ca) if "-----BEGIN " in str(self.ca) else _read_text(Path(self.ca), "the CA file")
+        try:
+            context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())
+        except (ssl.SSLError, ValueError) as error:
+            raise SettingsError(f"the CA certificates are unusable: {error}") from None
+
+
+def resolve(
+    endpoints: str | list[str] | None,
+    context: str | None,
+    token: str | None,
+    token_file: FilePath | None,
+    ca: FilePath | None,
+    timeout: float,
+) -> Settings:
+    if context == "" or (endpoints is not None and not endpoints):
+        raise SettingsError("the endpoints or the context's name is empty")
+    if not 0 < timeout <= 540:
+        raise SettingsError("the timeout must be above 0 and at most 540 seconds")
+    endpoints, context = endpoints or _variable("BALSA_ENDPOINTS"), context or _variable("BALSA_CONTEXT")
+    saved = _context(context) if context or not endpoints else {}
+    endpoints = endpoints or saved.get("endpoints") or "http://127.0.0.1:3000"
+    listed = re.findall(r"""[^\s,;"']+""", endpoints if isinstance(endpoints, str) else ",".join(endpoints))
+    urls = list(dict.fromkeys(map(_url, listed)))
+    if len({url.partition(":")[0] for url in urls}) != 1:
+        raise SettingsError("give at least one endpoint, and let either all or none begin with https://")
+    if not token and not token_file:
+        token = _variable("BALSA_TOKEN")
+        token_file = _variable("BALSA_TOKEN_FILE") or saved.get("token_file") or _pod_secret("token")
+    ca = ca or _variable("BALSA_CA") or saved.get("ca") or _pod_secret("ca.crt")
+    return Settings(urls, Token(token, token_file), ca, _variable("BALSA_EXPECTED_CLUSTER") or saved.get("cluster"), timeout)
+
+
+def protects_tokens(endpoint: str) -> bool:
+    """Returns whether a token may be sent: never without TLS to another machine."""
+    url = httpx.URL(endpoint)
+    try:
+        return url.scheme == "https" or url.host == "localhost" or ipaddress.ip_address(url.host).is_loopback
+    except ValueError:
+        return False
+
+
+def _url(endpoint: str) -> str:
+    try:
+        url = httpx.URL(endpoint if "://" in endpoint else f"http://{endpoint}")
+    except httpx.InvalidURL:
+        url = httpx.URL()
+    if url.scheme not in ("http", "https") or not url.host or url.userinfo or url.query or not 0 <= (url.port or 0) < 65536:
+        raise SettingsError("an endpoint is invalid; use the form http://HOST:PORT")
+    has_port = "://" in endpoint or re.search(r":\d+(/|$)", endpoint)
+    return str(url if has_port else url.copy_with(port=3000)).rstrip("/")
+
+
+def _context(name: str | None) -> dict[str, str]:
+    """Returns the context with this name, or else the current one, if any."""
+    home = _variable("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    file = _variable("BALSA_CONTEXTS_FILE") or os.path.join(home, "balsa", "contexts.json")
+    try:
+        saved = json.loads((_read_text(Path(file), file) if os.path.exists(file) else "") or "{}")
+        name = name or saved.get("current")
+        return dict(saved["contexts"][name]) if name else {}
+    except KeyError:
+        raise SettingsError(f"there is no context {name!r} in {file}") from None
+    except (json.JSONDecodeError, AttributeError, TypeError) as error:
+        raise SettingsError(f"cannot read {file}: {error}") from None
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(name, "").strip().strip("\"'") or None
+
+
+def _pod_secret(name: str) -> Path | None:
+    return _POD_SECRETS / name if os.path.exists(_POD_SECRETS / name) else None
+
+
+def _read_text(file: Path, what: str) -> str:
+    """Reads a file as editors and PowerShell save it. The error omits the path, which may be a misplaced secret."""
+    try:
+        data = file.read_bytes()
+    except OSError as error:
+        raise SettingsError(f"cannot read {what}: {error.strerror}") from None
+    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace").strip()
+
+
+def _checked_token(text: str | None) -> str | None:
+    token = re.sub(r"(?i)^bearer\s+", "", (text or "").strip().strip("\"'"))
+    if not re.fullmatch(r"[!-~]*", token):
+        raise SettingsError("the token has spaces, several lines, or characters outside ASCII")
+    return token or None

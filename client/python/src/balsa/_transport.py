@@ -1,0 +1,252 @@
+"""The retry loop: sends a call to one node after another until it has a result.
+
+Invariant: once an attempt may have been applied, only a response that the cluster recorded with the write settles the outcome.
+Any other error proves only that the later attempt was not applied.
+"""
+
+import contextlib
+import enum
+import os
+import random
+import secrets
+import ssl
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+import httpx
+
+from . import _errors
+from ._errors import BalsaError, ClusterChanged, Conflict, Denied, NotApplied, OutcomeUnknown, SettingsError, Unavailable
+from ._items import encode
+from ._runtime import Event, Runtime, now
+from ._session import Session
+from ._settings import Settings, protects_tokens
+
+_BACKOFF_MAX_SECONDS = 0.5
+# The cluster remembers an idempotency key for ten minutes.
+_KEY_MEMORY_SECONDS = 540
+# A node confirms a watch every five seconds.
+SILENCE_MAX_SECONDS = 15
+
+
+class Kind(enum.Enum):
+    READ = enum.auto()  # a request that is safe to repeat
+    STREAM = enum.auto()  # a read whose body the caller consumes
+    WRITE = enum.auto()
+    WAIT = enum.auto()  # a write that the node holds until it gets a lock
+
+
+@dataclass(slots=True)
+class Call:
+    kind: Kind
+    method: str
+    path: str
+    query: Mapping[str, str | int] | None = None
+    body: bytes = b""
+    headers: dict[str, str] = field(default_factory=dict)
+    timeout: float | None = None
+    # Ends the retries early.
+    is_abandoned: Callable[[], bool] = lambda: False
+    # Whether an attempt may have been applied.
+    is_in_doubt: bool = False
+
+
+def post(kind: Kind, path: str, data: Any) -> Call:
+    return Call(kind, "POST", path, body=encode(data), headers={"content-type": "application/json"})
+
+
+class Transport:
+    def __init__(self, settings: Settings, new_runtime: Callable[[ssl.SSLContext], Runtime]) -> None:
+        self.settings = settings
+        self.is_closed = False
+        self._tls, self._new_runtime = settings.tls(), new_runtime
+        self._gets_token = {endpoint: protects_tokens(endpoint) for endpoint in settings.endpoints}
+        self._preferred = random.randrange(len(settings.endpoints))
+        self._cluster: str | None = None
+        self._start_process()
+
+    def _start_process(self) -> None:
+        """Creates the state that a forked process must not share: with the same session, its writes would pass for retries."""
+        self.pid = os.getpid()
+        self._runtime = self._new_runtime(self._tls)
+        self._mutex = threading.Lock()
+        self._session: Session | None = None
+        self._opening: Event | None = None
+        # An unfinished write makes the cluster keep all later responses of its session, so each wait borrows a whole session.
+        self._idle_sessions: list[Session] = []
+
+    @property
+    def runtime(self) -> Runtime:
+        if self.pid != os.getpid():
+            self._start_process()
+        return self._runtime
+
+    async def sleep(self, seconds: float) -> None:
+        await self.runtime.event().wait_for(seconds)
+
+    async def json(self, call: Call) -> Any:
+        return (await self.send(call)).json()
+
+    async def send(self, call: Call) -> httpx.Response:
+        """Returns the successful response to a call. A write is applied at most once."""
+        if self.is_closed:
+            raise NotApplied("the client is closed")
+        self.runtime  # noqa: B018 (detects a fork before a session is chosen)
+        deadline = now() + (self.settings.timeout if call.timeout is None else call.timeout)
+        if call.kind in (Kind.READ, Kind.STREAM):
+            return await self._retry(call, deadline, None)
+        try:
+            while True:
+                if response := await self._write(call, deadline):
+                    return response
+        except NotApplied as error:
+            if call.is_in_doubt and not isinstance(error, Conflict):
+                raise OutcomeUnknown(f"unknown whether the write was applied: {error}", error.code) from error
+            raise
+
+    async def _write(self, call: Call, deadline: float) -> httpx.Response | None:
+        """Returns `None` if the session has expired and the write can be sent in a new one."""
+        session = await (self._borrow_session if call.kind is Kind.WAIT else self._shared_session)(deadline)
+        if session is None:
+            call.headers["idempotency-key"] = secrets.token_hex(16)
+            return await self._retry(call, min(deadline, now() + _KEY_MEMORY_SECONDS), None)
+        sequence, is_usable = session.begin(), True
+        try:
+            return await self._retry(call, deadline, lambda: session.header(sequence))
+        except NotApplied as error:
+            is_usable = error.code not in ("session_expired", "request_mismatch")
+            if is_usable or call.is_in_doubt:
+                raise
+            return None
+        finally:
+            session.finish(sequence)
+            if call.kind is Kind.WAIT and is_usable:
+                self._idle_sessions.append(session)
+            elif self._session is session and not is_usable:
+                self._session = None
+
+    async def _borrow_session(self, deadline: float) -> Session | None:
+        try:
+            return self._idle_sessions.pop()
+        except IndexError:
+            return await self._open_session(deadline)
+
+    async def _shared_session(self, deadline: float) -> Session | None:
+        """Returns the session for ordinary writes. Concurrent first writes open only one."""
+        while True:
+            with self._mutex:
+                if session := self._session:
+                    return session
+                other = self._opening
+                opening = self._opening = other or self.runtime.event()
+            if other is None:
+                break
+            if not await other.wait_for(deadline - now()):
+                raise Unavailable("no node responded within the timeout")
+        try:
+            session = self._session = await self._open_session(deadline)
+            return session
+        finally:
+            self._opening = None
+            opening.set()
+
+    async def _open_session(self, deadline: float) -> Session | None:
+        """Returns `None` if the cluster has no room for another session."""
+        try:
+            deadline = min(deadline, now() + self.settings.timeout)
+            return Session((await self._retry(Call(Kind.READ, "POST", "/v1/sessions"), deadline, None)).json()["session"])
+        except Unavailable as error:
+            if error.code != "reply_table_full":
+                raise
+            return None
+
+    async def _retry(self, call: Call, deadline: float, session_header: Callable[[], str] | None) -> httpx.Response:
+        # An attempt is shorter than the call, so that a hung node leaves time to try others.
+        limit = min(max(min(deadline - now(), self.settings.timeout) / 3, 0.2), 10)
+        endpoints, place, retries = self.settings.endpoints, self._preferred, 0
+        while True:
+            if session_header:
+                call.headers["balsa-session"] = session_header()
+            started, token = now(), self.settings.token.current()
+            try:
+                return await self._attempt(endpoints[place], call, token, max(min(limit, deadline - started), 0.05))
+            except Denied as error:
+                if error.code == "forbidden" or self.settings.token.reread() == token:
+                    raise
+                continue
+            except Unavailable as error:
+                if error.code == "reply_table_full" and call.path == "/v1/sessions":
+                    raise
+                failure = error
+            is_waiting = call.kind is Kind.WAIT and now() - started >= limit
+            if self._preferred == place and not is_waiting:
+                self._preferred = (place + 1) % len(endpoints)
+            place, retries = (place + 1) % len(endpoints), 0 if is_waiting else retries + 1
+            pause = random.uniform(0.5, 1) * min(0.005 * 2 ** min(retries, 10), _BACKOFF_MAX_SECONDS) if retries > 1 else 0
+            if now() + pause >= deadline or call.is_abandoned() or self.is_closed:
+                raise failure
+            await self.sleep(pause)
+
+    async def _attempt(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
+        """Sends a call once. Raises `Unavailable` if another attempt can help."""
+        if self.settings.expected_cluster and call.method != "GET":
+            await self._check_cluster(endpoint, limit)
+        headers = dict(call.headers)
+        if token and self._gets_token[endpoint]:
+            headers["authorization"] = f"Bearer {token}"
+        if limit >= 1.2 and call.kind is not Kind.WAIT:
+            # The node's own timeout comes first, so that its response states the outcome.
+            headers["balsa-timeout-ms"] = str(round((limit - 0.2) * 1000))
+        timeouts = {"connect": limit / 2, "write": limit, "read": limit}
+        url = httpx.URL(endpoint + call.path, params=call.query) if call.query else endpoint + call.path
+        request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
+        try:
+            response = await self.runtime.send(request, call.kind is Kind.STREAM)
+        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+            raise self._not_connected(endpoint, error) from error
+        except (httpx.RequestError, ssl.SSLError) as error:
+            call.is_in_doubt = True
+            raise Unavailable(f"no response from {endpoint}: {str(error) or type(error).__name__}") from error
+        if response.is_success and "balsa-revision" in response.headers:
+            timeouts["read"] = SILENCE_MAX_SECONDS  # applies to the body of a stream
+            self._note_cluster(response.headers.get("balsa-cluster"))
+            return response
+        await self.runtime.close_response(response)
+        raise self._error_of(endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers)
+
+    def _error_of(self, endpoint: str, call: Call, response: httpx.Response, is_token_withheld: bool) -> BalsaError:
+        status = response.status_code
+        if response.is_success or not response.headers.get("content-type", "").startswith("application/problem+json"):
+            call.is_in_doubt |= not response.is_client_error  # a proxy may have forwarded the request
+            return _errors.of_response(status, None, f"{endpoint} did not respond like a Balsa node: status {status}")
+        problem = response.json()
+        # For an expired session, the node's doubt concerns only earlier attempts, which this client knows about.
+        if problem.get("code") != "session_expired":
+            call.is_in_doubt |= problem.get("outcome", "unknown" if status >= 500 else "not_applied") != "not_applied"
+        hint = "; the token is not sent to another machine without https://" if status == 401 and is_token_withheld else ""
+        return _errors.of_response(status, problem.get("code"), f"{problem.get('detail')}{hint}")
+
+    def _not_connected(self, endpoint: str, error: Exception) -> Unavailable:
+        hint = ""
+        if "CERTIFICATE_VERIFY_FAILED" in str(error):
+            hint = "; set BALSA_CA to the file that `balsa-node ca` prints"
+            with contextlib.suppress(SettingsError):
+                self.settings.load_ca(self._tls)  # the cluster key may have been rotated
+        return Unavailable(f"cannot connect to {endpoint}: {str(error) or type(error).__name__}{hint}")
+
+    async def _check_cluster(self, endpoint: str, limit: float) -> None:
+        response = await self._attempt(endpoint, Call(Kind.READ, "GET", "/livez"), None, limit)
+        found, expected = response.headers.get("balsa-cluster"), self.settings.expected_cluster
+        if found != expected:
+            # A node without a leader may be a former member, while other endpoints are right.
+            kind = ClusterChanged if "balsa-leader" in response.headers else Unavailable
+            raise kind(f"{endpoint} belongs to cluster {found}, not {expected}; after a restore, run `balsa context accept`")
+
+    def _note_cluster(self, cluster: str | None) -> None:
+        """Drops the sessions of a replaced cluster, whose numbers may now belong to other clients."""
+        if cluster != self._cluster:
+            if self._cluster is not None:
+                self._session, self._idle_sessions = None, []
+            self._cluster = cluster

@@ -1,0 +1,153 @@
+/**
+ * Leases that renew themselves, and keys that exist for as long as their process does.
+ *
+ * A lease counts as valid from when its last confirmed renewal was sent, so it ends here before it does in the cluster. Once it has
+ * ended, it stays lost.
+ */
+
+import { once } from 'node:events';
+import { LeaseLost } from './errors.js';
+import { duration } from './items.js';
+import { Resource } from './resource.js';
+import { Moment, sharedController, sleep } from './time.js';
+import { type Transport, post } from './transport.js';
+
+const RENEWALS_PER_TTL = 3;
+/** The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift. */
+const TRUSTED_SHARE = 0.9;
+const RETRY_PAUSE_MS = 100;
+const REGISTER_PAUSE_MS = 500;
+
+/** A lease that is renewed until it is closed. Closing it deletes its keys. */
+export class Lease extends Resource {
+  id = 0;
+  readonly #lost = sharedController();
+  #renewed = new Moment();
+
+  constructor(protected readonly transport: Transport, readonly ttlMs: number) {
+    super();
+  }
+
+  /** Aborted as soon as it may have expired, or is closed. */
+  get signal(): AbortSignal {
+    if (this.id && this.#leftMs <= 0) this.markLost();
+    return this.#lost.signal;
+  }
+
+  /** Whether it may have expired, or is closed. Unlike a listener, this is also right just after the process was blocked. */
+  get isLost(): boolean {
+    return this.signal.aborted;
+  }
+
+  /** Resolves when it `isLost`. */
+  async lost(): Promise<void> {
+    if (!this.isLost) await once(this.signal, 'abort');
+  }
+
+  /** @internal */
+  markLost(): Error {
+    if (!this.#lost.signal.aborted) this.#lost.abort(this.lossError());
+    return this.#lost.signal.reason as Error;
+  }
+
+  /** @internal */
+  async start(): Promise<void> {
+    this.#renewed = new Moment();
+    const { lease } = await this.transport.json<{ lease: number }>(post('write', '/v1/leases', { ttl: duration(this.ttlMs) }, this.closing));
+    // After a slow grant, a valid lease could count as lost before its first renewal.
+    if (this.#renewed.elapsedMs > this.ttlMs / RENEWALS_PER_TTL) this.#renewed = await this.#renew(lease, this.transport.settings.timeoutMs);
+    this.id = lease;
+    void this.#keepAlive();
+    void this.#expire();
+  }
+
+  protected lossError(): Error {
+    return new LeaseLost('the lease was lost', 'lease_not_found');
+  }
+
+  /** Does further checks within the time until the next renewal. */
+  protected afterRenewal?(ms: number): Promise<void>;
+
+  protected async release(): Promise<void> {
+    this.markLost();
+    const timeoutMs = Math.min(this.transport.settings.timeoutMs, Math.max(this.#leftMs, 1_000));
+    try {
+      if (this.id) await this.transport.send({ kind: 'read', method: 'DELETE', path: `/v1/leases/${this.id}`, timeoutMs });
+    } catch (error) {
+      if (!(error instanceof LeaseLost)) process.emitWarning(`lease ${this.id} was not revoked, and will expire instead: ${String(error)}`);
+    }
+  }
+
+  get #leftMs(): number {
+    return this.ttlMs * TRUSTED_SHARE - this.#renewed.elapsedMs;
+  }
+
+  async #renew(id: number, timeoutMs: number): Promise<Moment> {
+    const sent = new Moment();
+    await this.transport.send({ kind: 'read', method: 'POST', path: `/v1/leases/${id}/keepalive`, timeoutMs, signal: this.#lost.signal });
+    return sent;
+  }
+
+  async #keepAlive(): Promise<void> {
+    const untilDue = () => this.ttlMs / RENEWALS_PER_TTL - this.#renewed.elapsedMs;
+    while (!this.isLost) {
+      await sleep(untilDue(), this.signal);
+      try {
+        const sent = await this.#renew(this.id, this.#leftMs);
+        if (!this.isLost) this.#renewed = sent;
+        await this.afterRenewal?.(untilDue());
+      } catch (error) {
+        if (error instanceof LeaseLost) this.markLost();
+        await sleep(RETRY_PAUSE_MS, this.signal);
+      }
+    }
+  }
+
+  async #expire(): Promise<void> {
+    // Timers stop during a suspend, so one long wait could end too late.
+    while (!this.isLost) await sleep(Math.min(this.#leftMs, 1_000), this.signal);
+  }
+}
+
+/** A key that exists until this is closed or the process dies. If its lease is lost, the key is written again. */
+export class Registration extends Resource {
+  #lease: Lease | undefined;
+  #isWritten = false;
+
+  constructor(private readonly newLease: () => Lease, private readonly write: (lease: Lease) => Promise<unknown>) {
+    super();
+  }
+
+  get isRegistered(): boolean {
+    return this.#isWritten && this.#lease?.isLost === false;
+  }
+
+  /** @internal */
+  async start(): Promise<void> {
+    await this.#register();
+    void this.#keepRegistered();
+  }
+
+  protected async release(): Promise<void> {
+    await this.#lease?.close();
+  }
+
+  async #register(): Promise<void> {
+    const lease = this.newLease();
+    [this.#lease, this.#isWritten] = [lease, false];
+    try {
+      await lease.start();
+      await this.write(lease);
+      this.#isWritten = true;
+    } catch (error) {
+      await lease.close();
+      throw error;
+    }
+  }
+
+  async #keepRegistered(): Promise<void> {
+    for (await this.#lease?.lost(); !this.closing.aborted; await this.#lease?.lost()) {
+      await this.#register().catch(() => sleep(REGISTER_PAUSE_MS, this.closing));
+    }
+  }
+}

@@ -1,0 +1,88 @@
+/** Transactions: conditions and operations on several keys, at one revision. */
+
+import { type Item, type WireItem, checkValue, parseItem, rawValue } from './items.js';
+import type { Lease } from './leases.js';
+import type { Lock } from './locks.js';
+
+/** The outcome of a transaction. A `get` results in an item or `undefined`, a `delete` in whether the key existed. */
+export interface TxnResult {
+  succeeded: boolean;
+  revision: number;
+  results: (Item | boolean | undefined)[];
+}
+
+export interface WireTxnResult {
+  succeeded: boolean;
+  revision: number;
+  results: { get?: WireItem | null; delete?: { deleted: boolean } }[];
+}
+
+/**
+ * A transaction. If all conditions hold, the operations before `otherwise()` run, and else those after it.
+ *
+ * @example new Txn().ifRevision('stock/1', 7).put('stock/1', 3).put('cart/9', 1).otherwise().get('stock/1')
+ */
+export class Txn {
+  readonly #body: Record<'if' | 'then' | 'else', object[]> = { if: [], then: [], else: [] };
+  #branch: 'then' | 'else' = 'then';
+
+  /** Requires that the key was last changed at this revision. 0 requires that it does not exist. */
+  ifRevision(key: string, revision: number): this {
+    return this.#add('if', { key, revision });
+  }
+
+  ifExists(key: string): this {
+    return this.#add('if', { key, exists: true });
+  }
+
+  ifAbsent(key: string): this {
+    return this.#add('if', { key, exists: false });
+  }
+
+  /** Requires that the key has these bytes, or this value as compact JSON, which is how `put` stores it. */
+  ifValue(key: string, value: unknown): this {
+    const raw = rawValue(value);
+    return this.#add('if', raw ? { key, value_base64: raw.bytes.toString('base64') } : { key, value: checkValue(value) });
+  }
+
+  /** Requires that the lock is still held. */
+  ifLock(lock: Lock): this {
+    return this.#add('if', { lock: lock.name, token: lock.token });
+  }
+
+  otherwise(): this {
+    this.#branch = 'else';
+    return this;
+  }
+
+  /** Reads a key as it was before the transaction. */
+  get(key: string): this {
+    return this.#add(this.#branch, { get: { key } });
+  }
+
+  put(key: string, value: unknown, options: { contentType?: string | undefined; lease?: Lease | number | undefined } = {}): this {
+    const raw = rawValue(value, options.contentType), lease = typeof options.lease === 'object' ? options.lease.id : options.lease;
+    const content = raw ? { value_base64: raw.bytes.toString('base64'), content_type: raw.contentType } : { value: checkValue(value) };
+    return this.#add(this.#branch, { put: { key, ...content, lease } });
+  }
+
+  delete(key: string): this {
+    return this.#add(this.#branch, { delete: { key } });
+  }
+
+  get writes(): boolean {
+    return [...this.#body.then, ...this.#body.else].some(operation => !('get' in operation));
+  }
+
+  toJSON(): object {
+    return this.#body;
+  }
+
+  #add(part: 'if' | 'then' | 'else', entry: object): this {
+    this.#body[part].push(entry);
+    return this;
+  }
+}
+
+export const parseResult = ({ succeeded, revision, results }: WireTxnResult): TxnResult =>
+  ({ succeeded, revision, results: results.map(result => (result.get ? parseItem(result.get) : result.delete?.deleted)) });

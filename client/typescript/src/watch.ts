@@ -1,0 +1,154 @@
+/**
+ * Watches: streams of changes that survive reconnections.
+ *
+ * The changes of a revision are held back until its last one has arrived, so a new connection can start at the next revision.
+ */
+
+import type { ReadableStreamDefaultReader } from 'node:stream/web';
+import { ClusterChanged, Compacted, Unavailable } from './errors.js';
+import { type Item, type WireItem, keyOf, parseItem } from './items.js';
+import { Resource } from './resource.js';
+import { Moment, sleep } from './time.js';
+import type { Transport } from './transport.js';
+
+const RECONNECT_PAUSE_MS = 200;
+/** A node confirms a watch every five seconds. */
+const SILENCE_MAX_MS = 15_000;
+
+/** A put, or a deletion if there is no `item`. */
+export interface Change<T = unknown> {
+  key: string;
+  revision: number;
+  item?: Item<T>;
+}
+
+export type Keys = { prefix: string } | { key: string };
+
+interface Connection<T> {
+  reader: ReadableStreamDefaultReader<Uint8Array>;
+  decoder: InstanceType<typeof TextDecoder>;
+  /** The pieces of the unfinished line, and the fields of the unfinished event. */
+  line: string[];
+  fields: Map<string, string>;
+  /** The changes of the unfinished revision. */
+  partial: Change<T>[];
+  openedAtRevision: number;
+  hasProgress: boolean;
+}
+
+/** The connections of one watch. */
+export class Stream<T> {
+  /** When a quorum last confirmed that no change was missing. */
+  confirmed: Moment | undefined;
+  #connection: Connection<T> | undefined;
+  #connectedAt = -Infinity;
+
+  constructor(
+    readonly transport: Transport, readonly keys: Keys, readonly signal: AbortSignal, public revision?: number, public cluster: string | null = null,
+  ) {}
+
+  /** Waits for more data, and returns the changes of the revisions that it completes. Connects if necessary. */
+  async read(): Promise<Change<T>[]> {
+    const connection = (this.#connection ??= await this.#connect());
+    const timer = setTimeout(() => this.disconnect(), this.signal.aborted ? 0 : SILENCE_MAX_MS);
+    const chunk = await connection.reader.read().then(({ value }) => value, () => undefined);
+    clearTimeout(timer);
+    if (chunk) return this.#parse(connection, chunk);
+    this.disconnect();
+    return [];
+  }
+
+  disconnect(): void {
+    this.#connection?.reader.cancel().catch(() => {}); // a broken connection needs no cancelling
+    this.#connection = undefined;
+  }
+
+  async #connect(): Promise<Connection<T>> {
+    await sleep(this.#connectedAt + RECONNECT_PAUSE_MS - performance.now(), this.signal);
+    this.#connectedAt = performance.now();
+    const query = { ...this.keys, from: this.revision === undefined ? undefined : this.revision + 1 };
+    const { response, headers } = await this.transport.send({ kind: 'stream', method: 'GET', path: '/v1/watch', query, signal: this.signal });
+    const cluster = headers.get('balsa-cluster');
+    if ((this.cluster ??= cluster) !== cluster) {
+      await response.body?.cancel();
+      throw new ClusterChanged(`the endpoints now belong to cluster ${cluster}; read the keys again, and start a new watch`);
+    }
+    const reader = response.body!.getReader() as Connection<T>['reader'], openedAtRevision = Number(headers.get('balsa-revision'));
+    return { reader, decoder: new TextDecoder(), line: [], fields: new Map(), partial: [], openedAtRevision, hasProgress: false };
+  }
+
+  #parse(connection: Connection<T>, chunk: Uint8Array): Change<T>[] {
+    const pieces = connection.decoder.decode(chunk, { stream: true }).split('\n'), rest = pieces.pop()!, revisions: Change<T>[][] = [];
+    for (const piece of pieces) {
+      const line = connection.line.splice(0).join('') + piece, { fields } = connection;
+      if (line) {
+        const name = line.slice(0, line.indexOf(': '));
+        fields.set(name, (fields.has(name) ? `${fields.get(name)}\n` : '') + line.slice(name.length + 2));
+        continue;
+      }
+      connection.fields = new Map();
+      // After complete revisions, the next connection reports the compaction instead.
+      if (fields.get('event') === 'compacted' && revisions.length === 0) {
+        this.disconnect();
+        throw new Compacted('the next changes were compacted', 'compacted');
+      }
+      this.#receive(connection, fields.get('event'), fields.get('data') ?? '{}');
+      if (fields.has('id')) {
+        this.revision = Math.max(this.revision ?? 0, Number(fields.get('id')));
+        revisions.push(connection.partial.splice(0));
+      }
+    }
+    connection.line.push(rest);
+    return revisions.flat();
+  }
+
+  #receive(connection: Connection<T>, kind: string | undefined, text: string): void {
+    const data = JSON.parse(text) as WireItem, { revision } = data;
+    if (kind === 'put') connection.partial.push({ key: keyOf(data), revision, item: parseItem(data) });
+    if (kind === 'delete') connection.partial.push({ key: keyOf(data), revision });
+    if (kind !== 'progress') return;
+    // A connection's first progress event only repeats its start, which may be far behind.
+    if (connection.hasProgress || revision === connection.openedAtRevision) this.confirmed = new Moment();
+    connection.hasProgress = true;
+  }
+}
+
+/**
+ * The changes to a key or a prefix, in order and without gaps. Iterate with `for await`; leaving the loop closes the watch.
+ *
+ * It waits through outages, and throws `Compacted` or `ClusterChanged` if it cannot continue.
+ */
+export class Watch<T = unknown> extends Resource implements AsyncIterable<Change<T>> {
+  readonly #stream: Stream<T>;
+  #ready: Change<T>[] = [];
+
+  constructor(transport: Transport, keys: Keys, after: number | undefined) {
+    super();
+    this.#stream = new Stream(transport, keys, this.closing, after);
+  }
+
+  /** @internal Connects, and waits for the first event, which fixes the revision at which the watch starts. */
+  async start(): Promise<void> {
+    do this.#ready = await this.#stream.read();
+    while (this.#stream.revision === undefined);
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<Change<T>, void> {
+    try {
+      while (!this.closing.aborted) {
+        for (const change of this.#ready.splice(0)) if (!this.closing.aborted) yield change;
+        this.#ready = await this.#stream.read().catch((error: unknown) => {
+          if (error instanceof Unavailable || this.closing.aborted) return [];
+          throw error;
+        });
+      }
+    } finally {
+      await this.close();
+    }
+  }
+
+  protected release(): Promise<void> {
+    this.#stream.disconnect();
+    return Promise.resolve();
+  }
+}
