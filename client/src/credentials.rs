@@ -41,6 +41,23 @@ pub(crate) enum Token {
 pub(crate) struct CachedToken {
     at: Option<Instant>,
     token: Option<String>,
+    /// When a read last found another token.
+    changed_at: Option<Instant>,
+}
+
+impl CachedToken {
+    fn reread(&mut self, path: &Path) {
+        if !path.is_file() {
+            return;
+        }
+        self.at = Some(Instant::now());
+        // Keep the previous token on errors: the file may be missing or empty for a moment while it is replaced.
+        if let Ok(token) = token_in(path)
+            && self.token.as_ref() != Some(&token)
+        {
+            (self.token, self.changed_at) = (Some(token), self.at);
+        }
+    }
 }
 
 impl Token {
@@ -69,7 +86,7 @@ impl Token {
                 // A pipe, as in `<(pass show balsa)`, can be read only once.
                 let token = Some(token_in(path)?);
                 *read.lock().unwrap_or_else(PoisonError::into_inner) =
-                    CachedToken { at: Some(Instant::now()), token };
+                    CachedToken { at: Some(Instant::now()), token, changed_at: None };
                 Ok(())
             }
             Token::None | Token::Given(_) => Ok(()),
@@ -84,13 +101,8 @@ impl Token {
             Token::Given(token) => Some(token.clone()),
             Token::File(path, read) => {
                 let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
-                if read.at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) && path.is_file() {
-                    // Keep the previous token on errors: the file may be missing or empty for a moment while it is
-                    // replaced.
-                    if let Ok(token) = token_in(path) {
-                        read.token = Some(token);
-                    }
-                    read.at = Some(Instant::now());
+                if read.at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
+                    read.reread(path);
                 }
                 read.token.clone()
             }
@@ -107,11 +119,17 @@ impl Token {
         }
     }
 
-    /// Invalidates the cached token after a 401, because the token file may have been rotated.
+    /// Rereads the token file after a 401, because it may have been rotated.
     pub(crate) fn rejected(&self) {
-        if let Token::File(_, read) = self {
-            read.lock().unwrap_or_else(PoisonError::into_inner).at = None;
+        if let Token::File(path, read) = self {
+            read.lock().unwrap_or_else(PoisonError::into_inner).reread(path);
         }
+    }
+
+    /// Returns whether another token has been read from the file after `since`.
+    pub(crate) fn has_changed(&self, since: Instant) -> bool {
+        let Token::File(_, read) = self else { return false };
+        read.lock().unwrap_or_else(PoisonError::into_inner).changed_at.is_some_and(|at| at > since)
     }
 }
 

@@ -195,7 +195,11 @@ impl Transport {
                 Retry::Unsafe => left, // this request cannot be retried after a timeout, so use all remaining time
                 _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
             };
+            let began = Instant::now();
             let (attempt, response) = self.attempt(&endpoint, request, write_id, limit, left).await;
+            if self.had_outdated_token(&attempt, began) {
+                continue;
+            }
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             let retry_after = match step {
@@ -232,7 +236,7 @@ impl Transport {
             if left.is_zero() {
                 return Err(retry_state.at_deadline().1);
             }
-            let limit = left.min(self.attempt_timeout);
+            let (began, limit) = (Instant::now(), left.min(self.attempt_timeout));
             let beginning = async {
                 let response = self.begin(self.build_request(&endpoint, request)?, &endpoint).await?;
                 if response.status().is_success() {
@@ -246,6 +250,9 @@ impl Transport {
                 Ok(Err(attempt)) => attempt,
                 Err(_) => Attempt::Broken(timed_out(&endpoint)),
             };
+            if self.had_outdated_token(&attempt, began) {
+                continue;
+            }
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             match step {
@@ -254,6 +261,11 @@ impl Transport {
                 Step::Done | Step::NewSession => {}
             }
         }
+    }
+
+    /// Returns whether a node rejected the token of an attempt, and the token file has another one by now.
+    fn had_outdated_token(&self, attempt: &Attempt, began: Instant) -> bool {
+        matches!(attempt, Attempt::Problem(problem) if problem.status == 401) && self.token.has_changed(began)
     }
 
     fn retry_state(&self, repeatable: bool) -> RetryState {
