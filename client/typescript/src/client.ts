@@ -1,7 +1,7 @@
 /** The client and its methods. */
 
 import { Conflict, LeaseLost, NotApplied, hasCode } from './errors.js';
-import { type Item, type WireItem, checkValue, duration, encode, parseItem, pathOf, rawValue } from './items.js';
+import { type Item, type WireItem, checkExact, checkValue, duration, encode, parseItem, pathOf, rawValue } from './items.js';
 import { Lease, Registration } from './leases.js';
 import { Lock } from './locks.js';
 import { Mirror } from './mirror.js';
@@ -100,6 +100,7 @@ export class Client implements AsyncDisposable {
 
   /** Sets a key, and returns the revision. A `Uint8Array` is stored as it is, and anything else as JSON. */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<number> {
+    checkOptions(options, ['ttlMs', 'lease', 'contentType']);
     const { ttlMs, lease, fence, contentType } = options;
     if (ttlMs !== undefined && (lease ?? fence)) throw new TypeError('ttlMs cannot be combined with lease or fence; use a lease instead');
     if (fence ?? contentType === '') return (await this.#conditional(new Txn().put(key, value, options), key, options)).revision;
@@ -108,6 +109,7 @@ export class Client implements AsyncDisposable {
 
   /** Deletes a key, and returns whether it existed. */
   async delete(key: string, options: WriteOptions = {}): Promise<boolean> {
+    checkOptions(options, []);
     if (options.fence) return (await this.#conditional(new Txn().delete(key), key, options)).results[0] === true;
     const call: Call = { kind: 'write', method: 'DELETE', path: pathOf('kv', key), headers: precondition(options), signal: options.signal };
     return (await this.#transport.json<{ deleted: boolean }>(call)).deleted;
@@ -127,6 +129,7 @@ export class Client implements AsyncDisposable {
     for (let pause = 0; ; ) {
       const started = performance.now(), old = await this.item<T>(key, { signal });
       const value = await change(old?.value), options = { fence, signal, ifRevision: old?.revision ?? 0, contentType: old?.contentType };
+      checkExact(value);
       try {
         if (fence ?? old?.contentType === '') await this.#conditional(new Txn().put(key, value, { ...options, lease: old?.lease }), key, options);
         else await this.#put(key, value, options, { lease: old?.lease && 'keep' });
@@ -163,7 +166,7 @@ export class Client implements AsyncDisposable {
 
   /** Sets a key that is deleted when the registration is closed, or at most `ttlMs` after this process dies. */
   async register(key: string, value: unknown, { ttlMs = TTL_MS, signal }: CallOptions & { ttlMs?: number } = {}): Promise<Registration> {
-    const write = (lease: Lease) => this.put(key, value, { lease, signal: lease.signal });
+    const write = (lease: Lease, ifRevision?: number) => this.put(key, value, { lease, ifRevision, signal: lease.signal });
     return this.#open(new Registration(() => new Lease(this.#transport, ttlMs), write), signal);
   }
 
@@ -212,6 +215,12 @@ export class Client implements AsyncDisposable {
     if (fence && (ifRevision ?? current) === current) throw fence.markLost();
     throw new Conflict(`the key "${key}" has the revision ${current}`, 'precondition_failed');
   }
+}
+
+/** Rejects a misspelled option, without which a write could lose its condition. */
+function checkOptions(options: WriteOptions, more: string[]): void {
+  const known = ['ifRevision', 'fence', 'signal', ...more], unknown = Object.keys(options).find(name => !known.includes(name));
+  if (unknown !== undefined) throw new TypeError(`there is no option "${unknown}"; the options are ${known.join(', ')}`);
 }
 
 function precondition({ ifRevision }: WriteOptions): Record<string, string> {

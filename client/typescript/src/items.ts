@@ -1,6 +1,7 @@
 /** Keys and values, and their encoding in requests and responses. */
 
 const BYTES = 'application/octet-stream';
+const TEXT_TYPES = /^text\/|json|xml|yaml|toml|javascript|charset=/i;
 
 /** A key with its value, which is parsed JSON. A value with a `contentType` is a string or a `Uint8Array` instead. */
 export interface Item<T = unknown> {
@@ -36,7 +37,7 @@ export function keyOf({ key, key_base64 }: WireItem): string {
 export function parseItem<T>(data: WireItem): Item<T> {
   let { value } = data;
   if (data.value_base64 !== undefined) value = new Uint8Array(Buffer.from(data.value_base64, 'base64'));
-  else if (data.content_type === BYTES) value = new TextEncoder().encode(value as string);
+  else if (data.content_type && !TEXT_TYPES.test(data.content_type)) value = new TextEncoder().encode(value as string);
   const item: Item<T> = { key: keyOf(data), value: value as T, revision: data.revision, createRevision: data.create_revision, version: data.version };
   if (data.lease !== undefined) item.lease = data.lease;
   if (data.content_type !== undefined) item.contentType = data.content_type;
@@ -45,6 +46,9 @@ export function parseItem<T>(data: WireItem): Item<T> {
 
 /** Returns the bytes and the content type to store, or `undefined` if the value is stored as JSON. */
 export function rawValue(value: unknown, contentType?: string): { bytes: Buffer; contentType: string } | undefined {
+  if (contentType && !/^[!-~]([ -~]*[!-~])?$/.test(contentType)) throw new TypeError(`${JSON.stringify(contentType)} is not a content type`);
+  if (/^application\/json\s*(;|$)/i.test(contentType ?? '')) throw new TypeError('values are JSON by default, so pass the parsed value without a content type');
+  if (value instanceof ArrayBuffer) value = new Uint8Array(value);
   if (value instanceof Uint8Array) return { bytes: Buffer.from(value), contentType: contentType ?? BYTES };
   if (contentType === undefined) return undefined;
   if (typeof value !== 'string') throw new TypeError(`a value with the content type "${contentType}" must be a string or a Uint8Array`);
@@ -54,10 +58,19 @@ export function rawValue(value: unknown, contentType?: string): { bytes: Buffer;
 /** Encodes JSON, and rejects the values that `JSON.stringify` would silently change or drop. */
 export function encode(data: unknown): string {
   return JSON.stringify(data, (name, value: unknown) => {
-    const isLost = (typeof value === 'number' && !Number.isFinite(value)) || value instanceof Map || value instanceof Set || value instanceof Promise;
+    const isOpaque = typeof value === 'object' && !/^\[object (Object|Array|Null)]$/.test(Object.prototype.toString.call(value));
+    const isLost = isOpaque || (typeof value === 'number' && !Number.isFinite(value));
     if (isLost) throw new TypeError(`"${name}" cannot be stored as JSON`);
     return value;
   });
+}
+
+/** Rejects a value with an integer that may have been rounded when it was parsed. */
+export function checkExact(value: unknown): void {
+  if (typeof value === 'number' && Number.isInteger(value) && !Number.isSafeInteger(value)) {
+    throw new RangeError(`${value} may have been rounded, because it is above 2^53; store such numbers as strings`);
+  }
+  if (typeof value === 'object' && value !== null && !ArrayBuffer.isView(value)) Object.values(value).forEach(checkExact);
 }
 
 export function checkValue(value: unknown): unknown {

@@ -109,12 +109,12 @@ export class Lease extends Resource {
   }
 }
 
-/** A key that exists until this is closed or the process dies. If its lease is lost, the key is written again. */
+/** A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again. */
 export class Registration extends Resource {
   #lease: Lease | undefined;
   #isWritten = false;
 
-  constructor(private readonly newLease: () => Lease, private readonly write: (lease: Lease) => Promise<unknown>) {
+  constructor(private readonly newLease: () => Lease, private readonly write: (lease: Lease, ifRevision?: number) => Promise<unknown>) {
     super();
   }
 
@@ -146,8 +146,14 @@ export class Registration extends Resource {
   }
 
   async #keepRegistered(): Promise<void> {
-    for (await this.#lease?.lost(); !this.closing.aborted; await this.#lease?.lost()) {
-      await this.#register().catch(() => sleep(REGISTER_PAUSE_MS, this.closing));
+    while (this.#lease && !this.closing.aborted) {
+      const lease = this.#lease;
+      if (lease.isLost) await this.#register().catch(() => sleep(REGISTER_PAUSE_MS, this.closing));
+      else {
+        await sleep(lease.ttlMs / RENEWALS_PER_TTL, lease.signal);
+        // This conflicts unless the key was deleted.
+        await this.write(lease, 0).catch(() => undefined);
+      }
     }
   }
 }

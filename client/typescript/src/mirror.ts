@@ -10,7 +10,7 @@ import { type Change, Stream } from './watch.js';
 
 const RETRY_PAUSE_MS = 500;
 
-/** The values of a mirror at one revision, by their keys without the prefix. It never changes. */
+/** The values of a mirror at one revision, by their keys without the prefix. Values are shared, so do not modify them. */
 export type Snapshot<T = unknown> = ReadonlyMap<string, T> & { readonly revision: number };
 
 /**
@@ -78,6 +78,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   }
 
   protected release(): Promise<void> {
+    this.error = new Error('the mirror is closed');
     this.#stream?.disconnect();
     this.#events.emit('change');
     return Promise.resolve();

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import inspect
 import random
 from collections.abc import Callable
@@ -48,7 +49,7 @@ class AsyncClient(Owner):
         """Releases the client's locks and leases, and closes its mirrors, watches and connections."""
         runtime = self._transport.runtime
         try:
-            await self._close_resources(self._transport.pid)
+            await self._close_resources()
         finally:
             self._transport.is_closed = True
             await runtime.close()
@@ -85,7 +86,7 @@ class AsyncClient(Owner):
     ) -> list[Item]:
         """Returns the items with a prefix, or from `start` up to but not including `end`, in key order and at one revision."""
         given = {"prefix": prefix, "start": start, "end": end, "revision": revision}
-        query = {name: value for name, value in given.items() if isinstance(value, str | int)}
+        query = {name: value for name, value in given.items() if value is not None}
         return (await read_range(self._transport, query, limit)).items
 
     async def put(
@@ -156,24 +157,24 @@ class AsyncClient(Owner):
         """Watches the keys with a prefix, or one key, from now on or after a revision."""
         if (prefix is None) == (key is None):
             raise ValueError("give either a prefix or a key")
-        return await Watch(self._transport, {"prefix": prefix or ""} if key is None else {"key": key}, after)._start()
+        keys = {"prefix": prefix or ""} if key is None else {"key": key}
+        return await self._open(Watch(self._transport, keys, after), Watch._start)
 
     @opens
     async def mirror(self, prefix: str) -> Mirror:
         """Reads the keys with a prefix, and keeps them current in the background."""
-        return await Mirror(self._transport, prefix)._start()
+        return await self._open(Mirror(self._transport, prefix), Mirror._start)
 
     @opens
     async def lease(self, ttl: float = 10) -> Lease:
         """Grants a lease, and renews it in the background."""
-        lease = Lease(self._transport, ttl)
-        await lease._grant()
-        return lease
+        return await self._open(Lease(self._transport, ttl), Lease._grant)
 
     @opens
     async def register(self, key: str, value: Any, *, ttl: float = 10) -> Registration:
         """Sets a key that is deleted when the registration is closed, or at most `ttl` after this process dies."""
-        return await Registration(self._transport, ttl, lambda lease: self.put(key, value, lease=lease))._start()
+        write = functools.partial(self.put, key, value)
+        return await self._open(Registration(self._transport, ttl, write), Registration._start)
 
     @opens
     async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Lock:
@@ -181,12 +182,12 @@ class AsyncClient(Owner):
 
         If this process dies, the lock is released after `ttl`. An outage of that length ends the wait with `LeaseLost`.
         """
-        return await Lock(self._transport, name, ttl)._acquire(wait, {})
+        return await self._open(Lock(self._transport, name, ttl), lambda lock: lock._acquire(wait, {}))
 
     @opens
     async def elect(self, name: str, value: Any, *, ttl: float = 10, wait: float | None = None) -> Lock:
         """Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value."""
-        return await Lock(self._transport, name, ttl)._acquire(wait, {"key": name, "value": value})
+        return await self._open(Lock(self._transport, name, ttl), lambda lock: lock._acquire(wait, {"key": name, "value": value}))
 
     async def _put(self, key: str, value: Any, kind: str | None, revision: int | None, query: dict[str, str] | None) -> int:
         body, kind = raw_value(value, kind) or (encode({"value": value}), "application/json")

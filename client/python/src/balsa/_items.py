@@ -2,11 +2,13 @@
 
 import base64
 import json
+import re
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
 BYTES = "application/octet-stream"
+_TEXT_TYPES = re.compile("^text/|json|xml|yaml|toml|javascript|charset=", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +35,7 @@ def parse_item(data: dict[str, Any]) -> Item:
     content_type, value = data.get("content_type"), data.get("value")
     if "value_base64" in data:
         value = base64.b64decode(data["value_base64"])
-    elif content_type == BYTES:
+    elif content_type and not _TEXT_TYPES.search(content_type):
         value = str(value).encode()
     return Item(key_of(data), value, data["revision"], data["create_revision"], data["version"], data.get("lease"), content_type)
 
@@ -44,6 +46,10 @@ def encode(data: Any) -> bytes:
 
 def raw_value(value: Any, content_type: str | None) -> tuple[bytes, str] | None:
     """Returns the bytes and the content type to store, or `None` if the value is stored as JSON."""
+    if content_type and not (content_type.isascii() and content_type.isprintable() and content_type == content_type.strip()):
+        raise ValueError(f"{content_type!r} is not a content type")
+    if content_type and content_type.partition(";")[0].strip().lower() == "application/json":
+        raise ValueError("values are JSON by default, so pass the parsed value without a content type")
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value), BYTES if content_type is None else content_type
     if content_type is None:

@@ -6,10 +6,11 @@ has ended, it stays lost.
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Awaitable, Callable
 
-from ._errors import BalsaError, LeaseLost
+from ._errors import BalsaError, Conflict, LeaseLost
 from ._items import duration
 from ._resource import Resource, log
 from ._runtime import now
@@ -89,6 +90,8 @@ class Lease(Resource):
 
     async def _release(self) -> None:
         self._lost.set()
+        if not self.id or self._transport.is_closed:
+            return
         timeout = min(self._transport.settings.timeout, max(self._valid_until - now(), 1))
         try:
             await self._transport.send(Call(Kind.READ, "DELETE", f"/v1/leases/{self.id}", timeout=timeout))
@@ -99,9 +102,9 @@ class Lease(Resource):
 
 
 class Registration(Resource):
-    """A key that exists until this is closed or the process dies. If its lease is lost, the key is written again."""
+    """A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again."""
 
-    def __init__(self, transport: Transport, ttl: float, write: Callable[[Lease], Awaitable[object]]) -> None:
+    def __init__(self, transport: Transport, ttl: float, write: Callable[..., Awaitable[object]]) -> None:
         super().__init__(transport)
         self._write = write
         self._lease = Lease(transport, ttl)
@@ -119,7 +122,7 @@ class Registration(Resource):
         lease = Lease(self._transport, self._lease.ttl)
         await lease._grant()
         try:
-            await self._write(lease)
+            await self._write(lease=lease)
         except BaseException:
             await lease.aclose()
             raise
@@ -128,11 +131,15 @@ class Registration(Resource):
             await lease.aclose()
 
     async def _keep_registered(self) -> None:
-        while await self._lease.await_lost() and not self._closed.is_set():
+        while True:
+            is_lost = await self._lease.await_lost(self._lease.ttl / _RENEWALS_PER_TTL)
+            if self._closed.is_set():
+                return
             try:
-                await self._register()
+                with contextlib.suppress(Conflict, LeaseLost):
+                    await (self._register() if is_lost else self._write(lease=self._lease, if_revision=0))
             except BalsaError as error:
-                log.warning("a key is not registered at present: %s", error)
+                log.warning("a key may not be registered at present: %s", error)
                 await self._closed.wait_for(_REGISTER_PAUSE_SECONDS)
 
     async def _release(self) -> None:

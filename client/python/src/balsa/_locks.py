@@ -36,6 +36,8 @@ class Lock(Lease):
         end = now() + wait
         try:
             await self._grant()
+            if self._closed.is_set():
+                return self
             wait = max(end - now(), 0)
             call = post(Kind.WAIT if wait else Kind.WRITE, self._path, {"lease": self.id, "wait": duration(wait), **shown})
             call.headers["balsa-owner"] = quote(f"{socket.gethostname()[:64]}: {os.getpid()}")
@@ -44,13 +46,8 @@ class Lock(Lease):
             if self.is_lost:
                 raise LockLost(f"the lock {self.name!r} was lost before it could be used", "lock_lost")
             return self
-        except BaseException as error:
-            was_lost = self.id != 0 and self.is_lost
-            if self.id:
-                await self.aclose()
-            if not isinstance(error, BalsaError):
-                raise
-            raise self._not_acquired(error, was_lost, end) from None
+        except BalsaError as error:
+            raise self._not_acquired(error, self.id != 0 and self.is_lost, end) from None
 
     def _not_acquired(self, error: BalsaError, was_lost: bool, end: float) -> BalsaError:
         """Restates an error. The outcome is always known, because the lease has ended or is about to."""

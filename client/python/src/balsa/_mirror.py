@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
@@ -9,7 +10,7 @@ from typing import Any
 from ._errors import BalsaError, ClusterChanged, Compacted, NotApplied
 from ._ranges import read_range
 from ._resource import Resource, log
-from ._runtime import now
+from ._runtime import now, run
 from ._transport import Transport
 from ._watch import Change, Stream
 
@@ -18,7 +19,7 @@ _PIN_SECONDS = 0.5
 
 
 class Snapshot(Mapping[str, Any]):
-    """The values of a mirror at one revision, by their keys without the prefix. It never changes."""
+    """The values of a mirror at one revision, by their keys without the prefix. Values are shared, so do not modify them."""
 
     def __init__(self, values: dict[str, Any], revision: int) -> None:
         self.revision = revision
@@ -86,13 +87,13 @@ class Mirror(Resource, Mapping[str, Any]):
         return now() - self._confirmed_at
 
     def snapshot(self) -> Snapshot:
-        with self._mutex:
+        with self._reading():
             self._is_shared, self._thread.pin = True, None
             return self._state
 
     async def await_change(self, seen: Snapshot | None = None, timeout: float | None = None) -> Snapshot:
         """Waits for another state than `seen`, by default the current one. After `timeout` seconds, returns the unchanged one."""
-        with self._mutex:
+        with self._reading():
             changed, is_current = self._changed, seen is None or seen is self._state
         if is_current:
             await changed.wait_for(timeout)
@@ -109,7 +110,7 @@ class Mirror(Resource, Mapping[str, Any]):
             if item := pin.take(key):
                 return item[1]
             self._thread.pin = None
-        with self._mutex:
+        with self._reading():
             return self._state[key]
 
     def __iter__(self) -> Iterator[str]:
@@ -118,7 +119,7 @@ class Mirror(Resource, Mapping[str, Any]):
         return iter(snapshot)
 
     def __len__(self) -> int:
-        with self._mutex:
+        with self._reading():
             return len(self._state)
 
     def items(self) -> ItemsView[str, Any]:
@@ -129,6 +130,16 @@ class Mirror(Resource, Mapping[str, Any]):
 
     def __repr__(self) -> str:
         return f"<Mirror of {self.prefix!r} at revision {self.revision}>"
+
+    def _reading(self) -> threading.Lock:
+        """Returns the mutex. A forked process has no background thread, so its first read starts one."""
+        if self._pid != (pid := os.getpid()) and self._transport.runtime.blocks:
+            previous, self._pid = self._pid, pid
+            if previous != pid and not self._closed.is_set():
+                was_changing, self._mutex, self._stream = self._mutex.locked(), threading.Lock(), None
+                self._changed = self._transport.runtime.event()
+                self._transport.runtime.spawn(self._follow(run(self._load()) if was_changing else None))
+        return self._mutex
 
     async def _start(self) -> Mirror:
         self._cancel = self._transport.runtime.spawn(self._follow(await self._load()))
@@ -150,25 +161,28 @@ class Mirror(Resource, Mapping[str, Any]):
         self._stream = Stream(self._transport, {"prefix": self.prefix}, revision, cluster)
         return self._stream
 
-    async def _follow(self, stream: Stream) -> None:
-        must_load = False
+    async def _follow(self, stream: Stream | None) -> None:
         try:
             while not self._closed.is_set():
                 try:
-                    if must_load:
-                        stream, must_load = await self._load(), False
+                    if stream is None:
+                        stream = await self._load()
                     else:
                         self._apply(await stream.read())
                     self._confirmed_at, self.error = stream.confirmed_at or self._confirmed_at, None
                 except (Compacted, ClusterChanged):
-                    must_load = True
+                    if stream:
+                        await stream.disconnect()
+                    stream = None
                 except BalsaError as error:
                     if self.error is None and not self._closed.is_set():
                         log.warning("the mirror of %r keeps its last state: %s", self.prefix, error)
                     self.error = error
                     await self._closed.wait_for(_RETRY_PAUSE_SECONDS)
         finally:
-            await stream.disconnect()
+            self.error = BalsaError("the mirror is closed")
+            if stream:
+                await stream.disconnect()
 
     def _apply(self, changes: list[Change]) -> None:
         if not changes:

@@ -2,10 +2,12 @@
 
 import functools
 import logging
+import os
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
+from ._errors import NotApplied
 from ._runtime import run
 from ._transport import Transport
 
@@ -20,19 +22,24 @@ class Resource:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+        self._pid = os.getpid()
         self._closed = transport.runtime.event()
         self._cancel: Callable[[], object] = lambda: None
         self._on_close: Callable[[], object] = lambda: None
 
     async def aclose(self) -> None:
-        if not self._closed.is_set():
+        self._on_close()
+        if self._is_open_here():
             self._closed.set()
-            self._on_close()
             self._cancel()
             await self._release()
 
     def close(self) -> None:
         self._block(self.aclose)
+
+    def _is_open_here(self) -> bool:
+        """Returns false in a forked process, which must not release its parent's locks."""
+        return self._pid == os.getpid() and not self._closed.is_set()
 
     async def _release(self) -> None:
         """Frees what the resource holds, after its background work was told to stop."""
@@ -50,7 +57,7 @@ class Resource:
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         try:
-            if error is None and not self._closed.is_set():
+            if error is None and self._is_open_here():
                 self._check_on_exit()
         finally:
             await self.aclose()
@@ -83,30 +90,36 @@ class Owner:
     """The open resources of a client, which it closes when it is closed."""
 
     def __init__(self) -> None:
-        self._resources: dict[int, tuple[int, Resource]] = {}
+        self._resources: dict[int, Resource] = {}
 
-    def _adopt(self, resource: R) -> R:
-        self._resources[id(resource)] = (resource._transport.pid, resource)
+    async def _open(self, resource: R, start: Callable[[R], Awaitable[object]]) -> R:
+        """Starts a resource. Closing the client also ends the start."""
+        self._resources[id(resource)] = resource
         resource._on_close = lambda: self._resources.pop(id(resource), None)
-        return resource
-
-    async def _close_resources(self, pid: int) -> None:
-        for opened_by, resource in reversed(list(self._resources.values())):
-            if opened_by == pid:  # a forked process must not release its parent's locks
+        try:
+            await start(resource)
+            if not resource._closed.is_set():
+                return resource
+        except BaseException as error:
+            if not resource._closed.is_set() or not isinstance(error, Exception):
                 await resource.aclose()
+                raise
+        await resource._release()  # the start may have created more since the resource was closed
+        raise NotApplied("the client is closed")
+
+    async def _close_resources(self) -> None:
+        while resources := list(self._resources.values()):
+            await resources[-1].aclose()
 
 
 C = TypeVar("C", bound=Owner)
 
 
 def opens(method: Callable[Concatenate[C, P], Coroutine[Any, Any, R]]) -> Callable[Concatenate[C, P], Opening[R]]:
-    """Lets the result of a method be used with `async with`, and ties it to its client."""
+    """Lets the result of a method be used with `async with`."""
 
     @functools.wraps(method)
     def opening(owner: C, /, *args: P.args, **kwargs: P.kwargs) -> Opening[R]:
-        async def work() -> R:
-            return owner._adopt(await method(owner, *args, **kwargs))
-
-        return Opening(work())
+        return Opening(method(owner, *args, **kwargs))
 
     return opening

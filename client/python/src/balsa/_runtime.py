@@ -126,19 +126,40 @@ class ThreadRuntime:
 
     def __init__(self, tls: ssl.SSLContext) -> None:
         self._http = httpx.HTTPTransport(verify=tls, limits=_LIMITS)
+        self._mutex = threading.Lock()
+        self._active: set[httpx.Request] = set()
+        self._is_closed = False
 
     async def send(self, request: httpx.Request, stream: bool) -> httpx.Response:
-        response = self._http.handle_request(request)
-        if not (stream and response.is_success):
+        with self._mutex:
+            self._active.add(request)
+        try:
+            response = self._http.handle_request(request)
+            response.request = request
+            if stream and response.is_success:
+                return response
             with contextlib.closing(response):
                 response.read()
+        except BaseException:
+            self._finish(request)
+            raise
+        self._finish(request)
         return response
+
+    def _finish(self, request: httpx.Request | None) -> None:
+        """Closes the connections once they are all idle. Otherwise a thread could use a descriptor that another file has taken over."""
+        with self._mutex:
+            if request:
+                self._active.discard(request)
+            if self._is_closed and not self._active:
+                self._http.close()
 
     def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
         return _Chunks(response)
 
     async def close_response(self, response: httpx.Response) -> None:
         response.close()
+        self._finish(response.request)
 
     def interrupt(self, response: httpx.Response) -> None:
         _shut_down(response)
@@ -151,7 +172,8 @@ class ThreadRuntime:
         return lambda: None
 
     async def close(self) -> None:
-        self._http.close()
+        self._is_closed = True
+        self._finish(None)
 
 
 class _Chunks(AsyncIterator[bytes]):

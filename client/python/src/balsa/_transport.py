@@ -93,6 +93,9 @@ class Transport:
         """Returns the successful response to a call. A write is applied at most once."""
         if self.is_closed:
             raise NotApplied("the client is closed")
+        for name, value in (call.query or {}).items():
+            if not isinstance(value, str | int):
+                raise TypeError(f"`{name}` cannot be {type(value).__name__}")
         self.runtime  # noqa: B018 (detects a fork before a session is chosen)
         deadline = now() + (self.settings.timeout if call.timeout is None else call.timeout)
         if call.kind in (Kind.READ, Kind.STREAM):
@@ -200,10 +203,12 @@ class Transport:
             # The node's own timeout comes first, so that its response states the outcome.
             headers["balsa-timeout-ms"] = str(round((limit - 0.2) * 1000))
         timeouts = {"connect": limit / 2, "write": limit, "read": limit}
-        url = httpx.URL(endpoint + call.path, params=call.query) if call.query else endpoint + call.path
-        request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
         try:
+            url = httpx.URL(endpoint + call.path, params=call.query) if call.query else endpoint + call.path
+            request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
             response = await self.runtime.send(request, call.kind is Kind.STREAM)
+        except httpx.InvalidURL as error:
+            raise NotApplied(f"the request cannot be sent: {error}") from error
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             raise self._not_connected(endpoint, error) from error
         except (httpx.RequestError, ssl.SSLError) as error:

@@ -63,6 +63,8 @@ async fn on_cluster(
     let mut all = ports.put_into(prelude);
     for (at, script) in scripts.iter().enumerate() {
         let script = ports.put_into(script);
+        // A script may change the working directory.
+        let at = format!("\"$RESULTS\"/{at}");
         all += &format!("{{\n{script}}} >{at}.out 2>{at}.err </dev/null\necho $? >{at}.status\n");
     }
     std::fs::write(folder.join("script"), &all).context("write the script")?;
@@ -71,6 +73,7 @@ async fn on_cluster(
         .arg("script")
         .current_dir(folder)
         .env("PATH", path(folder)?)
+        .env("RESULTS", std::path::absolute(folder).context("find the directory")?)
         .env("BALSA_ENDPOINTS", ports.endpoints());
     // The scripts must not reach the user's Kubernetes cluster or object store.
     for (name, _) in std::env::vars_os() {
