@@ -295,8 +295,8 @@ struct RestoreArgs {
         value_parser = config::parser::<String>("peer_advertise")
     )]
     peer_advertise: String,
-    /// Do not restore the access tokens in the backup, because some may have been revoked since. Administrator tokens
-    /// signed with the cluster key remain valid
+    /// Do not restore the access tokens and passwords in the backup, because some may have been revoked since. Administrator
+    /// tokens signed with the cluster key remain valid
     #[arg(long)]
     without_tokens: bool,
     /// Whether the new cluster requires authentication. A backup keeps its own roles, unless `required` deletes that of

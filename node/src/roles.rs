@@ -49,7 +49,7 @@ pub(crate) fn describe_change(name: &str, before: Option<&Role>, after: Option<&
     let mut parts = vec![format!("{verb} role {name}")];
     let rules = |role: Option<&Role>| -> BTreeSet<String> {
         let text = |rule: &Rule| {
-            format!("{}={}", rule.prefix, rule.can().map(verb_of).collect::<Vec<_>>().join(","))
+            format!("{}={}", prefix_of(rule), rule.can().map(verb_of).collect::<Vec<_>>().join(","))
         };
         // The rules of the `admin` role never change, so the description omits them.
         role.filter(|_| name != ADMIN).iter().flat_map(|role| &role.allow).map(text).collect()
@@ -91,10 +91,12 @@ pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after:
     }
     let tokens = before.tokens().len();
     let roles = before.roles().values().filter(|role| !role.members.is_empty()).count();
-    if tokens + roles > 0 {
+    let users = before.users().len();
+    if tokens + roles + users > 0 {
         tracing::warn!(
             tokens,
             roles,
+            users,
             "authentication is now enabled, but tokens and roles that anybody could create before stay valid; review them with \
              `balsa token list` and `balsa role list`"
         );
@@ -110,6 +112,14 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<(), String> {
     Err(format!(
         "{what} is `{name}`; it must have 1 to {NAME_BYTES_MAX} of the letters a to z, digits and `{NAME_MARKS}`"
     ))
+}
+
+/// Validates the name of a user. Of the built-in principals, only `root` can have a password.
+pub(crate) fn check_user_name(name: &str) -> Result<(), String> {
+    if [ANONYMOUS, "local"].contains(&name) {
+        return Err(format!("the user name `{name}` is reserved"));
+    }
+    check_name("the user name", name)
 }
 
 /// Validates an entry of a role's `members`: a user name, or `kubernetes:NAMESPACE/ACCOUNT`.
@@ -142,7 +152,18 @@ fn read_rule(rule: wire::Rule) -> Result<Rule, String> {
         wire::Right::Lock => Permission::Lock,
         wire::Right::Admin => Permission::Admin,
     };
-    Ok(Rule { prefix: rule.prefix, can: rule.can.iter().map(|right| can(right) as i32).collect() })
+    let key = rule.prefix.strip_suffix(wire::END_OF_KEY);
+    if key == Some("") {
+        return Err(format!("`{}` must follow the name of a key", wire::END_OF_KEY));
+    }
+    let can = rule.can.iter().map(|right| can(right) as i32).collect();
+    Ok(Rule { prefix: key.unwrap_or(&rule.prefix).to_owned(), can, exact: key.is_some() })
+}
+
+/// Returns a rule's prefix as users write it. A single key is marked in the text, so that an older client that edits the role
+/// cannot widen the rule to a prefix.
+pub(crate) fn prefix_of(rule: &Rule) -> String {
+    [rule.prefix.as_str(), if rule.exact { wire::END_OF_KEY } else { "" }].concat()
 }
 
 /// Converts a stored rule to its JSON form.
@@ -154,5 +175,5 @@ pub(crate) fn write_rule(rule: &Rule) -> wire::Rule {
         Permission::Admin => Some(wire::Right::Admin),
         Permission::Anything => None,
     };
-    wire::Rule { prefix: rule.prefix.clone(), can: rule.can().filter_map(right).collect() }
+    wire::Rule { prefix: prefix_of(rule), can: rule.can().filter_map(right).collect() }
 }

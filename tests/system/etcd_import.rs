@@ -78,6 +78,12 @@ async fn with_authentication_an_imported_lease_goes_to_a_client_that_may_write_i
     let cluster =
         restored(&etcd_3_6(), &["--cluster-key", key.to_str().unwrap()], &["--auth", "required"]).await?;
     assert_eq!(call(&cluster, 0, "", "kv/range", json!({"key": encode(b"large")})).await?.status, 401);
+    let login =
+        call(&cluster, 0, "", "auth/authenticate", json!({"name": "root", "password": "fixture"})).await?;
+    let root: Value = login.ensure_success("a login with etcd's password")?.json()?;
+    call(&cluster, 0, root["token"].as_str().unwrap(), "auth/user/list", json!({}))
+        .await?
+        .ensure_success("a list")?;
 
     let token_for = async |name: &str| -> Outcome<String> {
         let allow = [json!({"prefix": format!("{name}/"), "can": ["read", "write"]})];

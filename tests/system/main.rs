@@ -13,6 +13,7 @@ mod degraded;
 mod disk_faults;
 mod etcd;
 mod etcd_import;
+mod etcd_users;
 mod failover;
 mod hazards;
 mod kubernetes;

@@ -37,7 +37,10 @@ pub(super) async fn prefixes(client: &Client, rights: &[Right]) -> Vec<String> {
     let rules = client.whoami().await.into_iter().flat_map(|caller| caller.allow);
     let rules =
         rules.filter(|rule| rule.can.iter().any(|right| *right == Right::Admin || rights.contains(right)));
-    let mut prefixes: Vec<String> = rules.map(|rule| rule.prefix).collect();
+    let mut prefixes: Vec<String> = rules
+        .map(|rule| rule.prefix)
+        .filter(|prefix| !prefix.ends_with(balsa_wire::access::END_OF_KEY))
+        .collect();
     prefixes.sort();
     prefixes.dedup_by(|inner, outer| inner.starts_with(outer.as_str()));
     prefixes

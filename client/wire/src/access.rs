@@ -20,13 +20,16 @@ pub enum Right {
     Admin,
 }
 
+/// The suffix of a rule's `prefix` that limits the rule to one key.
+pub const END_OF_KEY: &str = "{end}";
+
 /// A grant of permissions on all keys and locks with a prefix.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
     /// The key or lock name prefix; an empty prefix matches everything. For a Kubernetes service account, `{namespace}`
-    /// and `{account}` expand to the caller's namespace and account name.
+    /// and `{account}` expand to the caller's namespace and account name. `KEY{end}` matches only that key.
     pub prefix: String,
     /// The permissions that the rule grants.
     pub can: Vec<Right>,

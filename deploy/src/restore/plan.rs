@@ -16,7 +16,7 @@ pub struct Options {
     /// Number of replicas to start. Defaults to the chart's initialSize
     #[arg(long)]
     pub replicas: Option<u32>,
-    /// Do not restore the access tokens in the backup, which may have been revoked after it was taken
+    /// Do not restore the access tokens and passwords in the backup, which may have been revoked after it was taken
     #[arg(long)]
     pub without_tokens: bool,
     /// Whether the new cluster requires authentication; always `required` with the chart's security.closed. A backup

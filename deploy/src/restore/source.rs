@@ -154,6 +154,13 @@ impl fmt::Display for Source {
                 snapshot.not_imported()
             )?,
         }
+        if let Contents::Etcd(Summary { users: users @ 1.., roles, .. }) = &self.contents {
+            write!(
+                f,
+                "\nIts users ({users}) and roles ({roles}) are imported if authentication is required. `balsa restore --auth required` \
+                 without --yes lists the exceptions"
+            )?;
+        }
         match self.skipped {
             0 => Ok(()),
             skipped => write!(f, "\nwarning: skipped newer backups that are damaged: {skipped}"),

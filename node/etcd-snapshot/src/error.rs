@@ -29,9 +29,8 @@ pub enum Error {
     NoBucket(&'static str),
     /// The snapshot has authentication enabled, and the user has not chosen what the new cluster does about that.
     #[error(
-        "this etcd cluster has authentication enabled, but its users and roles cannot be imported. Add `--auth required` \
-         for a cluster that rejects all clients until an administrator creates roles and tokens, or `--auth disabled` for \
-         a cluster in which any client can read and write all keys"
+        "this etcd cluster has authentication enabled. Add `--auth required` for a cluster that keeps its users and roles, and \
+         needs a cluster key, or `--auth disabled` for a cluster in which any client can read and write all keys"
     )]
     Authentication,
 }

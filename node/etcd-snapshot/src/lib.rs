@@ -8,6 +8,7 @@
 //! | `error` | the reasons for rejecting a file |
 //! | `bolt` | bbolt's pages and B+trees |
 //! | `checksum` | the file's length and SHA-256 |
+//! | `auth` | the records of users and roles |
 //! | `member_file` | the conversion of a member's own database to a snapshot |
 //! | `summary` | the description of a snapshot, and the choice about authentication |
 //! | `snapshot` | etcd's buckets and records |
@@ -19,6 +20,7 @@ mod bolt;
 
 mod checksum;
 
+mod auth;
 mod member_file;
 mod summary;
 
@@ -30,6 +32,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use auth::{Permission, Role, User};
 pub use bolt::{ReadAt, is_snapshot};
 pub use checksum::{Checksum, verify};
 pub use error::Error;

@@ -6,10 +6,12 @@
 //! | `lease` | lease ID (8) | [`Lease`] |
 //! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | a revision, encoded as in the bucket `key` |
 //! | `auth` | `authEnabled` | the byte 0 or 1 |
+//! | `authUsers`, `authRoles` | the name | [`User`], [`Role`] |
 //! | `cluster` | `clusterVersion` | a version, such as `3.6.0` |
 //!
 //! Numbers in keys are big-endian, so the bucket `key` is ordered by revision, and not by key.
 
+use crate::auth::{Role, User};
 use crate::bolt::{Cursor, Database, ReadAt, Record};
 use crate::checksum::{Checksum, verify};
 use crate::error::Error;
@@ -147,6 +149,16 @@ impl<F: ReadAt> Snapshot<F> {
             }
             visit(lease)
         })
+    }
+
+    /// Calls `visit` once for each user.
+    pub fn users(&self, mut visit: impl FnMut(User)) -> Result<(), Error> {
+        self.walk("authUsers", |record| decode(record.value, record.offset).map(&mut visit))
+    }
+
+    /// Calls `visit` once for each role.
+    pub fn roles(&self, mut visit: impl FnMut(Role)) -> Result<(), Error> {
+        self.walk("authRoles", |record| decode(record.value, record.offset).map(&mut visit))
     }
 
     /// Calls `visit` for each record of a bucket. A missing bucket counts as empty.

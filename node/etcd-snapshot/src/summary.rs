@@ -29,7 +29,7 @@ pub struct Summary {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Authentication {
-    /// Reject all clients until an administrator, who holds the cluster key, creates roles and tokens
+    /// Require a cluster key and authentication, and import etcd's users and roles
     Required,
     /// Let any client read and write all keys
     Disabled,
@@ -45,9 +45,8 @@ impl Summary {
         }
     }
 
-    /// Lists the parts of the snapshot that a restore does not carry over.
+    /// Lists the parts of the snapshot that no restore carries over.
     pub fn not_imported(&self) -> String {
-        let Summary { users, roles, members, .. } = self;
-        format!("users ({users}), roles ({roles}), members ({members}), alarms, and the history of keys")
+        format!("members ({}), alarms, and the history of keys", self.members)
     }
 }

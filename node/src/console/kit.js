@@ -87,7 +87,7 @@ function rejection(detail) {
 export async function permittedPrefixes(rights) {
   /** @type {{ allow?: { prefix: string, can: string[] }[] }} */
   const { allow } = JSON.parse((await ask('v1/whoami', { quiet: true })).text);
-  const all = allow?.filter(rule => rule.can.some(right => right === 'admin' || rights.includes(right))).map(rule => rule.prefix) ?? [''];
+  const all = allow?.filter(rule => rule.can.some(right => right === 'admin' || rights.includes(right))).map(rule => rule.prefix).filter(prefix => !prefix.endsWith('{end}')) ?? [''];
   return [...new Set(all)].filter(prefix => !all.some(other => other !== prefix && prefix.startsWith(other))).sort();
 }
 

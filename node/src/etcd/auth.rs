@@ -1,13 +1,28 @@
-//! etcd's Auth service.
+//! The part of etcd's Auth service that concerns logins, and whether they are required. `users` and `roles` have the rest.
 
+use super::access_change::{self, Change};
 use super::call::Call;
 use super::error::EtcdError;
-use super::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
-use crate::service::{Authorization, Credentials};
-use balsa_store::access::ANONYMOUS;
+use super::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Done, Empty};
+use crate::service::{AccessError, Credentials, Error, Password, RequestContext};
+use balsa_store::access::{ANONYMOUS, Scope};
+use balsa_store::command::Permission;
 use balsa_wire::secrets;
 use std::sync::Arc;
 use tonic::Code;
+
+/// Handles etcd's `AuthEnable`, which only confirms that the cluster requires authentication.
+pub(super) async fn enable(call: Arc<Call>, _: Empty) -> Result<Done, EtcdError> {
+    access_change::apply(&call, |access| match access.anonymous().check(Permission::Anything, Scope::Any) {
+        Err(_) => Ok(Change::Nothing),
+        Ok(()) => Err(EtcdError::plain(
+            Code::FailedPrecondition,
+            "clients without credentials still have permissions: to require authentication, run `etcdctl role delete anonymous` \
+             or `balsa role delete anonymous`",
+        )),
+    })
+    .await
+}
 
 /// Handles etcd's `AuthStatus`, which reports whether authentication is enabled.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
@@ -21,33 +36,57 @@ pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusR
     })
 }
 
-/// Handles etcd's `Authenticate`. The password is a Balsa token, and is returned as the etcd token. A valid token is
-/// accepted even before authentication is enabled: a client that is told "not enabled" opens its streams anonymously,
-/// and would lose them once authentication is enabled.
+/// Handles etcd's `Authenticate`. Valid credentials are accepted even before authentication is enabled: a client that is
+/// told "not enabled" opens its streams anonymously, and would lose them once authentication is enabled.
 pub(super) async fn authenticate(
     call: Arc<Call>,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, EtcdError> {
-    let failed = || {
-        if call.context.service.is_authentication_enabled() {
-            EtcdError::invalid("authentication failed, invalid user ID or password")
-        } else {
-            EtcdError::new(Code::FailedPrecondition, "authentication is not enabled")
+    let password = Password { user: request.name, text: request.password };
+    let result = token_for(call.context.next_request(), &password).await;
+    let view = call.context.view();
+    let cause = match result {
+        Ok(Some(token)) => return Ok(AuthenticateResponse { header: call.header(view.revision()), token }),
+        Ok(None) => None,
+        Err(error @ Error::Access(AccessError::PlaintextPassword)) => {
+            return Err(EtcdError {
+                report: Box::new(error.report()),
+                ..EtcdError::plain(Code::FailedPrecondition, error)
+            });
         }
+        Err(error) => Some(EtcdError::from(error)),
     };
+    let failed = if !call.context.service.is_authentication_enabled() {
+        EtcdError::precondition("authentication is not enabled")
+    } else if view.access().users().get(&password.user).is_some_and(|user| user.hash.is_empty()) {
+        EtcdError::plain(
+            Code::Unknown,
+            "auth: authentication failed, password was given for no password user",
+        )
+    } else {
+        EtcdError::invalid("authentication failed, invalid user ID or password")
+    };
+    Err(match cause {
+        Some(cause) if cause.is_transient() => cause,
+        Some(cause) => EtcdError { report: cause.report, ..failed },
+        None => failed,
+    })
+}
+
+/// Returns the token for a user's password. A password that is a valid token is returned as it is, whatever the user name.
+async fn token_for(mut context: RequestContext, password: &Password) -> Result<Option<String>, Error> {
     // The client puts the returned token into a header, so it must not keep the line break or byte order mark of a file.
-    let password = secrets::bare_token(request.password.as_bytes());
-    let credentials = Credentials {
-        authorization: Some(Authorization::Secret(password.as_str().into())),
-        ..Credentials::default()
-    };
-    let mut user = call.context.next_request();
-    user.authenticate(&credentials).await.map_err(|error| {
-        let error = EtcdError::from(error);
-        if error.is_transient() { error } else { EtcdError { report: error.report, ..failed() } }
-    })?;
-    if user.caller.name() == ANONYMOUS {
-        return Err(failed());
+    let token = secrets::bare_token(password.text.as_bytes());
+    let as_token = context.authenticate(&Credentials::of_token(&token)).await;
+    if as_token.is_ok() && context.caller.name() != ANONYMOUS {
+        return Ok(Some(token));
     }
-    Ok(AuthenticateResponse { header: call.header(call.context.view().revision()), token: password })
+    if context.view().access().users().contains_key(&password.user) {
+        // A remembered password may have been replaced through another node.
+        context.confirm_read().await?;
+    }
+    match context.log_in(password).await? {
+        None => as_token.map(|()| None),
+        token => Ok(token),
+    }
 }

@@ -64,6 +64,14 @@ impl EtcdError {
         EtcdError::new(Code::InvalidArgument, message)
     }
 
+    pub(super) fn precondition(message: &str) -> EtcdError {
+        EtcdError::new(Code::FailedPrecondition, message)
+    }
+
+    pub(super) fn invalid_management() -> EtcdError {
+        EtcdError::invalid("invalid auth management")
+    }
+
     pub(super) fn no_lease() -> EtcdError {
         EtcdError::new(Code::NotFound, "requested lease not found")
     }
@@ -166,7 +174,7 @@ impl From<Error> for EtcdError {
             | Error::Access(AccessError::Unverifiable(_))
             | Error::Write(WriteError::FeatureLevel { .. }) => (Code::Unavailable, ""),
             Error::Access(_) => (Code::Unauthenticated, "invalid auth token"),
-            Error::Admin(AdminError::Rejected(_) | AdminError::NoSuchMember(_)) => {
+            Error::Admin(AdminError::Rejected(_) | AdminError::NoSuchMember(_)) | Error::DeclaredRole => {
                 (Code::FailedPrecondition, "")
             }
             Error::Origin(_) => (Code::PermissionDenied, ""),

@@ -8,7 +8,17 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 /// The fields whose names contain capital letters in etcd's protocol.
-const CAPITALISED: [&str; 7] = ["ID", "TTL", "memberID", "targetID", "peerURLs", "clientURLs", "isLearner"];
+const CAPITALISED: [&str; 9] = [
+    "ID",
+    "TTL",
+    "memberID",
+    "targetID",
+    "peerURLs",
+    "clientURLs",
+    "isLearner",
+    "permType",
+    "hashedPassword",
+];
 
 /// The exclusive limit on an integer that is written with a fraction or an exponent. Such a number is parsed as a
 /// float, which could round a larger one to a different integer.

@@ -152,6 +152,10 @@ json::names! {
     alarm_actions: "GET", "ACTIVATE", "DEACTIVATE"
 }
 json::names! {
+    /// What a permission allows.
+    permission_types: "READ", "WRITE", "READWRITE"
+}
+json::names! {
     /// The kinds of alarms.
     alarm_types: "NONE", "NOSPACE", "CORRUPT"
 }
@@ -300,6 +304,33 @@ messages! {
     AuthenticateResponse { 1 header ResponseHeader, 2 token string, }
     /// The response that reports whether authentication is enabled.
     AuthStatusResponse { 1 header ResponseHeader, 2 enabled bool, 3 authRevision uint64, }
+
+    /// A request that names a user or a role.
+    NamedRequest { 1 name string, }
+    /// A request that names a role.
+    RoleRequest { 1 role string, }
+    /// The options of a new user.
+    UserAddOptions { 1 no_password bool, }
+    /// A request to add a user.
+    UserAddRequest { 1 name string, 2 password string, 3 options UserAddOptions, 4 hashedPassword string, }
+    /// A request to change a user's password.
+    ChangePasswordRequest { 1 name string, 2 password string, 3 hashedPassword string, }
+    /// A request to add a user to a role.
+    GrantRoleRequest { 1 user string, 2 role string, }
+    /// A request to remove a user from a role.
+    RevokeRoleRequest { 1 name string, 2 role string, }
+    /// A permission on a key or a range of keys.
+    KeyPermission { 1 permType one of "permission_types", 2 key bytes, 3 range_end bytes, }
+    /// A request to add a permission to a role.
+    GrantPermissionRequest { 1 name string, 2 perm KeyPermission, }
+    /// A request to remove a permission from a role.
+    RevokePermissionRequest { 1 role string, 2 key bytes, 3 range_end bytes, }
+    /// The response that lists users.
+    UsersResponse { 1 header ResponseHeader, 2 users many string, }
+    /// The response that lists all roles, or those of a user.
+    RolesResponse { 1 header ResponseHeader, 2 roles many string, }
+    /// The response that lists a role's permissions.
+    PermissionsResponse { 1 header ResponseHeader, 2 perm many KeyPermission, }
 
     /// An empty message.
     Empty { }

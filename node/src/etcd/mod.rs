@@ -7,6 +7,7 @@
 //! - `call`: the state of a call. `error`: the codes and messages that etcd's clients expect.
 //! - `require_leader`: calls that fail fast on a member without a leader.
 //! - `kv`, `range`, `txn_size`, `leases`, `members`, `maintenance`, `auth`, `snapshot`, `health`, `watch`: the handlers.
+//! - `users`, `roles`, `access_change`, `permissions`: the management of users and roles.
 //! - `concurrency`, `queue`, `key_watch`: the Lock and Election services, composed of transactions and watches.
 //! - `metrics`: the `/metrics` endpoint, and the counting of calls.
 //! - `messages`, `json`: the message types, defined once for both encodings.
@@ -14,6 +15,7 @@
 //! Invariant: the revision in a response is that of its data, and a watch reports progress only for events that it has sent.
 //! A revision that is too high would make clients' caches stale without any error.
 
+mod access_change;
 mod auth;
 mod authority;
 mod call;
@@ -31,14 +33,17 @@ mod maintenance;
 mod members;
 mod messages;
 mod metrics;
+pub(crate) mod permissions;
 mod protocol;
 mod queue;
 mod range;
 mod require_leader;
+mod roles;
 mod router;
 mod snapshot;
 mod stream_body;
 mod txn_size;
+mod users;
 mod watch;
 
 pub use authority::AuthorityFilter;

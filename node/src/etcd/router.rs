@@ -8,7 +8,9 @@ use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryRespons
 use super::require_leader::{self, needs_leader};
 use super::stream_body::StreamResponse;
 use super::txn_size::body_bytes_max;
-use super::{auth, concurrency, health, kv, leases, maintenance, members, range, snapshot, watch};
+use super::{
+    auth, concurrency, health, kv, leases, maintenance, members, range, roles, snapshot, users, watch,
+};
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::metrics::{EtcdMethodSeries, GrpcType};
 use crate::service::{ConnectionInfo, Error, RequestContext, RequestTrace, SERVER_TIMING, Service};
@@ -33,13 +35,11 @@ use tracing::Instrument;
 
 /// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
 #[rustfmt::skip]
-const UNIMPLEMENTED: [([&str; 2], &str, &str); 6] = [
+const UNIMPLEMENTED: [([&str; 2], &str, &str); 4] = [
     (["/etcdserverpb.Maintenance/Downgrade", "/v3/maintenance/downgrade"], "downgrades", "balsa-node serve --feature-level"),
     (["/etcdserverpb.Cluster/MemberAdd", "/v3/cluster/member/add"], "membership changes", "balsa-node serve --join"),
     (["/etcdserverpb.Cluster/", "/v3/cluster/"], "membership changes", "balsa members"),
-    (["/etcdserverpb.Auth/AuthEnable", "/v3/auth/enable"], "enabling authentication", "balsa-node serve --cluster-key"),
-    (["/etcdserverpb.Auth/User", "/v3/auth/user/"], "users", "balsa token"),
-    (["/etcdserverpb.Auth/", "/v3/auth/"], "roles", "balsa role"),
+    (["/etcdserverpb.Auth/AuthDisable", "/v3/auth/disable"], "disabling authentication", "balsa role put anonymous --allow =admin"),
 ];
 
 /// The methods that are served on a connection beyond the connection limit: renewals, releases and administration.
@@ -151,6 +151,20 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .unary(Other, "/v3electionpb.Election/Leader /v3/election/leader", concurrency::leader)
         .server_stream(Other, "/v3electionpb.Election/Observe /v3/election/observe", concurrency::observe)
         .unary(Other, "/v3electionpb.Election/Resign /v3/election/resign", concurrency::resign)
+        .unary(Other, "/etcdserverpb.Auth/AuthEnable /v3/auth/enable", auth::enable)
+        .unary(Other, "/etcdserverpb.Auth/UserAdd /v3/auth/user/add", users::add)
+        .unary(Other, "/etcdserverpb.Auth/UserGet /v3/auth/user/get", users::get)
+        .unary(Other, "/etcdserverpb.Auth/UserList /v3/auth/user/list", users::list)
+        .unary(Other, "/etcdserverpb.Auth/UserDelete /v3/auth/user/delete", users::delete)
+        .unary(Other, "/etcdserverpb.Auth/UserChangePassword /v3/auth/user/changepw", users::change_password)
+        .unary(Other, "/etcdserverpb.Auth/UserGrantRole /v3/auth/user/grant", users::grant_role)
+        .unary(Other, "/etcdserverpb.Auth/UserRevokeRole /v3/auth/user/revoke", users::revoke_role)
+        .unary(Other, "/etcdserverpb.Auth/RoleAdd /v3/auth/role/add", roles::add)
+        .unary(Other, "/etcdserverpb.Auth/RoleGet /v3/auth/role/get", roles::get)
+        .unary(Other, "/etcdserverpb.Auth/RoleList /v3/auth/role/list", roles::list)
+        .unary(Other, "/etcdserverpb.Auth/RoleDelete /v3/auth/role/delete", roles::delete)
+        .unary(Other, "/etcdserverpb.Auth/RoleGrantPermission /v3/auth/role/grant", roles::grant)
+        .unary(Other, "/etcdserverpb.Auth/RoleRevokePermission /v3/auth/role/revoke", roles::revoke)
         .public()
         .unary(Other, "/etcdserverpb.Auth/Authenticate /v3/auth/authenticate", auth::authenticate)
         .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", auth::auth_status)
@@ -378,7 +392,7 @@ impl Route {
         if !self.needs_permission {
             // A client still sends its expired token when it requests a new one. Rejecting that request would make the
             // client retry forever.
-            credentials.authorization = None;
+            (credentials.authorization, credentials.password) = (None, None);
         }
         context.authenticate(&credentials).await?;
         if self.needs_permission {

@@ -4,14 +4,16 @@
 //! the limits. Nothing is written before the file's SHA-256 and structure have been verified.
 
 use super::RepairError;
+use super::etcd_access::Conversion;
 use super::progress::Progress;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
 use crate::etcd::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
 use balsa_etcd_snapshot::{Authentication, Change, KeyValue, Snapshot, Summary, UNVERIFIED};
+use balsa_store::access::{ROLES_MAX, USERS_MAX};
 use balsa_store::command::{Value, is_client_lease_id, lease_of_id};
-use balsa_store::import::{Import, ImportTotals, LargestKey, Sorter};
-use balsa_store::{DiskRows, Position, StagedSnapshot, Store, StoreError};
+use balsa_store::import::{Import, ImportTotals, ImportedAccess, LargestKey, Sorter};
+use balsa_store::{DiskRows, Position, StagedSnapshot, Store, StoreError, USERS_LEVEL};
 use balsa_wire::backup::Header;
 use balsa_wire::cluster::ACCESS_LEVEL;
 use bytes::Bytes;
@@ -29,6 +31,7 @@ const SHOWN_KEY_BYTES: usize = 200;
 pub(super) struct EtcdFile {
     snapshot: Snapshot<File>,
     pub(super) report: EtcdReport,
+    access: ImportedAccess,
     // The fields are dropped in this order, so that the sorted rows are closed before their directory is deleted.
     import: Import,
     _scratch: ScratchDir,
@@ -43,6 +46,8 @@ pub struct EtcdReport {
     pub totals: ImportTotals,
     /// Whether the new cluster requires authentication.
     pub authentication: Authentication,
+    /// What the import of users and roles leaves out or changes.
+    pub access_notes: Vec<String>,
     /// Whether the user's file had a SHA-256.
     pub had_checksum: bool,
 }
@@ -61,6 +66,10 @@ impl EtcdFile {
         let limits = config.store();
         check_count("leases", summary.leases, limits.lease_limit)?;
         let leases = read_leases(&snapshot)?;
+        let (access, access_notes) = match authentication {
+            Authentication::Required => read_access(&snapshot, &summary)?,
+            Authentication::Disabled => Default::default(),
+        };
 
         let scratch = make_scratch()?;
         let mut sorter =
@@ -91,7 +100,8 @@ impl EtcdFile {
         check_count("keys with a lease", totals.leased_keys, limits.leased_key_limit)?;
         Ok(EtcdFile {
             snapshot,
-            report: EtcdReport { summary, totals, authentication, had_checksum: true },
+            report: EtcdReport { summary, totals, authentication, access_notes, had_checksum: true },
+            access,
             import,
             _scratch: scratch,
         })
@@ -116,7 +126,7 @@ impl EtcdFile {
     /// Writes the imported state to the disk of `store`, ready to be installed.
     pub(super) fn stage(&self, store: &Store) -> Result<StagedSnapshot, RepairError> {
         let (mut progress, mut bytes) = (Progress::of(self.report.summary.checksum.bytes), 0);
-        let staged = self.import.stage(&*store.row_store(), self.position(), |location| {
+        let staged = self.import.stage(&*store.row_store(), self.position(), &self.access, |location| {
             bytes += location.end - location.start;
             progress.show(bytes);
             Ok::<_, RepairError>(key_and_value(self.snapshot.key_value(location)?))
@@ -127,6 +137,9 @@ impl EtcdFile {
 
     fn position(&self) -> Position {
         let EtcdReport { summary, authentication, .. } = &self.report;
+        let ImportedAccess { roles, users } = &self.access;
+        let needs_users_level =
+            !users.is_empty() || roles.values().flat_map(|role| &role.allow).any(|rule| rule.exact);
         Position {
             applied_index: INDEX,
             revision: summary.revision,
@@ -135,8 +148,8 @@ impl EtcdFile {
             digest: summary.checksum.sha256[..16]
                 .iter()
                 .fold(0, |digest, byte| digest << 8 | u128::from(*byte)),
-            // This level introduced the etcd API, and with it lease IDs that clients choose.
-            feature_level: ACCESS_LEVEL,
+            // The lower level introduced the etcd API, and with it lease IDs that clients choose.
+            feature_level: if needs_users_level { USERS_LEVEL } else { ACCESS_LEVEL },
             access: if *authentication == Authentication::Required { INDEX } else { 0 },
             ..Position::default()
         }
@@ -145,8 +158,8 @@ impl EtcdFile {
 
 impl fmt::Display for EtcdReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EtcdReport { summary, totals, authentication, had_checksum } = self;
-        let Summary { version, revision, leases, checksum, .. } = summary;
+        let EtcdReport { summary, totals, authentication, access_notes, had_checksum } = self;
+        let Summary { version, revision, leases, checksum, users, roles, .. } = summary;
         writeln!(f, "snapshot      of etcd {version}")?;
         writeln!(f, "state         revision {revision}, {} keys, {leases} leases", totals.keys)?;
         if *had_checksum {
@@ -154,12 +167,22 @@ impl fmt::Display for EtcdReport {
         } else {
             writeln!(f, "warning       {UNVERIFIED}")?;
         }
-        writeln!(f, "not imported  {}", summary.not_imported())?;
+        match authentication {
+            Authentication::Required => writeln!(f, "not imported  {}", summary.not_imported())?,
+            Authentication::Disabled => {
+                writeln!(f, "not imported  users ({users}), roles ({roles}), {}", summary.not_imported())?
+            }
+        }
+        access_notes.iter().try_for_each(|note| writeln!(f, "warning       {note}"))?;
         if totals.keys_with_missing_lease > 0 {
             let keys = totals.keys_with_missing_lease;
             writeln!(f, "warning       keys whose lease is missing ({keys}) get no lease, and never expire")?;
         }
         match authentication {
+            Authentication::Required if *users > 0 => writeln!(
+                f,
+                "access        authentication is required, with etcd's users ({users}) and roles ({roles}): start the nodes with --cluster-key"
+            ),
             Authentication::Required => writeln!(
                 f,
                 "access        authentication is required: start the nodes with --cluster-key, then create roles and tokens"
@@ -172,6 +195,26 @@ impl fmt::Display for EtcdReport {
             }
         }
     }
+}
+
+/// Converts the users and roles. Also returns what that leaves out or changes.
+fn read_access(
+    snapshot: &Snapshot<File>,
+    summary: &Summary,
+) -> Result<(ImportedAccess, Vec<String>), RepairError> {
+    // The two built-in roles count towards the limit.
+    for (what, count, limit) in [("roles", summary.roles, ROLES_MAX - 2), ("users", summary.users, USERS_MAX)]
+    {
+        if count > limit as u64 {
+            return Err(RepairError::Rejected(format!(
+                "the snapshot has {count} {what}, but Balsa imports at most {limit}: delete some in etcd, and save a new snapshot"
+            )));
+        }
+    }
+    let mut conversion = Conversion::new();
+    snapshot.roles(|role| conversion.add_role(role))?;
+    snapshot.users(|user| conversion.add_user(user))?;
+    Ok((conversion.access, conversion.notes))
 }
 
 /// Returns the TTL of each lease in milliseconds, by lease number. A TTL is clamped to the range that the etcd API grants.

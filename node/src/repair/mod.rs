@@ -12,6 +12,7 @@ mod backup_file;
 mod clear_aside;
 mod clock;
 mod download;
+mod etcd_access;
 mod etcd_file;
 mod export;
 mod incoming;

@@ -290,6 +290,12 @@ pub(super) fn restore_file(
             }
             work.begin(&found.backup, ancestry, to, tokens)?;
         }
+        Some(begun) if begun.authentication != work.source.authentication() => {
+            return Err(RepairError::Rejected(
+                "a restore into this data directory has not finished, and was started with a different --auth: finish it the same way"
+                    .into(),
+            ));
+        }
         Some(begun) if begun.backup != found.backup => {
             return Err(RepairError::Rejected(format!(
                 "a restore of another backup into this data directory has not finished (cluster {}, revision \
@@ -302,12 +308,6 @@ pub(super) fn restore_file(
                 "a restore into this data directory has not finished, and was started {} --without-tokens: finish it the same way",
                 if tokens == Tokens::Kept { "with" } else { "without" }
             )));
-        }
-        Some(begun) if begun.authentication != work.source.authentication() => {
-            return Err(RepairError::Rejected(
-                "a restore into this data directory has not finished, and was started with a different --auth: finish it the same way"
-                    .into(),
-            ));
         }
         Some(begun) if begun.rewound_to != work.rewound_to() => {
             let how = begun

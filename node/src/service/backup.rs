@@ -55,7 +55,7 @@ impl RequestContext {
         self.authorize(Permission::Read, ALL).await?;
         let permit = service.backups.permits.try_acquire(self.trace.holder()).ok_or(Error::TooManyBackups)?;
         self.confirm_read().await?;
-        self.view_for(Permission::Read, ALL)?;
+        self.view_if(|caller| caller.check_backup(&self.view()))?;
         service.stream_backup(ending, Some(permit)).await
     }
 }

@@ -7,12 +7,13 @@
 use super::auth::access_error::{AccessError, describe, verb};
 use super::auth::credentials::{Authorization, Credentials};
 use super::auth::local_access::Suspension;
+use super::auth::login_token;
 use super::auth::service_accounts::{ServiceAccounts, VerifyError};
 use super::connection::ConnectionInfo;
 use super::error::Error;
 use super::state::Service;
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_store::access::{ADMINISTRATORS, ANONYMOUS, KUBERNETES, Scope};
+use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, Scope};
 use balsa_store::command::{self, EtcdTxn, Forbidden, Operation, Permission, RequestId};
 use balsa_store::{Rights, View};
 use balsa_tls::jwt::{TokenError, VerifiedToken};
@@ -48,7 +49,7 @@ pub(crate) struct Caller {
 #[derive(Clone)]
 struct Principal {
     name: String,
-    /// The ID of the access token, or empty if no stored token was used.
+    /// The ID of the access token or the password, or empty for other credentials.
     token: String,
     /// When the caller's credentials expire.
     expires: Option<Instant>,
@@ -137,11 +138,13 @@ impl Caller {
     }
 
     /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or has
-    /// expired.
+    /// expired, or its password was replaced.
     pub(crate) fn reauthorized(&self, view: &View) -> Caller {
         let access = view.access();
         let is_valid = |principal: &&Principal| {
-            principal.token.is_empty() || access.tokens().contains_key(&principal.token)
+            principal.token.is_empty()
+                || access.tokens().contains_key(&principal.token)
+                || access.is_current_password(&principal.token, &principal.name)
         };
         let principal = self.principal.as_deref().filter(is_valid).filter(|_| !self.has_expired());
         let rights = principal
@@ -223,6 +226,16 @@ impl Caller {
         self.rights.check(can, over).map_err(|missing| self.denied(missing))
     }
 
+    /// Checks that the caller may take a backup. Only an administrator may have the hashes of passwords.
+    pub(super) fn check_backup(&self, view: &View) -> Result<(), AccessError> {
+        self.check(Permission::Read, ALL)?;
+        if view.access().users().values().all(|user| user.hash.is_empty()) {
+            return Ok(());
+        }
+        let what = "take a backup, which needs `admin` because it contains the hashes of passwords";
+        self.rights.check(Permission::Admin, ALL).map_err(|missing| self.denied_to(what.to_owned(), missing))
+    }
+
     /// Checks the caller's permissions for all operations of an etcd transaction.
     pub(crate) fn check_steps(&self, steps: &EtcdTxn) -> Result<(), AccessError> {
         self.rights.authorize_etcd_txn(steps).map_err(|missing| self.denied(missing))
@@ -278,8 +291,13 @@ impl Caller {
     /// Lists the key prefixes on which the caller has a permission.
     fn describe_permissions(&self, can: Permission) -> String {
         let allows = |rule: &&command::Rule| rule.can.contains(&(can as i32));
-        let prefixes: Vec<String> =
-            self.rights.rules().iter().filter(allows).map(|rule| format!("`{}`", rule.prefix)).collect();
+        let prefixes: Vec<String> = self
+            .rights
+            .rules()
+            .iter()
+            .filter(allows)
+            .map(|rule| format!("`{}`", crate::roles::prefix_of(rule)))
+            .collect();
         let verb = verb(can);
         match prefixes.len() {
             0 if self.rights.roles().is_empty() => "it is not a member of any role".to_owned(),
@@ -346,6 +364,13 @@ fn authenticate_token(
     connection: ConnectionInfo,
 ) -> Result<Option<Principal>, AccessError> {
     let Authorization::Secret(secret) = authorization else { return foreign_credentials(view) };
+    if let Some(tls) = service.tls.as_ref().filter(|_| secret.starts_with(login_token::PREFIX)) {
+        if !service.accepts_secrets(connection) {
+            return Err(AccessError::PlaintextPassword);
+        }
+        let (name, user) = login_token::verify(tls, view.access(), secret).ok_or(AccessError::EndedLogin)?;
+        return Ok(Some(Principal { token: user.password_id(), ..Principal::without_token(name, None) }));
+    }
     let id = secrets::id_of(secret);
     if id.is_none() && secret.starts_with(secrets::TOKEN_PREFIX) {
         return Err(AccessError::InvalidCredentials("the token is incomplete".to_owned()));
@@ -353,7 +378,7 @@ fn authenticate_token(
     if id.is_none() && !jwt::is_signed_token(secret) {
         return foreign_credentials(view);
     }
-    if !connection.is_encrypted && !connection.is_local && !service.plain_tokens {
+    if !service.accepts_secrets(connection) {
         return Err(AccessError::PlaintextToken { id: id.unwrap_or("(signed)").to_owned() });
     }
     let Some(id) = id else { return authenticate_jwt(service, secret).map(Some) };

@@ -63,23 +63,31 @@ impl RequestContext {
 
     /// Identifies the caller. Invalid credentials are an error, and missing ones make the caller anonymous.
     pub(crate) async fn authenticate(&mut self, credentials: &Credentials<'_>) -> Result<(), Error> {
-        let authenticate = || Caller::authenticate(&self.service, credentials, self.trace.connection);
-        self.caller = match authenticate() {
-            // The token may have been created by a log entry that this node has not applied yet.
-            Err(Error::Access(AccessError::UnknownToken(_))) => {
-                // The future is boxed so that this rare path does not enlarge every request's future.
-                Box::pin(self.confirm_read()).await?;
-                authenticate()?
-            }
-            // A member of a new cluster can know its leader before it has applied the initial roles.
-            Err(Error::Read(_)) if self.status().leader.is_some() => {
-                Box::pin(self.confirm_read()).await?;
-                authenticate()?
-            }
-            caller => caller?,
-        };
+        let mut caller = self.identify(credentials).await;
+        if let Some(password) = &credentials.password
+            && !caller.as_ref().is_ok_and(|caller| caller.name() != ANONYMOUS)
+            && let Some(token) = Box::pin(self.log_in(password)).await?
+        {
+            caller = Box::pin(self.identify(&Credentials::of_token(&token))).await;
+        }
+        self.caller = caller?;
         self.trace.set_principal(self.caller.name(), self.caller.audit_name());
         Ok(())
+    }
+
+    /// Finds the caller of a token, a certificate or a connection.
+    async fn identify(&self, credentials: &Credentials<'_>) -> Result<Caller, Error> {
+        let authenticate = || Caller::authenticate(&self.service, credentials, self.trace.connection);
+        match authenticate() {
+            // The token may come from a log entry that this node has not applied yet.
+            Err(Error::Access(AccessError::UnknownToken(_) | AccessError::EndedLogin)) => {}
+            // A member of a new cluster can know its leader before it has applied the initial roles.
+            Err(Error::Read(_)) if self.status().leader.is_some() => {}
+            caller => return caller,
+        }
+        // The future is boxed so that this rare path does not enlarge every request's future.
+        Box::pin(self.confirm_read()).await?;
+        authenticate()
     }
 
     /// Counts the request if it is anonymous, so that operators can see whether it is safe to enable authentication.

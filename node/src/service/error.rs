@@ -209,6 +209,7 @@ impl Error {
                     command::Limit::Locks => "lock queue entries",
                     command::Limit::Roles => "roles",
                     command::Limit::Tokens => "tokens",
+                    command::Limit::Users => "users",
                 },
             },
             CommandResult::Txn(_)

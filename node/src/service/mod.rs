@@ -3,7 +3,7 @@
 //!
 //! A request passes through these modules:
 //! 1. `listener` accepts the connection, enforces the connection limit, detects TLS (`connection`) and drains on shutdown.
-//! 2. `caller` authenticates the request, with the sources of identity in `auth`.
+//! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords.
 //! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for old feature levels
 //!    and `renewals`), `watch`, `locks`, `long_reads`, `backup` and `key_hash`.
 //! 4. `limits` bounds the resources that they use.
@@ -26,6 +26,7 @@ mod leader;
 mod limits;
 mod listener;
 mod locks;
+mod login;
 mod long_reads;
 mod renewals;
 mod state;
@@ -44,7 +45,8 @@ pub(crate) use state::tests::service_without_engine;
 pub use state::{AppliedAge, Console, Probe, Service, ServiceParts};
 
 pub(crate) use auth::access_error::{AccessError, required_permission};
-pub(crate) use auth::credentials::{Authorization, Credentials};
+pub(crate) use auth::credentials::{Authorization, Credentials, Password};
+pub(crate) use auth::passwords::{PASSWORD_BYTES_MAX, is_supported_hash};
 pub(crate) use backup::{BackupEnding, BackupStream};
 pub(crate) use caller::{Caller, FIRST_ENTRIES};
 pub(crate) use connection::{ClientStream, ConnectionInfo, may_warn};

@@ -4,7 +4,9 @@
 
 use super::auth::local_access::LocalAccess;
 use super::auth::origin;
+use super::auth::passwords::Passwords;
 use super::auth::service_accounts::ServiceAccounts;
+use super::connection::ConnectionInfo;
 use super::error::{Error, ErrorReport};
 use super::leader::LeaderMonitor;
 use super::limits::admission::WriteAdmission;
@@ -150,7 +152,8 @@ pub struct Service {
     pub(super) applied_age: AppliedAge,
     pub(crate) tls: Option<ClientTls>,
     pub(super) local_access: Option<LocalAccess>,
-    pub(super) plain_tokens: bool,
+    plain_tokens: bool,
+    pub(super) passwords: Passwords,
     pub(super) certificate_principal: Option<String>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
     pub(super) declared_roles: Vec<String>,
@@ -200,6 +203,7 @@ impl Service {
             pending_reads: Budget::with_connection_shares(PENDING_READS_MAX),
             acknowledged_revision: AtomicU64::new(0),
             role_change: Mutex::default(),
+            passwords: Passwords::new(),
             admission: WriteAdmission::new(
                 limits.writes_in_flight,
                 limits.write_bytes_in_flight,
@@ -260,6 +264,11 @@ impl Service {
     /// Returns whether authentication is enabled, that is, whether anonymous callers lack at least one permission.
     pub(crate) fn is_authentication_enabled(&self) -> bool {
         !self.view().access().anonymous().is_admin()
+    }
+
+    /// Returns whether tokens and passwords may arrive over a connection.
+    pub(super) fn accepts_secrets(&self, connection: ConnectionInfo) -> bool {
+        connection.is_encrypted || connection.is_local || self.plain_tokens
     }
 
     /// Rejects a request that a browser sends for a web page of another origin.

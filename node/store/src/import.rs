@@ -20,13 +20,13 @@ use bytes::Bytes;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::access::ANONYMOUS;
+use crate::command::User;
 use crate::command::{Role, Value};
 use crate::error::StoreError;
 use crate::format::durable::{Durable, Sweep};
 use crate::format::rows::{
     self, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY, TABLE_KEYS, TABLE_LEASE_KEYS,
-    TABLE_LEASES, TABLE_ROLES,
+    TABLE_LEASES, TABLE_ROLES, TABLE_USERS,
 };
 use crate::position::Position;
 use crate::row_store::{RowIter, RowSnapshot, RowStore};
@@ -179,8 +179,8 @@ impl Import {
     /// Writes the imported state to `target`, where it takes effect with `Store::install_snapshot`. `read` returns the key
     /// and value at a location that was passed to [`Sorter::put`].
     ///
-    /// The state is at `position`, and all its history is compacted. If `position.access` is set, the role `anonymous` has no
-    /// permissions. Leases have their full TTL and no owner, so the first caller that renews one becomes its owner.
+    /// The state is at `position`, and all its history is compacted. Leases have their full TTL and no owner, so the first
+    /// caller that renews one becomes its owner.
     ///
     /// # Panics
     /// If a key is longer than 32 KiB.
@@ -188,6 +188,7 @@ impl Import {
         &self,
         target: &dyn RowStore,
         position: Position,
+        access: &ImportedAccess,
         mut read: impl FnMut(Range<u64>) -> Result<(Bytes, Value), E>,
     ) -> Result<StagedSnapshot, E> {
         let longest = self.totals.longest_key.bytes;
@@ -210,7 +211,7 @@ impl Import {
             Ok::<_, E>((key, row))
         });
         let mut failure = None;
-        let all = keyspace.chain(self.system_rows(position).map(Ok));
+        let all = keyspace.chain(self.system_rows(position).chain(access.rows()).map(Ok));
         let mut replacement = target.begin_replace().map_err(StoreError::from)?;
         let added =
             replacement.add(&mut all.map_while(|row| row.map_err(|error| failure = Some(error)).ok()));
@@ -229,7 +230,7 @@ impl Import {
         HistoryRow { key, create_revision, version, content_type, value, lease, ..HistoryRow::default() }
     }
 
-    /// Returns the rows of the leases, the metadata and the roles, in order.
+    /// Returns the rows of the leases and the metadata, in order.
     fn system_rows(&self, position: Position) -> impl Iterator<Item = (Bytes, Bytes)> {
         let leases = self.leases.iter().map(move |(&number, &ttl_ms)| {
             let lease = Lease { ttl_ms, deadline_ms: position.time_ms + ttl_ms, ..Lease::default() };
@@ -241,10 +242,24 @@ impl Import {
             sweep: Sweep { swept: position.revision, ..Sweep::default() },
             periods: Vec::new(),
         };
-        let anonymous = (rows::row_key(TABLE_ROLES, ANONYMOUS.as_bytes()), encode(&Role::default()));
-        leases
-            .chain([(Bytes::from_static(META_KEY), encode(&durable.to_row()))])
-            .chain((position.access > 0).then_some(anonymous))
+        leases.chain([(Bytes::from_static(META_KEY), encode(&durable.to_row()))])
+    }
+}
+
+/// The roles and users of an imported state. A built-in role that is missing keeps its initial rules.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ImportedAccess {
+    /// The roles, by name.
+    pub roles: BTreeMap<String, Role>,
+    /// The users, by name.
+    pub users: BTreeMap<String, User>,
+}
+
+impl ImportedAccess {
+    fn rows(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let roles = self.roles.iter().map(|(name, role)| (TABLE_ROLES, name, encode(role)));
+        let users = self.users.iter().map(|(name, user)| (TABLE_USERS, name, encode(user)));
+        roles.chain(users).map(|(table, name, row)| (rows::row_key(table, name.as_bytes()), row))
     }
 }
 

@@ -6,7 +6,7 @@ pub const FIRST_LEVEL: u32 = 1;
 
 /// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
 /// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`]. 5: [`ROLE_CONDITIONS_LEVEL`], [`STAMPS_LEVEL`] and
-/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`].
+/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 6;
 
 /// The feature level from which the store authorizes a command's indirect effects through leases, locks and sessions,
@@ -24,3 +24,6 @@ pub const RENEWAL_BATCHES_LEVEL: u32 = 5;
 
 /// The feature level from which one command can change thousands of keys.
 pub const BULK_LEVEL: u32 = 6;
+
+/// The feature level from which there are users with passwords, and rules for a single key.
+pub const USERS_LEVEL: u32 = 6;

@@ -83,7 +83,7 @@ pub use format::rows::{ALL_KEYS, KeyRange};
 pub use format::stamps::{EXPIRY_AUTHOR, Stamp};
 pub use level::{
     BULK_LEVEL, EFFECTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, RENEWAL_BATCHES_LEVEL, ROLE_CONDITIONS_LEVEL,
-    STAMPS_LEVEL,
+    STAMPS_LEVEL, USERS_LEVEL,
 };
 pub use mvcc::layers::Values;
 pub use position::{Position, Timeline};

@@ -17,9 +17,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::Token;
+use crate::command::User;
 use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::format::durable::Durable;
-use crate::format::rows::{self, META_KEY, TABLE_TOKENS};
+use crate::format::rows::{self, META_KEY, TABLE_TOKENS, TABLE_USERS};
 use crate::position::Position;
 use crate::row_store::{Replacement, RowIter, RowSnapshot};
 
@@ -196,7 +197,7 @@ pub struct SnapshotSink {
     /// The size at which the pending rows are passed on.
     batch_bytes: usize,
     meta: Option<Bytes>,
-    /// The caller name of each access token received so far in the snapshot.
+    /// The caller name of each access token and password received so far in the snapshot.
     token_owners: Vec<String>,
     drops_tokens: bool,
     /// The snapshot's log index, which arrives in the last chunk.
@@ -219,12 +220,12 @@ impl SnapshotSink {
         }
     }
 
-    /// Makes this receiver discard all access tokens in the snapshot.
+    /// Makes this receiver discard all access tokens and passwords in the snapshot.
     pub fn without_tokens(self) -> Self {
         Self { drops_tokens: true, ..self }
     }
 
-    /// Returns the caller name of each access token received so far in the snapshot.
+    /// Returns the caller name of each access token and password received so far in the snapshot.
     pub fn token_owners(&self) -> &[String] {
         &self.token_owners
     }
@@ -275,7 +276,7 @@ impl SnapshotSink {
     }
 
     /// Adds the next row, in key order.
-    pub(crate) fn add_row(&mut self, key: Bytes, value: Bytes) -> Result<(), StoreError> {
+    pub(crate) fn add_row(&mut self, key: Bytes, mut value: Bytes) -> Result<(), StoreError> {
         if key == META_KEY {
             self.meta = Some(value.clone());
         }
@@ -283,6 +284,14 @@ impl SnapshotSink {
             self.token_owners.push(rows::decode::<Token>(&key, value.clone())?.name);
             if self.drops_tokens {
                 return Ok(());
+            }
+        }
+        if let Some((&TABLE_USERS, name)) = key.split_first()
+            && !rows::decode::<User>(&key, value.clone())?.hash.is_empty()
+        {
+            self.token_owners.push(format!("{} (password)", String::from_utf8_lossy(name)));
+            if self.drops_tokens {
+                value = prost::Message::encode_to_vec(&User::default()).into();
             }
         }
         self.pending_bytes += key.len() + value.len();

@@ -5,7 +5,7 @@ use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, eventually};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_store::command::{Operation, Put, lease_of_id};
+use balsa_store::command::{CommandResult, Forbidden, Operation, Put, Reply, lease_of_id};
 use balsa_wire::base64;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -364,6 +364,22 @@ async fn a_request_raises_the_feature_level_only_if_level_3_cannot_authorize_it(
         let status = send(&closed, &callers[0], line).await.status;
         assert_eq!((status, closed.server.store.view().position().level()), (200, level), "{name}: {line}");
     }
+}
+
+/// At level 3, the store denies some grants only because a role has changed since they were authorized.
+#[tokio::test]
+async fn a_denied_lease_grant_is_authorized_again() {
+    let closed = SecureServer::start().await;
+    let caller = sign_in(&closed, "web", "write=a/").await;
+    let denial = Reply { result: Some(CommandResult::Forbidden(Forbidden::default())), replayed: false };
+    closed.server.set_mode(EngineMode::Lags(denial));
+    let taken = closed.server.taken();
+    let resume = async {
+        eventually("the grant", || closed.server.taken() > taken).await;
+        closed.server.set_mode(EngineMode::Works);
+    };
+    let (granted, ()) = tokio::join!(send(&closed, &caller, r#"POST /v1/leases {"ttl":"1m"}"#), resume);
+    assert_eq!(granted.status, 200, "{granted:?}");
 }
 
 /// An authenticated caller may have been granted the permission by an entry that this node has not seen.

@@ -8,6 +8,7 @@ mod leases;
 mod maintenance;
 mod metrics;
 mod require_leader;
+mod users;
 mod watches;
 
 use crate::access::SecureServer;

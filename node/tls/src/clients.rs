@@ -300,6 +300,16 @@ impl ClientTls {
         }
     }
 
+    /// Returns a message authentication code that every node with the first cluster key can verify.
+    pub fn mac(&self, message: &[u8]) -> Vec<u8> {
+        ::ring::hmac::sign(&self.signer.load().keys.first().mac, message).as_ref().to_vec()
+    }
+
+    /// Returns whether `code` is the [`ClientTls::mac`] of a message under any of the cluster keys.
+    pub fn verify_mac(&self, message: &[u8], code: &[u8]) -> bool {
+        self.signer.load().keys.all().iter().any(|key| ::ring::hmac::verify(&key.mac, message, code).is_ok())
+    }
+
     /// Verifies an administrator token, a JWT signed with a cluster key. Returns `Ok(None)` for a JWT from another
     /// issuer.
     pub fn administrator(&self, token: &str) -> Result<Option<VerifiedToken>, TokenError> {

@@ -4,6 +4,7 @@
 use balsa_wire::base64;
 use balsa_wire::secrets;
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use std::fmt;
@@ -58,6 +59,8 @@ pub(crate) struct Key {
     pub(crate) id: KeyId,
     pub(crate) public: SubjectPublicKeyInfoDer<'static>,
     pub(crate) private: Arc<dyn SigningKey>,
+    /// A key for message authentication codes, derived from the private key.
+    pub(crate) mac: hmac::Key,
 }
 
 impl Key {
@@ -93,7 +96,9 @@ impl ClusterKeys {
                 private.filter(|key| key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]).is_some());
             let private = private.ok_or(KeyError::Kind(keys.len() + 1))?;
             let public = private.public_key().ok_or(KeyError::Kind(keys.len() + 1))?.into_owned();
-            keys.push(Key { id: KeyId::of(&public), public, private });
+            let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, found.secret_der()), b"balsa mac");
+            let mac = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
+            keys.push(Key { id: KeyId::of(&public), public, private, mac });
         }
         if keys.is_empty() { Err(KeyError::None) } else { Ok(ClusterKeys(keys)) }
     }

@@ -5,9 +5,33 @@
 suite_common() { etcd_tests common .; }
 
 # Taken: the tests of keys, leases, locks, watches and the list of members, and those by curl. Not tried: the others, which are about running
-# etcd (its files, flags, logs, metrics, proxies, users, upgrades, changes of members and leaders) or need failpoints in its code.
+# etcd (its files, flags, logs, metrics, proxies, upgrades, changes of members and leaders) or need failpoints in its code.
 suite_e2e() {
   etcd_tests e2e '^Test(CtlV3(Put|Get|Del|Lease|Lock|Elect|Watch|MemberList|MakeMirror|Dial)|Curl|WatchDelay|StartWatcher)'
+}
+
+suite_auth() {
+  with_cluster_key
+  etcd_tests common 'Auth|User|Role' -bin-dir "$work/auth"
+  etcd_tests e2e '^Test(CtlV3|CurlV3).*Auth' -bin-dir "$work/auth"
+}
+
+# Writes wrappers for tests that expect a cluster to be open until `auth enable`. Their nodes have a cluster key and allow
+# anonymous access, which their etcdctl closes before it enables authentication.
+with_cluster_key() {
+  local key=$work/auth/cluster.key etcdctl=$work/bin/etcdctl
+  rm -rf auth
+  mkdir auth
+  if [ -n "${REAL_ETCD:-}" ]; then ln -s "$ETCD" "$etcdctl" auth && return; fi
+  (umask 077 && "$BALSA_NODE" new-key >"$key")
+  printf '#!/usr/bin/env bash\nBALSA_CLUSTER_KEY=%q exec %q "$@"\n' "$key" "$ETCD" >auth/etcd
+  cat >auth/etcdctl <<END
+#!/usr/bin/env bash
+[[ "\$*" == *"auth enable" ]] || exec '$etcdctl' "\$@"
+set -- "\${@:1:\$#-2}" --user 'root:$("$BALSA_NODE" admin-token --cluster-key "$key")'
+'$etcdctl' "\$@" role delete anonymous >/dev/null && exec '$etcdctl' "\$@" auth enable
+END
+  chmod +x auth/etcd*
 }
 
 suite_kubernetes-etcd3() { kubernetes_tests etcd3; }
@@ -59,12 +83,12 @@ suite_node() {
   timeout --foreground 3m node --test-force-exit --test-reporter tap calls.mjs
 }
 
-etcd_tests() { # PACKAGE PATTERN
+etcd_tests() { # PACKAGE PATTERN ARGUMENTS...
   local package=go.etcd.io/etcd/tests/v3/$1
   build_etcdctl
   go -C "$here/go" test -c -vet=off -tags e2e -o "$work/$1.test" "$package"
   cd "$(go -C "$here/go" list -f '{{.Dir}}' "$package")"
-  go_tests "$1" -bin-dir "$work/bin" -test.run "$2"
+  go_tests "$1" -bin-dir "$work/bin" -test.run "$2" "${@:3}"
 }
 
 kubernetes_tests() { # PACKAGE

@@ -12,8 +12,8 @@ use balsa_client::retry::RetryState;
 use balsa_client::session::{Session, Ticket};
 use balsa_store::command::{
     AcquireLock, Bulk, BulkChange, CommandResult, DeleteRange, GrantLease, KeepLease, Permission, PutRole,
-    ReleaseLock, RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest,
-    TxnValue, Unchanged,
+    PutUser, ReleaseLock, RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange,
+    TxnTest, TxnValue, Unchanged, User,
 };
 use balsa_store::command::{
     Clear, Command, Condition, ConditionKind, Delete, IdempotencyKey, Nothing, OpenSession, Operation, Put,
@@ -237,14 +237,26 @@ impl Client {
         }
     }
 
-    /// Returns a change of a role's permissions and members. Most permissions are granted, so that most requests succeed.
+    /// Returns a change of a role's permissions and members, or of a user. Most permissions are granted, so that most requests succeed.
     fn role(&mut self) -> Operation {
+        if self.random.chance(200) {
+            let user = self.random.chance(600).then(User::default);
+            return Operation::PutUser(PutUser {
+                name: (*self.random.pick(&NAMES[1..])).to_owned(),
+                user,
+                if_access: None,
+            });
+        }
         let all = [Permission::Read, Permission::Write, Permission::Lock];
         let mut allow = Vec::new();
         for _ in 0..self.random.between(1, 3) {
             let prefix = *self.random.pick(&["", "key/", "key/", "key/1", "lock/"]);
             let can = all.into_iter().filter(|_| self.random.chance(850)).map(|can| can as i32).collect();
-            allow.push(Rule { prefix: prefix.to_owned(), can });
+            allow.push(Rule {
+                prefix: prefix.to_owned(),
+                can,
+                exact: prefix == "key/1" && self.random.chance(500),
+            });
         }
         let members = NAMES[1..].iter().filter(|_| self.random.chance(700)).map(|name| (*name).to_owned());
         let role = Role { allow, members: members.collect() };

@@ -37,6 +37,14 @@ pub(crate) enum AccessError {
         /// The ID of the token that was sent without TLS, if it has one.
         id: String,
     },
+    /// A password came over the network without TLS.
+    #[error(
+        "the password was sent over the network without TLS, so it was not checked: use https://, or set plain_tokens on the nodes"
+    )]
+    PlaintextPassword,
+    /// The login token does not belong to a current password.
+    #[error("this login has ended, because its password or the cluster key was replaced")]
+    EndedLogin,
     /// A Kubernetes service account token cannot be verified yet, because the signing keys are unknown.
     #[error("the signing keys of the Kubernetes cluster {0}, so this token cannot be verified")]
     Unverifiable(String),

@@ -8,11 +8,19 @@ use std::borrow::Cow;
 #[derive(Default)]
 pub(crate) struct Credentials<'a> {
     pub(crate) authorization: Option<Authorization<'a>>,
+    /// The user name and password of basic authentication, which count if the password is not a valid token.
+    pub(crate) password: Option<Password>,
     /// The common name in the client's verified certificate.
     pub(crate) certificate_name: Option<&'a str>,
     /// The host that the client addressed. A loopback caller is an administrator only if this is an IP address or
     /// `localhost`.
     pub(crate) host: Option<&'a [u8]>,
+}
+
+/// A user's name and password, exactly as the client sent them.
+pub(crate) struct Password {
+    pub(crate) user: String,
+    pub(crate) text: String,
 }
 
 /// The contents of a request's `Authorization` header.
@@ -25,25 +33,37 @@ pub(crate) enum Authorization<'a> {
 impl Credentials<'_> {
     /// Reads the standard `Authorization` and `Host` headers, which the HTTP API and the etcd API both accept.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Credentials<'_> {
-        let parse = |value| secret_in(value).map_or(Authorization::Unsupported, Authorization::Secret);
+        let parsed = headers.get(AUTHORIZATION).map(parse);
+        let (authorization, password) = match parsed {
+            None => (None, None),
+            Some(None) => (Some(Authorization::Unsupported), None),
+            Some(Some((secret, password))) => (Some(Authorization::Secret(secret)), password),
+        };
         Credentials {
-            authorization: headers.get(AUTHORIZATION).map(parse),
+            authorization,
+            password,
             certificate_name: None,
             host: headers.get(HOST).map(HeaderValue::as_bytes),
         }
     }
+
+    /// Returns credentials that consist of a token.
+    pub(crate) fn of_token(token: &str) -> Credentials<'_> {
+        Credentials { authorization: Some(Authorization::Secret(token.into())), ..Credentials::default() }
+    }
 }
 
-/// Returns the secret in an `Authorization` header: the token after `Bearer`, or the password of `Basic`.
-fn secret_in(value: &HeaderValue) -> Option<Cow<'_, str>> {
+/// Parses an `Authorization` header. The secret is the token after `Bearer`, or the password of `Basic`.
+fn parse(value: &HeaderValue) -> Option<(Cow<'_, str>, Option<Password>)> {
     let (scheme, rest) = value.to_str().ok()?.trim().split_once(' ')?;
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(rest.into());
+        return Some((rest.into(), None));
     }
     let decoded = base64::decode(rest).filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    let (_, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
-    Some(balsa_wire::secrets::bare_token(password.as_bytes()).into())
+    let (user, text) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
+    let password = Password { user: user.to_owned(), text: text.to_owned() };
+    Some((balsa_wire::secrets::bare_token(text.as_bytes()).into(), Some(password)))
 }
 
 #[cfg(test)]
@@ -64,7 +84,7 @@ mod tests {
             ("abc".to_owned(), None),
         ] {
             let value = HeaderValue::from_str(&header).unwrap();
-            assert_eq!(secret_in(&value).as_deref(), secret, "{header}");
+            assert_eq!(parse(&value).map(|(secret, _)| secret).as_deref(), secret, "{header}");
         }
     }
 }

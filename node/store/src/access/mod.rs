@@ -1,4 +1,4 @@
-//! Role-based access control (RBAC): roles, tokens and the authorization of operations.
+//! Role-based access control (RBAC): roles, tokens, users and the authorization of operations.
 //!
 //! A caller is identified by a name. A role lists names and grants them permissions on key prefixes. Permissions are
 //! additive, and every caller has those of the role `anonymous`. That role allows everything until it is changed.
@@ -17,10 +17,10 @@ use bytes::Bytes;
 
 use crate::command::{
     AddToken, Caller, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation, Permission, PutRole,
-    RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest,
+    RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest, User,
 };
 use crate::error::StoreError;
-use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS};
+use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
 use crate::level::EFFECTS_LEVEL;
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
@@ -39,6 +39,8 @@ pub const KUBERNETES: &str = "kubernetes:";
 pub const ROLES_MAX: usize = 1_000;
 /// The maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
+/// The maximum number of users.
+pub const USERS_MAX: usize = 10_000;
 /// How long an expired token is kept, in milliseconds of cluster time, so that its user can be told that it has
 /// expired.
 const EXPIRED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
@@ -67,11 +69,12 @@ impl Token {
     }
 }
 
-/// A snapshot of the cluster's roles and access tokens.
+/// A snapshot of the cluster's roles, access tokens and users.
 #[derive(Clone, Debug)]
 pub struct Access {
     roles: BTreeMap<String, Role>,
     tokens: BTreeMap<String, Token>,
+    users: Arc<BTreeMap<String, User>>,
     /// All user names and service account patterns that any role lists. The map is shared, so that a token change does
     /// not copy it.
     members: Arc<HashMap<String, Member>>,
@@ -90,7 +93,7 @@ struct Member {
 static EVERYTHING: LazyLock<Arc<Rights>> = LazyLock::new(|| Arc::new(Rights::of([&everything()], None)));
 
 fn everything() -> Rule {
-    Rule { prefix: String::new(), can: vec![Permission::Admin as i32] }
+    Rule { prefix: String::new(), can: vec![Permission::Admin as i32], exact: false }
 }
 
 /// Returns the built-in roles in their initial state.
@@ -104,6 +107,7 @@ impl Default for Access {
         let mut access = Access {
             roles: built_in_roles(),
             tokens: BTreeMap::new(),
+            users: Arc::default(),
             members: Arc::default(),
             anonymous: Arc::clone(&EVERYTHING),
         };
@@ -113,7 +117,7 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Reads roles and tokens from the row store.
+    /// Reads roles, tokens and users from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot) -> Result<Access, StoreError> {
         let mut access = Access::default();
         let scan = |table: u8| row_store.scan(Bound::Included(&[table]), Bound::Excluded(&[table + 1]));
@@ -125,6 +129,10 @@ impl Access {
         for row in scan(TABLE_TOKENS) {
             let (key, row) = row?;
             access.tokens.insert(name(&key), rows::decode(&key, row)?);
+        }
+        for row in scan(TABLE_USERS) {
+            let (key, row) = row?;
+            Arc::make_mut(&mut access.users).insert(name(&key), rows::decode(&key, row)?);
         }
         access.index_members();
         Ok(access)
@@ -138,6 +146,16 @@ impl Access {
     /// Returns all tokens by ID.
     pub fn tokens(&self) -> &BTreeMap<String, Token> {
         &self.tokens
+    }
+
+    /// Returns all users by name.
+    pub fn users(&self) -> &BTreeMap<String, User> {
+        &self.users
+    }
+
+    /// Returns whether `id` identifies the current password of a user.
+    pub fn is_current_password(&self, id: &str, name: &str) -> bool {
+        self.users.get(name).is_some_and(|user| user.password_id() == id)
     }
 
     /// Returns the permissions of unauthenticated callers, which every other caller also has.
@@ -243,13 +261,14 @@ impl Access {
             && (request.key.is_empty() || rights.check(Permission::Write, Scope::One(&request.key)).is_ok())
     }
 
-    /// Returns whether the caller's token has been revoked or has expired.
+    /// Returns whether the caller's token has been revoked or has expired, or its password was replaced.
     fn has_invalid_token(&self, caller: &Caller, now_ms: u64) -> bool {
         !caller.token.is_empty() && !self.is_valid(&caller.token, &caller.name, now_ms)
     }
 
     fn is_valid(&self, id: &str, name: &str, now_ms: u64) -> bool {
         self.tokens.get(id).is_some_and(|token| token.name == name && !token.has_expired(now_ms))
+            || self.is_current_password(id, name)
     }
 
     /// Sets or removes a role. Returns whether the role existed, and its new definition to store. Removing a built-in
@@ -295,6 +314,26 @@ impl Access {
         let token = Token { name: add.name.clone(), digest, ends_ms, added_at };
         self.tokens.insert(add.id.clone(), token.clone());
         Ok((token, old))
+    }
+
+    /// Adds or replaces a user, and returns whether it existed.
+    pub(crate) fn put_user(&mut self, name: &str, user: User) -> Result<bool, Limit> {
+        if self.users.len() >= USERS_MAX && !self.users.contains_key(name) {
+            return Err(Limit::Users);
+        }
+        Ok(Arc::make_mut(&mut self.users).insert(name.to_owned(), user).is_some())
+    }
+
+    /// Removes a user and its memberships. Returns whether it existed, and the changed roles.
+    pub(crate) fn remove_user(&mut self, name: &str) -> (bool, Vec<(String, Role)>) {
+        let mut changed = Vec::new();
+        for (role_name, role) in &mut self.roles {
+            if role.members.extract_if(.., |member| member == name).count() > 0 {
+                changed.push((role_name.clone(), role.clone()));
+            }
+        }
+        self.index_members();
+        (Arc::make_mut(&mut self.users).remove(name).is_some(), changed)
     }
 
     /// Revokes tokens, and returns them with their IDs.
@@ -357,9 +396,12 @@ pub struct Rights {
 struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Spans {
-    fn of(prefixes: impl Iterator<Item = String>) -> Spans {
-        let mut all: Vec<_> =
-            prefixes.map(|prefix| (end_of_prefix(prefix.as_bytes()), Bytes::from(prefix))).collect();
+    fn of<'a>(rules: impl Iterator<Item = &'a Rule>) -> Spans {
+        let end = |rule: &Rule| match rule.prefix.as_bytes() {
+            key if rule.exact => Some([key, &[0]].concat().into()),
+            prefix => end_of_prefix(prefix),
+        };
+        let mut all: Vec<_> = rules.map(|rule| (end(rule), Bytes::from(rule.prefix.clone()))).collect();
         all.sort_by(|(_, one), (_, other)| one.cmp(other));
         let mut spans: Vec<(Bytes, Option<Bytes>)> = Vec::new();
         for (end, start) in all {
@@ -423,7 +465,7 @@ impl Rights {
         let spans = |can: Permission| {
             let allows =
                 |rule: &&Rule| rule.can.iter().any(|it| *it == can as i32 || *it == Permission::Admin as i32);
-            Spans::of(rules.iter().filter(allows).map(|rule| rule.prefix.clone()))
+            Spans::of(rules.iter().filter(allows))
         };
         Rights {
             is_admin: spans(Permission::Admin).have(&ALL),
@@ -506,6 +548,7 @@ impl Rights {
             | Operation::Expire(_)
             | Operation::PutRole(_)
             | Operation::AddToken(_)
+            | Operation::PutUser(_)
             | Operation::RevokeTokens(_) => self.check(Permission::Admin, ALL),
         }
     }
@@ -581,7 +624,7 @@ mod tests {
     use super::*;
 
     fn rule(prefix: &str, can: &[Permission]) -> Rule {
-        Rule { prefix: prefix.to_owned(), can: can.iter().map(|can| *can as i32).collect() }
+        Rule { prefix: prefix.to_owned(), can: can.iter().map(|can| *can as i32).collect(), exact: false }
     }
 
     fn role(allow: &[Rule], members: &[&str]) -> Role {
@@ -599,13 +642,16 @@ mod tests {
 
     #[test]
     fn spans_are_merged_where_they_overlap_or_touch() {
-        let spans = |prefixes: &[&str]| Spans::of(prefixes.iter().map(|prefix| (*prefix).to_owned())).0;
+        let of = |prefixes: &[&str]| {
+            Spans::of(Vec::from_iter(prefixes.iter().map(|prefix| rule(prefix, &[]))).iter())
+        };
+        let spans = |prefixes: &[&str]| of(prefixes).0;
         let span =
             |start: &'static str, end: Option<&'static str>| (Bytes::from(start), end.map(Bytes::from));
         assert_eq!(spans(&["b", "a", "ab", "d"]), [span("a", Some("c")), span("d", Some("e"))]);
         assert_eq!(spans(&["a", "", "b"]), [span("", None)]);
         assert_eq!(spans(&[]), []);
-        let all = Spans::of(["a".to_owned(), "b".to_owned()].into_iter());
+        let all = of(&["a", "b"]);
         for (start, end, held) in [
             ("a", Some("c"), true),
             ("a/x", Some("b/y"), true),
@@ -725,6 +771,17 @@ mod tests {
             None,
             "the cluster asks for this itself"
         );
+    }
+
+    #[test]
+    fn a_password_can_be_changed_at_the_limit_of_users() {
+        let mut access = Access::default();
+        for name in 0..USERS_MAX {
+            assert_eq!(access.put_user(&name.to_string(), User::default()), Ok(false));
+        }
+        assert_eq!(access.put_user("another", User::default()), Err(Limit::Users));
+        assert_eq!(access.put_user("7", User { hash: "secret".into(), set_at: 2 }), Ok(true));
+        assert!(!format!("{access:?}").contains("secret"));
     }
 
     #[test]

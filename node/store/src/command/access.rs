@@ -1,4 +1,4 @@
-//! Callers, and the commands that change roles and tokens.
+//! Callers, and the commands that change roles, tokens and users.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ pub struct Caller {
     /// The caller's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The ID of the token that authenticated the caller, or empty for any other method.
+    /// The ID of the token or [password](User::password_id) that authenticated the caller, or empty for any other method.
     #[prost(string, tag = "2")]
     pub token: String,
     /// The index of the last log entry that had changed roles or tokens ([`crate::Position::access`]) when the command
@@ -53,6 +53,9 @@ pub struct Rule {
     /// The permissions that the rule grants.
     #[prost(enumeration = "Permission", repeated, tag = "2")]
     pub can: Vec<i32>,
+    /// Whether the rule covers only the key that equals `prefix`.
+    #[prost(bool, tag = "3")]
+    pub exact: bool,
 }
 
 /// Sets or removes a role.
@@ -104,10 +107,49 @@ impl RevokeTokens {
     }
 }
 
-/// Roles or tokens were set or removed.
+/// A principal that was created through the etcd API, and may have a password.
+#[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
+pub struct User {
+    /// The bcrypt hash of the password, or empty if there is none.
+    #[prost(string, tag = "1")]
+    pub hash: String,
+    /// The index of the log entry that set the password.
+    #[prost(uint64, tag = "2")]
+    pub set_at: u64,
+}
+
+impl User {
+    /// Returns an ID that changes with the password, and differs from those of all tokens.
+    pub fn password_id(&self) -> String {
+        format!("password:{}", self.set_at)
+    }
+}
+
+impl std::fmt::Debug for User {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("User").field("set_at", &self.set_at).finish_non_exhaustive()
+    }
+}
+
+/// Adds a user, replaces its password, or removes it together with its tokens and memberships.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PutUser {
+    /// The user's name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The new user, or `None` to remove it. The store fills in [`User::set_at`].
+    #[prost(message, optional, tag = "2")]
+    pub user: Option<User>,
+    /// A precondition, as in [`PutRole::if_access`].
+    #[prost(uint64, optional, tag = "3")]
+    pub if_access: Option<u64>,
+}
+
+/// Roles, tokens or users were set or removed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AccessChanged {
-    /// The number of affected roles or tokens that existed before the command.
+    /// The number of affected roles, tokens or users that existed before the command.
     #[prost(uint64, tag = "1")]
     pub existed: u64,
 }

@@ -211,4 +211,6 @@ pub enum Limit {
     Roles = 3,
     /// The limit on the number of access tokens.
     Tokens = 4,
+    /// The limit on the number of users.
+    Users = 5,
 }

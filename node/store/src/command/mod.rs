@@ -139,7 +139,7 @@ pub struct Command {
     /// The operation to apply. After decoding, `None` means that this build does not know the operation.
     #[prost(
         oneof = "Operation",
-        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
+        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
     )]
     pub operation: Option<Operation>,
     /// The authenticated caller, if any.
@@ -280,6 +280,9 @@ pub enum Operation {
     /// Sets and deletes many keys.
     #[prost(message, tag = "33")]
     Bulk(Bulk),
+    /// Sets or removes a user.
+    #[prost(message, tag = "34")]
+    PutUser(PutUser),
 }
 
 impl Operation {
@@ -305,7 +308,7 @@ impl Operation {
             Operation::Bulk(bulk) => bulk.changes.iter().any(|change| change.value.is_some()),
             Operation::EtcdTxn(steps) => steps.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
             // Roles and tokens are small and limited in number, so they are accepted on a full disk.
-            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => false,
+            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) | Operation::PutUser(_) => false,
             Operation::Delete(_)
             | Operation::Clear(_)
             // Sessions are accepted on a full disk: they are small, limited in number, and a deletion may need one.
@@ -331,6 +334,12 @@ impl Operation {
     /// depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
+            Operation::PutUser(_) => crate::level::USERS_LEVEL,
+            Operation::PutRole(PutRole { role: Some(role), .. })
+                if role.allow.iter().any(|rule| rule.exact) =>
+            {
+                crate::level::USERS_LEVEL
+            }
             Operation::PutRole(put) if put.if_access.is_some() => ROLE_CONDITIONS_LEVEL,
             Operation::KeepLeases(_) => crate::level::RENEWAL_BATCHES_LEVEL,
             Operation::Bulk(_) => crate::level::BULK_LEVEL,

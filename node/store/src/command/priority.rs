@@ -41,6 +41,7 @@ impl Operation {
             Operation::PutRole(_)
             | Operation::AddToken(_)
             | Operation::RevokeTokens(_)
+            | Operation::PutUser(_)
             | Operation::Compact(_)
             | Operation::SetFeatureLevel(_)
             | Operation::Expire(_) => Some(Priority::Administration),

@@ -72,6 +72,8 @@ pub(crate) const TABLE_ROLES: u8 = b'r';
 pub(crate) const TABLE_TOKENS: u8 = b'v';
 /// The table of the revisions' times and authors.
 pub(crate) const TABLE_STAMPS: u8 = b'w';
+/// The table of users, by name.
+pub(crate) const TABLE_USERS: u8 = b'x';
 /// The key of the metadata row.
 pub(crate) const META_KEY: &[u8] = b"m";
 

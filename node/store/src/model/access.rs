@@ -9,7 +9,7 @@ use super::batch::ModelLockRequest;
 use crate::access::{ADMIN, ANONYMOUS, end_of_prefix};
 use crate::command::{
     AccessChanged, Caller, Command, CommandResult, EtcdOpKind, Forbidden, Operation, Permission, Role, Rule,
-    Span, TxnOpKind, TxnTest,
+    Span, TxnOpKind, TxnTest, User,
 };
 use crate::level::EFFECTS_LEVEL;
 
@@ -29,7 +29,7 @@ type Need = (Permission, Option<(Bytes, Option<Bytes>)>);
 
 /// Returns the built-in roles.
 pub(super) fn built_in_roles() -> BTreeMap<String, Role> {
-    let all = Rule { prefix: String::new(), can: vec![Permission::Admin as i32] };
+    let all = Rule { prefix: String::new(), can: vec![Permission::Admin as i32], exact: false };
     [ANONYMOUS, ADMIN]
         .map(|name| (name.to_owned(), Role { allow: vec![all.clone()], members: Vec::new() }))
         .into()
@@ -73,7 +73,12 @@ impl Model {
     /// Returns the caller's name, or `anonymous` if its token is no longer valid.
     fn authenticated<'a>(&self, caller: &'a Caller) -> &'a str {
         let is_valid = self.tokens.get(&caller.token).is_some_and(|token| self.is_valid(token, &caller.name));
+        let is_valid = is_valid || self.is_password(&caller.token, &caller.name);
         if caller.token.is_empty() || is_valid { &caller.name } else { ANONYMOUS }
+    }
+
+    fn is_password(&self, id: &str, name: &str) -> bool {
+        self.users.iter().any(|(user, content)| user == name && content.password_id() == id)
     }
 
     /// Returns the first permission that the caller lacks on the keys and locks that ending a lease or lock would
@@ -124,18 +129,19 @@ impl Model {
         Some(Forbidden { can: can as i32, start: key.clone(), end: Some([key, &b"\0"[..]].concat().into()) })
     }
 
-    /// Returns the key prefixes on which the named caller has a permission.
-    fn prefixes(&self, name: &str, can: Permission) -> Vec<&[u8]> {
+    /// Returns the rules that give the named caller a permission.
+    fn rules(&self, name: &str, can: Permission) -> Vec<&Rule> {
         let is_member = |role: &Role| role.members.iter().any(|member| member == name);
         let roles = self.roles.iter().filter(|(role, content)| *role == ANONYMOUS || is_member(content));
         let rules = roles.flat_map(|(_, role)| &role.allow);
         let allows =
             |rule: &&Rule| rule.can.contains(&(can as i32)) || rule.can.contains(&(Permission::Admin as i32));
-        rules.filter(allows).map(|rule| rule.prefix.as_bytes()).collect()
+        rules.filter(allows).collect()
     }
 
     pub(super) fn is_admin(&self, name: &str) -> bool {
-        matches!(name, "root" | "local") || self.prefixes(name, Permission::Admin).contains(&&b""[..])
+        matches!(name, "root" | "local")
+            || self.rules(name, Permission::Admin).iter().any(|rule| rule.prefix.is_empty() && !rule.exact)
     }
 
     pub(super) fn may_access_key(&self, name: &str, can: Permission, key: &Bytes) -> bool {
@@ -148,6 +154,7 @@ impl Model {
         let has_token = valid.any(|(id, token)| {
             *id == request.token_id || (request.token_id.is_empty() && token.added_at < index)
         });
+        let has_token = has_token || self.is_password(&request.token_id, &request.owner);
         let needs_no_token =
             matches!(&request.owner[..], "root" | "local") || request.owner.starts_with("kubernetes:");
         let principal = if has_token || needs_no_token { &request.owner } else { ANONYMOUS };
@@ -156,7 +163,7 @@ impl Model {
     }
 
     fn may(&self, name: &str, can: Permission, range: &Option<(Bytes, Option<Bytes>)>) -> bool {
-        let some = |can| !self.prefixes(name, can).is_empty();
+        let some = |can| !self.rules(name, can).is_empty();
         match (can, range) {
             _ if self.is_admin(name) => true,
             (Permission::Admin, _) => false,
@@ -165,11 +172,14 @@ impl Model {
             }
             (_, None) => some(can),
             (_, Some((start, end))) => {
-                let prefixes = self.prefixes(name, can);
+                let rules = self.rules(name, can);
                 let mut at = start.clone();
                 loop {
-                    let here = prefixes.iter().filter(|prefix| at.starts_with(prefix));
-                    let ends: Vec<Option<Bytes>> = here.map(|prefix| end_of_prefix(prefix)).collect();
+                    let end_from_here = |rule: &&Rule| match rule.prefix.as_bytes() {
+                        key if rule.exact => (at == key).then(|| Some([key, b"\0"].concat().into())),
+                        prefix => at.starts_with(prefix).then(|| end_of_prefix(prefix)),
+                    };
+                    let ends: Vec<Option<Bytes>> = rules.iter().filter_map(end_from_here).collect();
                     if ends.contains(&None) {
                         return true;
                     }
@@ -184,8 +194,12 @@ impl Model {
     }
 
     pub(super) fn change_access(&mut self, index: u64, operation: &Operation) -> CommandResult {
-        if matches!(operation, Operation::PutRole(put) if put.if_access.is_some_and(|index| index != self.access))
-        {
+        let expected = match operation {
+            Operation::PutRole(put) => put.if_access,
+            Operation::PutUser(put) => put.if_access,
+            _ => None,
+        };
+        if expected.is_some_and(|index| index != self.access) {
             return CommandResult::PreconditionFailed(Default::default());
         }
         self.access = index;
@@ -216,14 +230,30 @@ impl Model {
                     revoked => id != revoked,
                 });
                 for (id, revoked) in &before {
-                    let has_token = || self.tokens.values().any(|token| self.is_valid(token, &revoked.name));
+                    let has_token = || {
+                        self.users.contains_key(&revoked.name)
+                            || self.tokens.values().any(|token| self.is_valid(token, &revoked.name))
+                    };
                     if self.checks_effects() && !self.tokens.contains_key(id) && !has_token() {
                         self.sessions.retain(|_, session| session.owner != revoked.name);
                     }
                 }
                 (before.len() - self.tokens.len()) as u64
             }
-            other => panic!("{other:?} changes neither roles nor tokens"),
+            Operation::PutUser(put) => {
+                let before = self.users.remove(&put.name);
+                if let Some(user) = &put.user {
+                    self.users.insert(put.name.clone(), User { hash: user.hash.clone(), set_at: index });
+                } else {
+                    self.roles
+                        .values_mut()
+                        .for_each(|role| role.members.retain(|member| *member != put.name));
+                    self.tokens.retain(|_, token| token.name != put.name);
+                    self.sessions.retain(|_, session| session.owner != put.name);
+                }
+                u64::from(before.is_some())
+            }
+            other => panic!("{other:?} changes no role, token or user"),
         };
         CommandResult::AccessChanged(AccessChanged { existed })
     }

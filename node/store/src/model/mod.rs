@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::command::{
     ClearDone, Command, CommandResult, Compact, Condition, ConditionKind, DeleteDone, Nothing, Operation,
-    PreconditionFailed, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel, Value,
+    PreconditionFailed, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel, User, Value,
 };
 use crate::config::StoreConfig;
 use crate::format::stamps::Stamp;
@@ -50,6 +50,8 @@ pub struct Model {
     pub roles: BTreeMap<String, Role>,
     /// Access tokens by ID.
     pub tokens: BTreeMap<String, ModelToken>,
+    /// Users by name.
+    pub users: BTreeMap<String, User>,
     /// The index of the last log entry that changed roles or tokens.
     pub access: u64,
     /// Recorded replies by idempotency key.
@@ -101,6 +103,7 @@ impl Model {
             feature_level: 0,
             roles: access::built_in_roles(),
             tokens: BTreeMap::new(),
+            users: BTreeMap::new(),
             access: 0,
             replies: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -314,9 +317,10 @@ impl Model {
                 self.feature_level = self.feature_level.max(set.level);
                 CommandResult::FeatureLevel(SetFeatureLevel { level: self.feature_level })
             }
-            access @ (Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_)) => {
-                self.change_access(index, access)
-            }
+            access @ (Operation::PutRole(_)
+            | Operation::AddToken(_)
+            | Operation::RevokeTokens(_)
+            | Operation::PutUser(_)) => self.change_access(index, access),
             other => self.operate_batch(index, other, caller_name),
         }
     }

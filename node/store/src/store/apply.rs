@@ -11,11 +11,12 @@ use super::batch::{limit_reached, no_lease, system_tables_and_leases};
 use crate::access::effects::Effects;
 use crate::command::{
     AccessChanged, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone,
-    Forbidden, Nothing, Operation, PreconditionFailed, Put, PutDone, Reply, SessionOpened, SetFeatureLevel,
+    Forbidden, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole, PutUser, Reply, RevokeTokens,
+    SessionOpened, SetFeatureLevel, User,
 };
 use crate::error::{ApplyError, StoreError};
 use crate::flush::frozen::wrong_guesses;
-use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS};
+use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
 use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL};
 use crate::mvcc::layers::{Resolved, Values};
 use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow, ROW_BYTES};
@@ -103,9 +104,10 @@ impl Store {
             Operation::Expire(expire) => self.expire_due(expire),
             Operation::AcquireLock(acquire) => self.acquire_lock(index, acquire, caller_name, token_id),
             Operation::ReleaseLock(release) => self.release_lock(release),
-            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => {
-                self.change_access(index, operation)
-            }
+            Operation::PutRole(_)
+            | Operation::AddToken(_)
+            | Operation::RevokeTokens(_)
+            | Operation::PutUser(_) => self.change_access(index, operation),
         };
         let result = result.map_err(|source| ApplyError::Store { index, source })?;
         Ok(Reply { result: Some(result), replayed: false })
@@ -361,13 +363,16 @@ impl Store {
         Ok(CommandResult::Compacted(Compact::at(revision)))
     }
 
-    /// Applies a change to roles or tokens.
+    /// Applies a change to roles, tokens or users.
     fn change_access(&mut self, index: u64, operation: &Operation) -> Result<CommandResult, StoreError> {
         let (now_ms, checks_effects) = (self.position.time_ms, self.checks_effects());
         let access = Arc::make_mut(&mut self.access);
         let system = &mut self.active.system;
         let existed = match operation {
-            Operation::PutRole(put) if put.if_access.is_some_and(|index| index != self.position.access) => {
+            Operation::PutRole(PutRole { if_access: Some(expected), .. })
+            | Operation::PutUser(PutUser { if_access: Some(expected), .. })
+                if *expected != self.position.access =>
+            {
                 return Ok(CommandResult::PreconditionFailed(PreconditionFailed::default()));
             }
             Operation::PutRole(put) => match access.put_role(put) {
@@ -403,20 +408,52 @@ impl Store {
                 if let Some((_, token)) = revoked.first()
                     && checks_effects
                     && access.valid_tokens(&token.name, now_ms).next().is_none()
+                    && !access.users().contains_key(&token.name)
                 {
-                    let mut system = SystemTables {
-                        active: system,
-                        frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
-                        row_store: &*self.layers.row_store,
-                    };
-                    self.sessions.close_all_of(&mut system, &token.name)?;
+                    self.close_sessions_of(&token.name)?;
                 }
                 revoked.len() as u64
+            }
+            Operation::PutUser(PutUser { name, user: Some(user), .. }) => {
+                let user = User { hash: user.hash.clone(), set_at: index };
+                let row = user.encode_to_vec().into();
+                match access.put_user(name, user) {
+                    Err(limit) => return Ok(limit_reached(limit)),
+                    Ok(existed) => {
+                        system.put(rows::row_key(TABLE_USERS, name.as_bytes()), row, false);
+                        u64::from(existed)
+                    }
+                }
+            }
+            Operation::PutUser(PutUser { name, user: None, .. }) => {
+                let (existed, roles) = access.remove_user(name);
+                system.delete(rows::row_key(TABLE_USERS, name.as_bytes()));
+                for (name, role) in roles {
+                    system.put(
+                        rows::row_key(TABLE_ROLES, name.as_bytes()),
+                        role.encode_to_vec().into(),
+                        false,
+                    );
+                }
+                for (id, _) in access.revoke_tokens(&RevokeTokens { id: String::new(), name: name.clone() }) {
+                    system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+                }
+                self.close_sessions_of(name)?;
+                u64::from(existed)
             }
             _ => 0,
         };
         self.position.access = index;
         Ok(CommandResult::AccessChanged(AccessChanged { existed }))
+    }
+
+    fn close_sessions_of(&mut self, name: &str) -> Result<(), StoreError> {
+        let mut system = SystemTables {
+            active: &mut self.active.system,
+            frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
+            row_store: &*self.layers.row_store,
+        };
+        self.sessions.close_all_of(&mut system, name)
     }
 
     fn set_feature_level(&mut self, set: &SetFeatureLevel) -> CommandResult {

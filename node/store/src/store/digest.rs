@@ -86,6 +86,7 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::EtcdTxn(steps) => message(out, 31, steps),
         Operation::KeepLeases(keep) => message(out, 32, keep),
         Operation::Bulk(bulk) => message(out, 33, bulk),
+        Operation::PutUser(put) => message(out, 34, put),
     }
 }
 
@@ -234,6 +235,7 @@ mod tests {
             Operation::PutRole(PutRole { name: "a".into(), role: None, if_access: None }),
             Operation::PutRole(PutRole { name: "a".into(), role: Some(Role::default()), if_access: None }),
             Operation::AddToken(AddToken { id: "a".into(), ..AddToken::default() }),
+            Operation::PutUser(crate::command::PutUser { name: "a".into(), user: None, if_access: None }),
             Operation::RevokeTokens(RevokeTokens { id: "a".into(), name: String::new() }),
             Operation::RevokeTokens(RevokeTokens { id: String::new(), name: "a".into() }),
             Operation::GrantLease(GrantLease { ttl_ms: 1, number: 1 << 60 }),

@@ -46,7 +46,11 @@ impl Fixture {
 
     /// Replaces the permissions of a caller.
     fn allow(&mut self, name: &str, grants: Grants<'_>) {
-        let allow = grants.iter().map(|&(can, prefix)| Rule { prefix: prefix.into(), can: vec![can as i32] });
+        let allow = grants.iter().map(|&(can, prefix)| Rule {
+            prefix: prefix.into(),
+            can: vec![can as i32],
+            exact: false,
+        });
         let role = Role { allow: allow.collect(), members: vec![name.into()] };
         self.run(
             "root",
@@ -174,6 +178,10 @@ fn each_operation_needs_exactly_its_permissions() {
         (Operation::SetFeatureLevel(SetFeatureLevel { level: EFFECTS_LEVEL }), &[(Admin, "")]),
         (Operation::Expire(Expire { limit: 1 }), &[(Admin, "")]),
         (Operation::PutRole(PutRole { name: "other".into(), role: None, if_access: None }), &[(Admin, "")]),
+        (
+            Operation::PutUser(command::PutUser { name: "other".into(), user: None, if_access: None }),
+            &[(Admin, "")],
+        ),
         (add_token("second", "web"), &[(Admin, "")]),
         (revoke_token("other"), &[(Admin, "")]),
     ];
@@ -521,7 +529,10 @@ fn roles_and_tokens_survive_a_restart() {
     let access = view.access();
     assert_eq!(Vec::from_iter(access.roles().keys()), ["admin", "anonymous", "other", "web"]);
     assert_eq!(Vec::from_iter(access.tokens().keys()), ["web"]);
-    assert_eq!(access.rights_of("web").rules(), [Rule { prefix: "a".into(), can: vec![Read as i32] }]);
+    assert_eq!(
+        access.rights_of("web").rules(),
+        [Rule { prefix: "a".into(), can: vec![Read as i32], exact: false }]
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! put a key and later delete it. Balsa always rejects those, whereas etcd misses the overlap if the delete is in a
 //! later branch or has an open-ended range.
 
+mod auth;
 mod concurrency;
 
 use crate::support::etcd::{self, Etcd};
@@ -23,6 +24,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const CALLS_WATCHED: u64 = 200;
 /// The number of other calls for each step of the Lock and Election services.
 const CALLS_PER_QUEUE_STEP: u64 = 10;
+/// The number of other calls for each call that concerns users and roles.
+const CALLS_PER_AUTH_CALL: u64 = 10;
 /// The keys that the random etcd API calls use. There are so few that etcd's unstable sort behaves like a stable sort.
 const KEYS: [&[u8]; 8] = [b"a", b"a\0", b"ab", b"b", b"b/", b"b/c", b"c", b"\xff\xfe"];
 /// The key that nested transactions delete, and no transaction sets.
@@ -90,11 +93,14 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     }
     let steps = options.calls.div_ceil(CALLS_PER_QUEUE_STEP);
     concurrency::compare(&mut pair, steps).await?;
+    let auth_calls = options.calls.div_ceil(CALLS_PER_AUTH_CALL);
+    auth::compare(&binary, pair.random, auth_calls).await?;
     Ok(format!(
-        "{} calls, {} of them refused by both, {} steps of locks and elections, and {} revisions as watchers see them: 0 differences",
+        "{} calls, {} of them refused by both, {} steps of locks and elections, {} calls with users and roles, and {} revisions as watchers see them: 0 differences",
         thousands(options.calls),
         thousands(rejected),
         thousands(steps),
+        thousands(auth_calls),
         thousands(pair.revision)
     ))
 }

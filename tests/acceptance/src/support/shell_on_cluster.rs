@@ -1,6 +1,6 @@
 //! Runs shell scripts against a temporary `dev` cluster, as a reader of the documentation would.
 //!
-//! All scripts of a page run in one shell, in a temporary directory. The documented ports (3000, 3300, 4000, 4300,
+//! All scripts of a page run in one shell, in a temporary directory. The documented ports (2379, 3000, 3300, 4000, 4300,
 //! 5000, 5300 and their successors) are replaced with free ones in the scripts, and mapped back in the output. The
 //! binaries are available on the `PATH` and in `target/release`.
 
@@ -173,7 +173,7 @@ impl Ports {
     }
 
     fn put_into(&self, text: &str) -> String {
-        let mut text = text.to_owned();
+        let mut text = text.replace("127.0.0.1:2379", &format!("127.0.0.1:{}", self.cluster - (3000 - 2379)));
         for host in ["localhost", "127.0.0.1"] {
             for (shown, real) in self.pairs() {
                 text = text.replace(&format!("{host}:{shown}"), &format!("{host}:{real}"));

@@ -54,7 +54,17 @@ pub(crate) const PACKAGES: &[Package] = &[
     Package {
         name: "balsa-node",
         folder: "node",
-        files: &[],
+        files: &[
+            "node/src/etcd/access_change.rs",
+            "node/src/etcd/auth.rs",
+            "node/src/etcd/permissions.rs",
+            "node/src/etcd/roles.rs",
+            "node/src/etcd/users.rs",
+            "node/src/repair/etcd_access.rs",
+            "node/src/service/auth/login_token.rs",
+            "node/src/service/auth/passwords.rs",
+            "node/src/service/login.rs",
+        ],
         functions: &[
             ("node/src/etcd/key_watch.rs", &["authorized_view"]),
             ("node/src/etcd/leases.rs", &["keep_one"]),
@@ -69,6 +79,7 @@ pub(crate) const PACKAGES: &[Package] = &[
                 "node/src/service/caller.rs",
                 &[
                     "check",
+                    "check_backup",
                     "check_operation",
                     "check_steps",
                     "for_log",
@@ -89,6 +100,7 @@ pub(crate) const PACKAGES: &[Package] = &[
                 "node/src/service/context.rs",
                 &[
                     "admin",
+                    "authenticate",
                     "authorize",
                     "authorize_if",
                     "caught_up_caller",
@@ -98,7 +110,17 @@ pub(crate) const PACKAGES: &[Package] = &[
             ),
             ("node/src/service/locks.rs", &["release_if_revoked"]),
         ],
-        tests: Tests::Only(&["access", "authorization", "etcd::leases", "etcd::watches::each_watch", "tls"]),
+        tests: Tests::Only(&[
+            "access",
+            "authorization",
+            "etcd::leases",
+            "etcd::permissions",
+            "etcd::users",
+            "etcd::watches::each_watch",
+            "repair::etcd_access",
+            "service::auth::passwords",
+            "tls",
+        ]),
     },
 ];
 

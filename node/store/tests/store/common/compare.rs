@@ -73,6 +73,7 @@ pub(crate) fn check_view(view: &View, model: &Model) {
     super::recovery::check_revert(view, model);
     assert_eq!(view.revision(), model.revision);
     assert_eq!(*view.access().roles(), model.roles);
+    assert_eq!(*view.access().users(), model.users);
     assert!(view.access().tokens().keys().eq(model.tokens.keys()));
     assert!(model.keys.values().all(|value| value.lease == 0 || model.leases.contains_key(&value.lease)));
     for key in ["a", "a\0", "ab", "b", "b/c", "\u{10ffff}", "never"] {

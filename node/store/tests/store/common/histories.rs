@@ -7,9 +7,9 @@ use balsa_store::command::{
     AcquireLock, AddToken, Bulk, BulkChange, Caller, Clear, Command, Compact, CompareTarget, Comparison,
     Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind, EtcdPut,
     EtcdTxn, Expire, GrantLease, IdempotencyKey, KeepLease, KeepLeases, Nothing, OpenSession, Operation,
-    Permission, Put, PutRole, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select,
+    Permission, Put, PutRole, PutUser, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select,
     SessionRequest, SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest,
-    TxnValue, Unchanged,
+    TxnValue, Unchanged, User,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -268,7 +268,11 @@ fn any_change_of_access() -> impl Strategy<Value = Operation> {
     ];
     let can = prop::collection::vec(prop::sample::select(cans), 0..3);
     let prefix = prop::sample::select(vec!["", "a", "a\0", "b", "b/", "lock", "lock/"]);
-    let rule = (prefix, can).prop_map(|(prefix, can)| Rule { prefix: prefix.to_owned(), can });
+    let rule = (prefix, can, prop::bool::weighted(0.2)).prop_map(|(prefix, can, exact)| Rule {
+        prefix: prefix.to_owned(),
+        can,
+        exact,
+    });
     let role = (prop::collection::vec(rule, 0..4), prop::collection::vec(name(), 0..3));
     let role = role.prop_map(|(allow, members)| Role { allow, members });
     let role_name = prop::sample::select(vec!["anonymous", "anonymous", "admin", "shop", "ci"]);
@@ -280,13 +284,19 @@ fn any_change_of_access() -> impl Strategy<Value = Operation> {
         }),
         1 => (prop_oneof![id(), Just(String::new())], name())
             .prop_map(|(id, name)| Operation::RevokeTokens(RevokeTokens { id, name })),
+        2 => (name(), prop::bool::weighted(0.7), prop::option::weighted(0.3, 0u64..2)).prop_map(|(name, exists, if_access)| {
+            Operation::PutUser(PutUser { name, user: exists.then(|| User { hash: "hash".into(), set_at: 0 }), if_access })
+        }),
     ]
 }
 
 /// Generates a caller. With `judged_at` 0, it was authorized under older roles, and otherwise under the current ones.
 fn any_caller() -> impl Strategy<Value = Option<Caller>> {
-    let caller =
-        (prop::sample::select(NAMES.to_vec()), prop::sample::select(vec!["", "", "1", "2"]), 0u64..3);
+    let caller = (
+        prop::sample::select(NAMES.to_vec()),
+        prop::sample::select(vec!["", "", "1", "2", "password", "first password"]),
+        0u64..3,
+    );
     prop::option::of(caller.prop_map(|(name, token, judged_at)| Caller {
         name: name.to_owned(),
         token: token.to_owned(),

@@ -61,6 +61,8 @@ pub(crate) struct Rig<D: Disk> {
     sessions: Vec<u64>,
     leases: Vec<u64>,
     tokens: Vec<u64>,
+    /// The ID of the first password that each user presented.
+    first_passwords: std::collections::BTreeMap<String, String>,
     held: Vec<(View, Model)>,
 }
 
@@ -84,6 +86,7 @@ impl<D: Disk> Rig<D> {
             sessions: Vec::new(),
             leases: Vec::new(),
             tokens: Vec::new(),
+            first_passwords: Default::default(),
             held: Vec::new(),
         }
     }
@@ -199,8 +202,14 @@ impl<D: Disk> Rig<D> {
     }
 
     /// Replaces the command's placeholder numbers with real leases and lock tokens: 1 is the newest, 2 the second
-    /// newest.
-    fn name_leases(&self, command: &mut Command) {
+    /// newest. Does the same for the IDs of passwords.
+    fn name_leases(&mut self, command: &mut Command) {
+        if let Some(caller) = command.caller.as_mut().filter(|caller| caller.token.ends_with("password"))
+            && let Some(user) = self.model.users.get(&caller.name)
+        {
+            let first = self.first_passwords.entry(caller.name.clone()).or_insert_with(|| user.password_id());
+            caller.token = if caller.token == "password" { user.password_id() } else { first.clone() };
+        }
         let newest = |of: &[u64], nth: u64| match nth {
             0 => 0,
             nth => of.iter().rev().nth(nth as usize - 1).copied().unwrap_or(9999),
@@ -235,6 +244,7 @@ impl<D: Disk> Rig<D> {
                     unchanged.since = self.model.revision.abs_diff(unchanged.since);
                 }
             }
+            Some(Operation::PutUser(put)) => put.if_access = put.if_access.map(|off| self.model.access + off),
             Some(Operation::EtcdTxn(steps)) => each_put(&mut steps.steps, &|put| lease(&mut put.lease)),
             _ => {}
         }

@@ -12,7 +12,7 @@ use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::http::{Request, send};
 use balsa_harness::leader_stop::StopMethod;
 use balsa_harness::leader_stop::ensure_no_failures;
-use balsa_tls::{ClusterKeys, ca_certificates, new_key};
+use balsa_tls::{ClusterKeys, ca_certificates, jwt, new_key};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -145,6 +145,9 @@ async fn go(
                 fill_overlay(cluster, node).await?;
                 if security == Security::Enabled {
                     write_through_etcd_api(cluster, node).await?;
+                    if node == 0 && **build == binary::node()? {
+                        ensure_users_are_rejected(cluster).await?;
+                    }
                 }
                 agree(cluster).await?;
             }
@@ -186,6 +189,20 @@ async fn write_through_etcd_api(cluster: &Cluster, node: usize) -> Outcome<()> {
     let response = send(&cluster.argument(node, "--etcd-listen")?, request, WAIT_TIMEOUT).await;
     response.context("write through etcd's API")?.ensure_success("a transaction of etcd's API")?;
     Ok(())
+}
+
+/// Checks that the first upgraded node adds no user, which the other members could not apply.
+async fn ensure_users_are_rejected(cluster: &Cluster) -> Outcome<()> {
+    let key = std::fs::read(cluster.argument(0, "--cluster-key")?).context("read the cluster key")?;
+    let keys = ClusterKeys::parse(&key).context("parse the cluster key")?;
+    let token = jwt::admin_token(&keys, "tests").context("sign a token")?;
+    let (path, body) = ("/v3/auth/user/add", r#"{"name":"web","password":"secret"}"#);
+    let request = Request { method: "POST", path, headers: &[("authorization", &token)], body };
+    let response = send(&cluster.argument(0, "--etcd-listen")?, request, WAIT_TIMEOUT).await;
+    let response = response.context("add a user")?.text();
+    ensure(response.contains("feature level 6"), || {
+        format!("adding a user during an upgrade gives {response}")
+    })
 }
 
 /// Waits until all nodes publish the same state digest at the same index, even if they run different builds.

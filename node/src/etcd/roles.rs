@@ -1,0 +1,128 @@
+//! etcd's role calls, on Balsa's own roles.
+
+use super::access_change::{Change, administrator_view, apply};
+use super::call::Call;
+use super::error::EtcdError;
+use super::messages::{
+    Done, Empty, GrantPermissionRequest, KeyPermission, NamedRequest, PermissionsResponse,
+    RevokePermissionRequest, RoleRequest, RolesResponse,
+};
+use super::permissions::{ROOT, keys_of, permission_of, rule_of, shown_name, stored_name};
+use balsa_store::Access;
+use balsa_store::access::{ADMIN, ALL};
+use balsa_store::command::{Permission, Role, Rule};
+use bytes::Bytes;
+use std::sync::Arc;
+use tonic::Code;
+
+/// Returns Balsa's name and the definition of the role that etcd's clients call `name`.
+pub(super) fn find(access: &Access, name: &str) -> Result<(String, Role), EtcdError> {
+    let found = stored_name(name).and_then(|name| access.roles().get_key_value(name));
+    let (name, role) = found.ok_or_else(|| EtcdError::precondition("role name not found"))?;
+    Ok((name.clone(), role.clone()))
+}
+
+/// Returns etcd's names of roles, in order.
+pub(super) fn names<'a>(roles: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let mut names: Vec<String> = roles.filter_map(|name| shown_name(name)).map(str::to_owned).collect();
+    names.sort();
+    names
+}
+
+pub(super) async fn add(call: Arc<Call>, NamedRequest { name }: NamedRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| match &name[..] {
+        "" => Err(EtcdError::invalid("role name is empty")),
+        // Setup scripts create this role, which always exists here.
+        ROOT => Ok(Change::Nothing),
+        ADMIN => Err(EtcdError::plain(
+            Code::InvalidArgument,
+            "the role name `admin` is reserved in Balsa; choose another one, or grant the role `root` for all permissions",
+        )),
+        _ if access.roles().contains_key(&name) => Err(EtcdError::precondition("role name already exists")),
+        _ => {
+            crate::roles::check_name("the role name", &name).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
+            Ok(Change::Role(name.clone(), Some(Role::default())))
+        }
+    })
+    .await
+}
+
+pub(super) async fn delete(call: Arc<Call>, request: RoleRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| {
+        if request.role == ROOT && !access.anonymous().is_admin() {
+            return Err(EtcdError::invalid_management());
+        }
+        Ok(Change::Role(find(access, &request.role)?.0, None))
+    })
+    .await
+}
+
+pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<RolesResponse, EtcdError> {
+    let view = administrator_view(&call).await?;
+    Ok(RolesResponse { header: call.header(view.revision()), roles: names(view.access().roles().keys()) })
+}
+
+/// Returns a role's permissions to its members and to administrators.
+pub(super) async fn get(call: Arc<Call>, request: RoleRequest) -> Result<PermissionsResponse, EtcdError> {
+    let is_asked = |role: &String| shown_name(role) == Some(&request.role);
+    let view = call
+        .linearizable_view(|caller| {
+            if caller.rights().roles().iter().any(is_asked) {
+                Ok(())
+            } else {
+                caller.check(Permission::Admin, ALL)
+            }
+        })
+        .await?;
+    let (_, role) = find(view.access(), &request.role)?;
+    let mut perm: Vec<KeyPermission> = role.allow.iter().filter_map(permission_of).collect();
+    perm.sort_by(|one, other| one.key.cmp(&other.key));
+    if request.role == ROOT {
+        // etcd reports this role with an empty key.
+        perm.iter_mut().for_each(|all| all.key = Bytes::new());
+    }
+    Ok(PermissionsResponse { header: call.header(view.revision()), perm })
+}
+
+/// Grants a permission, which replaces the earlier one on the same keys.
+pub(super) async fn grant(call: Arc<Call>, request: GrantPermissionRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| {
+        let KeyPermission { permType: kind, key, range_end } =
+            request.perm.as_ref().ok_or_else(|| EtcdError::invalid("permission not given"))?;
+        if key.is_empty() || (!matches!(range_end[..], [] | [0]) && range_end <= key) {
+            return Err(EtcdError::invalid_management());
+        }
+        let (name, mut role) = find(access, &request.name)?;
+        if name == ADMIN {
+            return Ok(Change::Nothing);
+        }
+        let mut rule =
+            rule_of(*kind, key, range_end).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
+        // etcd's clients do not see the permission for locks, so they must not remove it.
+        let lock = Permission::Lock as i32;
+        if take_rules(&mut role, &rule).iter().any(|replaced| replaced.can.contains(&lock)) {
+            rule.can.push(lock);
+        }
+        role.allow.push(rule);
+        Ok(Change::Role(name, Some(role)))
+    })
+    .await
+}
+
+pub(super) async fn revoke(call: Arc<Call>, request: RevokePermissionRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| {
+        let (name, mut role) = find(access, &request.role)?;
+        match keys_of(&request.key, &request.range_end) {
+            Ok(keys) if name != ADMIN && !take_rules(&mut role, &keys).is_empty() => {
+                Ok(Change::Role(name, Some(role)))
+            }
+            _ => Err(EtcdError::precondition("permission is not granted to the role")),
+        }
+    })
+    .await
+}
+
+/// Removes and returns the rules for the same keys as `like`.
+fn take_rules(role: &mut Role, like: &Rule) -> Vec<Rule> {
+    role.allow.extract_if(.., |rule| rule.prefix == like.prefix && rule.exact == like.exact).collect()
+}

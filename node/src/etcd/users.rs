@@ -1,0 +1,157 @@
+//! etcd's user calls. A user's roles are those that list it as a member, and the user `root` is always an administrator.
+
+use super::access_change::{Change, administrator_view, apply, authorize};
+use super::call::Call;
+use super::error::EtcdError;
+use super::messages::{
+    ChangePasswordRequest, Done, Empty, GrantRoleRequest, NamedRequest, RevokeRoleRequest, RolesResponse,
+    UserAddRequest, UsersResponse,
+};
+use super::permissions::ROOT;
+use super::roles;
+use crate::service::{PASSWORD_BYTES_MAX, is_supported_hash};
+use balsa_store::Access;
+use balsa_store::access::{ADMIN, ALL};
+use balsa_store::command::{Permission, User};
+use balsa_wire::base64;
+use std::sync::Arc;
+use tonic::Code;
+
+fn check_exists(access: &Access, name: &str) -> Result<(), EtcdError> {
+    if access.users().contains_key(name) {
+        Ok(())
+    } else {
+        Err(EtcdError::precondition("user name not found"))
+    }
+}
+
+/// Returns Balsa's names of a user's roles.
+fn roles_of<'a>(access: &'a Access, user: &'a str) -> impl Iterator<Item = &'a String> {
+    let is_member = move |name: &str, members: &[String]| {
+        (user, name) == (ROOT, ADMIN) || members.iter().any(|it| it == user)
+    };
+    access.roles().iter().filter(move |(name, role)| is_member(name, &role.members)).map(|(name, _)| name)
+}
+
+/// Returns a user with a password, or with a hash that the client has computed and encoded in Base64.
+async fn with_password(call: &Call, password: String, encoded_hash: &str) -> Result<User, EtcdError> {
+    // Hashing is expensive, so the caller is checked first.
+    authorize(call).await?;
+    let hash = if !encoded_hash.is_empty() {
+        let hash = base64::decode(encoded_hash).and_then(|hash| String::from_utf8(hash).ok());
+        hash.filter(|hash| is_supported_hash(hash)).ok_or_else(|| {
+            EtcdError::plain(
+                Code::InvalidArgument,
+                "hashedPassword must be the Base64 of a bcrypt hash with a cost of at most 15",
+            )
+        })?
+    } else if password.len() > PASSWORD_BYTES_MAX {
+        return Err(EtcdError::plain(Code::Unknown, "bcrypt: password length exceeds 72 bytes"));
+    } else {
+        call.context.hash_password(password).await?
+    };
+    Ok(User { hash, ..User::default() })
+}
+
+pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done, EtcdError> {
+    let UserAddRequest { name, password, options, hashedPassword: hash } = request;
+    let user = match options {
+        Some(options) if options.no_password => User::default(),
+        _ => with_password(&call, password, &hash).await?,
+    };
+    apply(&call, |access| {
+        if name.is_empty() {
+            return Err(EtcdError::invalid("user name is empty"));
+        }
+        if access.users().contains_key(&name) {
+            return Err(EtcdError::precondition("user name already exists"));
+        }
+        crate::roles::check_user_name(&name).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
+        Ok(Change::User(name.clone(), Some(user.clone())))
+    })
+    .await
+}
+
+/// Replaces a user's password. As in etcd, an empty one makes logins impossible.
+pub(super) async fn change_password(
+    call: Arc<Call>,
+    request: ChangePasswordRequest,
+) -> Result<Done, EtcdError> {
+    let ChangePasswordRequest { name, password, hashedPassword: hash } = request;
+    let user = if password.is_empty() && hash.is_empty() {
+        User::default()
+    } else {
+        with_password(&call, password, &hash).await?
+    };
+    apply(&call, |access| {
+        check_exists(access, &name).map(|()| Change::User(name.clone(), Some(user.clone())))
+    })
+    .await
+}
+
+pub(super) async fn delete(call: Arc<Call>, NamedRequest { name }: NamedRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| {
+        if name == ROOT && !access.anonymous().is_admin() {
+            return Err(EtcdError::invalid_management());
+        }
+        check_exists(access, &name)?;
+        // The leader would add the name to a declared role again, and so let its certificate back in.
+        roles_of(access, &name).try_for_each(|role| call.context.service.check_role_is_editable(role))?;
+        Ok(Change::User(name.clone(), None))
+    })
+    .await
+}
+
+pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<UsersResponse, EtcdError> {
+    let view = administrator_view(&call).await?;
+    Ok(UsersResponse {
+        header: call.header(view.revision()),
+        users: view.access().users().keys().cloned().collect(),
+    })
+}
+
+/// Returns a user's roles to that user and to administrators.
+pub(super) async fn get(
+    call: Arc<Call>,
+    NamedRequest { name }: NamedRequest,
+) -> Result<RolesResponse, EtcdError> {
+    let view = call
+        .linearizable_view(
+            |caller| if caller.name() == name { Ok(()) } else { caller.check(Permission::Admin, ALL) },
+        )
+        .await?;
+    check_exists(view.access(), &name)?;
+    Ok(RolesResponse {
+        header: call.header(view.revision()),
+        roles: roles::names(roles_of(view.access(), &name)),
+    })
+}
+
+pub(super) async fn grant_role(call: Arc<Call>, request: GrantRoleRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| {
+        check_exists(access, &request.user)?;
+        let (name, mut role) = roles::find(access, &request.role)?;
+        if roles_of(access, &request.user).any(|granted| *granted == name) {
+            return Ok(Change::Nothing);
+        }
+        role.members.push(request.user.clone());
+        Ok(Change::Role(name, Some(role)))
+    })
+    .await
+}
+
+pub(super) async fn revoke_role(call: Arc<Call>, request: RevokeRoleRequest) -> Result<Done, EtcdError> {
+    apply(&call, |access| {
+        if request.name == ROOT && request.role == ROOT {
+            return Err(EtcdError::invalid_management());
+        }
+        check_exists(access, &request.name)?;
+        let granted =
+            roles::find(access, &request.role).ok().filter(|(_, role)| role.members.contains(&request.name));
+        let (name, mut role) =
+            granted.ok_or_else(|| EtcdError::precondition("role is not granted to the user"))?;
+        role.members.retain(|member| *member != request.name);
+        Ok(Change::Role(name, Some(role)))
+    })
+    .await
+}

@@ -1,0 +1,153 @@
+//! Converts the users and roles of an etcd snapshot. Whatever has no exact equivalent is left out and reported, so nobody gains a
+//! permission.
+
+use crate::etcd::permissions::{ROOT, rule_of, stored_name};
+use crate::roles::{check_name, check_user_name};
+use crate::service::is_supported_hash;
+use balsa_etcd_snapshot as etcd;
+use balsa_store::Access;
+use balsa_store::access::{ADMIN, ANONYMOUS};
+use balsa_store::command::{Role, User};
+use balsa_store::import::ImportedAccess;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The state of a conversion. Roles must be added before users.
+pub(super) struct Conversion {
+    pub(super) access: ImportedAccess,
+    /// What was left out or changed.
+    pub(super) notes: Vec<String>,
+    /// Balsa's name for each of etcd's roles.
+    names: BTreeMap<Bytes, String>,
+}
+
+impl Conversion {
+    /// Starts with the built-in roles of a cluster that requires authentication.
+    pub(super) fn new() -> Conversion {
+        let mut roles = Access::default().roles().clone();
+        roles.insert(ANONYMOUS.to_owned(), Role::default());
+        let names = [(Bytes::from(ROOT), ADMIN.to_owned())].into();
+        Conversion { access: ImportedAccess { roles, users: BTreeMap::new() }, notes: Vec::new(), names }
+    }
+
+    pub(super) fn add_role(&mut self, role: etcd::Role) {
+        let shown = role.name.escape_ascii().to_string();
+        if shown == ROOT {
+            return;
+        }
+        let mut name = shown.clone();
+        if stored_name(&name).is_none() || name == ANONYMOUS {
+            name.insert_str(0, "etcd-");
+        }
+        while self.access.roles.contains_key(&name) {
+            name.insert_str(0, "etcd-");
+        }
+        if let Err(why) = check_name("the name", &name) {
+            return self.notes.push(format!("role `{shown}` is left out: {why}"));
+        }
+        if name != shown {
+            self.notes.push(format!("role `{shown}` becomes `{name}`, because its name is taken"));
+        }
+        let mut allow = Vec::new();
+        for etcd::Permission { kind, key, range_end } in &role.permissions {
+            match rule_of(*kind, key, range_end) {
+                Ok(rule) => allow.push(rule),
+                Err(why) => self.notes.push(format!(
+                    "role `{shown}` loses its permission on [{}, {}): {why}",
+                    key.escape_ascii(),
+                    range_end.escape_ascii()
+                )),
+            }
+        }
+        self.access.roles.insert(name.clone(), Role { allow, members: Vec::new() });
+        self.names.insert(role.name, name);
+    }
+
+    pub(super) fn add_user(&mut self, user: etcd::User) {
+        let name = user.name.escape_ascii().to_string();
+        if let Err(why) = check_user_name(&name) {
+            return self.notes.push(format!("user `{name}` is left out: {why}"));
+        }
+        if name == ROOT && !user.roles.contains(&Bytes::from(ROOT)) {
+            return self.notes.push(
+                "user `root` is left out: it lacks the role `root`, and would become an administrator"
+                    .to_owned(),
+            );
+        }
+        let mut hash = String::from_utf8_lossy(&user.hash).into_owned();
+        if !hash.is_empty() && !is_supported_hash(&hash) {
+            self.notes.push(format!(
+                "user `{name}` loses its password: the hash is not bcrypt with a cost of at most 15"
+            ));
+            hash.clear();
+        }
+        if name == ROOT && hash.is_empty() {
+            self.notes.push(
+                "user `root` cannot log in: it has no password, and a certificate cannot claim that name"
+                    .to_owned(),
+            );
+        }
+        for role in user.roles.iter().filter_map(|role| self.names.get(role)) {
+            self.access.roles.entry(role.clone()).or_default().members.push(name.clone());
+        }
+        self.access.users.insert(name, User { hash, ..User::default() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn role(name: &'static str, ranges: &[(&'static str, &'static str)]) -> etcd::Role {
+        let permission = |&(key, end): &(&'static str, &'static str)| etcd::Permission {
+            kind: 2,
+            key: key.into(),
+            range_end: end.into(),
+        };
+        etcd::Role { name: name.into(), permissions: ranges.iter().map(permission).collect() }
+    }
+
+    fn user(name: &'static str, hash: &'static str, roles: &[&'static str]) -> etcd::User {
+        etcd::User {
+            name: name.into(),
+            hash: hash.into(),
+            roles: roles.iter().map(|role| Bytes::from(*role)).collect(),
+        }
+    }
+
+    #[test]
+    fn nobody_gains_a_permission() {
+        let mut conversion = Conversion::new();
+        let roles = [
+            role("admin", &[("a", ""), ("a", "c")]),
+            role("anonymous", &[("b/", "b0")]),
+            role("etcd-admin", &[]),
+            role("x y", &[]),
+        ];
+        roles.into_iter().for_each(|role| conversion.add_role(role));
+        let users = [
+            user("ann", "", &["admin", "anonymous", "x y", "gone"]),
+            user("bob", "plain", &["etcd-admin"]),
+            user("local", "", &[]),
+            user("ops", "", &["root"]),
+            user("root", "", &["admin"]),
+        ];
+        users.into_iter().for_each(|user| conversion.add_user(user));
+
+        let describe = |(name, role): (&String, &Role)| {
+            let prefixes: Vec<String> = role.allow.iter().map(crate::roles::prefix_of).collect();
+            format!("{name} {prefixes:?} {}", role.members.join(","))
+        };
+        let expected = [
+            r#"admin [""] ops"#,
+            "anonymous [] ",
+            r#"etcd-admin ["a{end}"] ann"#,
+            r#"etcd-anonymous ["b/"] ann"#,
+            "etcd-etcd-admin [] bob",
+        ];
+        assert_eq!(Vec::from_iter(conversion.access.roles.iter().map(describe)), expected);
+        assert_eq!(Vec::from_iter(conversion.access.users.keys()), ["ann", "bob", "ops"]);
+        assert_eq!(conversion.access.users["bob"].hash, "");
+        assert_eq!(conversion.notes.len(), 8, "{:#?}", conversion.notes);
+    }
+}

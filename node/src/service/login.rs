@@ -1,0 +1,63 @@
+//! Authentication with a user's password, for etcd's `Authenticate` and for HTTP basic authentication.
+
+use super::auth::access_error::AccessError;
+use super::auth::credentials::Password;
+use super::auth::login_token;
+use super::context::RequestContext;
+use super::error::Error;
+use balsa_store::command::User;
+use balsa_tls::{ClientTls, jwt};
+use balsa_wire::secrets;
+
+impl RequestContext {
+    /// Exchanges a password for a login token. Returns `None` if it is not meant as a user's password, but as a token or for a proxy.
+    pub(crate) async fn log_in(&self, password: &Password) -> Result<Option<String>, Error> {
+        let service = &self.service;
+        let Some(tls) = &service.tls else { return Ok(None) };
+        let find = || self.view().access().users().get(&password.user).cloned();
+        let has_users = || !self.view().access().users().is_empty();
+        let is_protected = service.accepts_secrets(self.trace.connection);
+        match find() {
+            Some(user)
+                if is_protected && service.passwords.is_verified(&self.fingerprint(tls, password, &user)) =>
+            {
+                return Ok(Some(login_token::issue(tls, &password.user, &user)));
+            }
+            None if password.user.is_empty() || !service.is_authentication_enabled() => return Ok(None),
+            _ => {}
+        }
+        // This node may not have applied the user or its new password yet.
+        let caught_up = self.confirm_read().await;
+        if !has_users() {
+            return Ok(None);
+        }
+        caught_up?;
+        if let Some(user) = find().filter(|user| is_protected && !user.hash.is_empty()) {
+            let (pair, fingerprint) =
+                ((password.text.clone(), user.hash.clone()), self.fingerprint(tls, password, &user));
+            if service.passwords.verify(pair, fingerprint, self.trace.holder(), self.deadline()).await? {
+                return Ok(Some(login_token::issue(tls, &password.user, &user)));
+            }
+        }
+        let token = secrets::bare_token(password.text.as_bytes());
+        if token.starts_with(secrets::TOKEN_PREFIX) || jwt::is_signed_token(&token) {
+            Ok(None)
+        } else if is_protected {
+            Err(AccessError::InvalidCredentials("the user name or the password is wrong".to_owned()).into())
+        } else {
+            Err(AccessError::PlaintextPassword.into())
+        }
+    }
+
+    /// Hashes a new password.
+    pub(crate) async fn hash_password(&self, password: String) -> Result<String, Error> {
+        Ok(self.service.passwords.hash(password, self.trace.holder(), self.deadline()).await?)
+    }
+
+    /// Identifies a check of a password. It includes the client's address, so that others cannot test their guesses against the
+    /// remembered checks faster than bcrypt allows.
+    fn fingerprint(&self, tls: &ClientTls, password: &Password, user: &User) -> Vec<u8> {
+        let address = self.trace.connection.peer_address.map(|address| address.ip());
+        tls.mac(format!("check {address:?} {} {}", user.hash, password.text).as_bytes())
+    }
+}
