@@ -247,8 +247,8 @@ fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
 struct RestoreArgs {
     /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.7), `-` for standard input, or the
     /// destination of scheduled backups (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. The
-    /// whole file is verified before it is restored. From etcd, keys keep their revisions and leases; users, roles and
-    /// history are not imported. The file may be packed with gzip, zip or tar
+    /// whole file is verified before it is restored. From etcd, keys keep their revisions and leases, users and roles
+    /// need `--auth required`, and history is not imported. The file may be packed with gzip, zip or tar
     file: PathBuf,
     /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
     #[arg(long, value_name = "TIME", value_parser = zone::choose_backup_time)]

@@ -72,6 +72,20 @@ async fn an_imported_cluster_is_joined_backed_up_and_restarted() -> Outcome<()> 
 }
 
 #[tokio::test]
+async fn without_tokens_an_import_leaves_out_the_passwords() -> Outcome<()> {
+    let files = KeyFiles::new()?;
+    let key = files.key();
+    let (serve, restore) =
+        (["--cluster-key", key.to_str().unwrap()], ["--auth", "required", "--without-tokens"]);
+    let cluster = restored(&etcd_3_6(), &serve, &restore).await?;
+    let login = call(&cluster, 0, "", "auth/authenticate", json!({"name": "root", "password": "fixture"}))
+        .await?
+        .text();
+    assert!(login.contains("no password user"), "{login}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn with_authentication_an_imported_lease_goes_to_a_client_that_may_write_its_keys() -> Outcome<()> {
     let files = KeyFiles::new()?;
     let key = files.key();

@@ -78,6 +78,7 @@ impl Users {
 async fn a_login_works_on_every_node_until_its_password_or_user_goes() -> Outcome<()> {
     let mut users = Users::start(3).await?;
     let first = users.log_in(2, PASSWORD).await?;
+    assert!(users.log_in(2, "battery-staple").await.is_err());
     users.cluster.kill_all()?;
     (0..3).try_for_each(|node| users.cluster.restart(node))?;
     users.cluster.wait_until_all_are_ready().await?;
@@ -100,7 +101,10 @@ async fn a_login_works_on_every_node_until_its_password_or_user_goes() -> Outcom
     }
     users.cluster.wait_until_digests_agree().await?;
     let logs: String = (0..3).map(|node| users.cluster.process(node).log()).collect();
-    assert!(logs.contains("changed the password of user web"), "{logs}");
+    assert!(
+        logs.contains("changed the password of user web") && logs.contains("wrong password for user web"),
+        "{logs}"
+    );
     for secret in [PASSWORD, "battery-staple", "$2b$", &first] {
         assert!(!logs.contains(secret), "a log contains {secret}");
     }

@@ -1,4 +1,4 @@
-//! What etcd's user and role calls share: they read the roles and users, and write one change if nobody else has in between.
+//! Shared code of etcd's user and role calls, which read the roles and users, and then write one change with compare-and-swap.
 
 use super::call::Call;
 use super::error::EtcdError;

@@ -8,6 +8,8 @@ use bytes::Bytes;
 
 /// etcd's name for its administrator, and for the role that Balsa calls `admin`.
 pub(crate) const ROOT: &str = "root";
+/// The etcd API's name for a role that is named `root` in Balsa. No other role can have this name.
+const OWN_ROOT: &str = "balsa:root";
 /// The end of a range without an upper bound.
 const UNBOUNDED: &[u8] = &[0];
 /// What each of etcd's permission types allows.
@@ -15,20 +17,21 @@ const TYPES: [&[Permission]; 3] =
     [&[Permission::Read], &[Permission::Write], &[Permission::Read, Permission::Write]];
 
 /// Returns Balsa's name for a role. `admin` is an ordinary name in etcd, so it must not reach the role with all permissions.
-pub(crate) fn stored_name(role: &str) -> Option<&str> {
+pub(super) fn stored_name(role: &str) -> Option<&str> {
     match role {
         ROOT => Some(ADMIN),
+        OWN_ROOT => Some(ROOT),
         ADMIN => None,
         other => Some(other),
     }
 }
 
 /// Returns etcd's name for a role.
-pub(super) fn shown_name(role: &str) -> Option<&str> {
+pub(super) fn shown_name(role: &str) -> &str {
     match role {
-        ADMIN => Some(ROOT),
-        ROOT => None,
-        other => Some(other),
+        ADMIN => ROOT,
+        ROOT => OWN_ROOT,
+        other => other,
     }
 }
 

@@ -24,12 +24,13 @@ pub(super) fn find(access: &Access, name: &str) -> Result<(String, Role), EtcdEr
 
 /// Returns etcd's names of roles, in order.
 pub(super) fn names<'a>(roles: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let mut names: Vec<String> = roles.filter_map(|name| shown_name(name)).map(str::to_owned).collect();
+    let mut names: Vec<String> = roles.map(|name| shown_name(name).to_owned()).collect();
     names.sort();
     names
 }
 
-pub(super) async fn add(call: Arc<Call>, NamedRequest { name }: NamedRequest) -> Result<Done, EtcdError> {
+pub(super) async fn add(call: Arc<Call>, request: NamedRequest) -> Result<Done, EtcdError> {
+    let name = request.name;
     apply(&call, |access| match &name[..] {
         "" => Err(EtcdError::invalid("role name is empty")),
         // Setup scripts create this role, which always exists here.
@@ -64,7 +65,7 @@ pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<RolesResponse, Etc
 
 /// Returns a role's permissions to its members and to administrators.
 pub(super) async fn get(call: Arc<Call>, request: RoleRequest) -> Result<PermissionsResponse, EtcdError> {
-    let is_asked = |role: &String| shown_name(role) == Some(&request.role);
+    let is_asked = |role: &String| shown_name(role) == request.role;
     let view = call
         .linearizable_view(|caller| {
             if caller.rights().roles().iter().any(is_asked) {
@@ -96,13 +97,9 @@ pub(super) async fn grant(call: Arc<Call>, request: GrantPermissionRequest) -> R
         if name == ADMIN {
             return Ok(Change::Nothing);
         }
-        let mut rule =
+        let rule =
             rule_of(*kind, key, range_end).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
-        // etcd's clients do not see the permission for locks, so they must not remove it.
-        let lock = Permission::Lock as i32;
-        if take_rules(&mut role, &rule).iter().any(|replaced| replaced.can.contains(&lock)) {
-            rule.can.push(lock);
-        }
+        remove_permission(&mut role, &rule);
         role.allow.push(rule);
         Ok(Change::Role(name, Some(role)))
     })
@@ -113,7 +110,7 @@ pub(super) async fn revoke(call: Arc<Call>, request: RevokePermissionRequest) ->
     apply(&call, |access| {
         let (name, mut role) = find(access, &request.role)?;
         match keys_of(&request.key, &request.range_end) {
-            Ok(keys) if name != ADMIN && !take_rules(&mut role, &keys).is_empty() => {
+            Ok(keys) if name != ADMIN && remove_permission(&mut role, &keys) => {
                 Ok(Change::Role(name, Some(role)))
             }
             _ => Err(EtcdError::precondition("permission is not granted to the role")),
@@ -122,7 +119,17 @@ pub(super) async fn revoke(call: Arc<Call>, request: RevokePermissionRequest) ->
     .await
 }
 
-/// Removes and returns the rules for the same keys as `like`.
-fn take_rules(role: &mut Role, like: &Rule) -> Vec<Rule> {
-    role.allow.extract_if(.., |rule| rule.prefix == like.prefix && rule.exact == like.exact).collect()
+/// Removes the permission on the same keys as `like`, and returns whether there was one. The permission for the locks of the HTTP
+/// API stays, because etcd's clients do not see it.
+fn remove_permission(role: &mut Role, like: &Rule) -> bool {
+    let mut existed = false;
+    role.allow.retain_mut(|rule| {
+        if rule.prefix != like.prefix || rule.exact != like.exact {
+            return true;
+        }
+        existed |= permission_of(rule).is_some();
+        rule.can.retain(|can| *can == Permission::Lock as i32);
+        !rule.can.is_empty()
+    });
+    existed
 }

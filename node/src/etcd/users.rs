@@ -89,7 +89,8 @@ pub(super) async fn change_password(
     .await
 }
 
-pub(super) async fn delete(call: Arc<Call>, NamedRequest { name }: NamedRequest) -> Result<Done, EtcdError> {
+pub(super) async fn delete(call: Arc<Call>, request: NamedRequest) -> Result<Done, EtcdError> {
+    let name = request.name;
     apply(&call, |access| {
         if name == ROOT && !access.anonymous().is_admin() {
             return Err(EtcdError::invalid_management());
@@ -111,10 +112,8 @@ pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<UsersResponse, Etc
 }
 
 /// Returns a user's roles to that user and to administrators.
-pub(super) async fn get(
-    call: Arc<Call>,
-    NamedRequest { name }: NamedRequest,
-) -> Result<RolesResponse, EtcdError> {
+pub(super) async fn get(call: Arc<Call>, request: NamedRequest) -> Result<RolesResponse, EtcdError> {
+    let name = request.name;
     let view = call
         .linearizable_view(
             |caller| if caller.name() == name { Ok(()) } else { caller.check(Permission::Admin, ALL) },

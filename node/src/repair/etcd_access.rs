@@ -1,7 +1,7 @@
-//! Converts the users and roles of an etcd snapshot. Whatever has no exact equivalent is left out and reported, so nobody gains a
-//! permission.
+//! Converts the users and roles of an etcd snapshot. Entries without an exact equivalent are skipped and reported, so no user
+//! gains a permission.
 
-use crate::etcd::permissions::{ROOT, rule_of, stored_name};
+use crate::etcd::permissions::{ROOT, rule_of};
 use crate::roles::{check_name, check_user_name};
 use crate::service::is_supported_hash;
 use balsa_etcd_snapshot as etcd;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// The state of a conversion. Roles must be added before users.
 pub(super) struct Conversion {
     pub(super) access: ImportedAccess,
-    /// What was left out or changed.
+    /// Warnings about skipped or renamed entries.
     pub(super) notes: Vec<String>,
     /// Balsa's name for each of etcd's roles.
     names: BTreeMap<Bytes, String>,
@@ -36,7 +36,7 @@ impl Conversion {
             return;
         }
         let mut name = shown.clone();
-        if stored_name(&name).is_none() || name == ANONYMOUS {
+        if name == ADMIN || name == ANONYMOUS {
             name.insert_str(0, "etcd-");
         }
         while self.access.roles.contains_key(&name) {
@@ -87,8 +87,11 @@ impl Conversion {
                     .to_owned(),
             );
         }
-        for role in user.roles.iter().filter_map(|role| self.names.get(role)) {
-            self.access.roles.entry(role.clone()).or_default().members.push(name.clone());
+        for role in &user.roles {
+            match self.names.get(role) {
+                Some(role) => self.access.roles.entry(role.clone()).or_default().members.push(name.clone()),
+                None => self.notes.push(format!("user `{name}` loses the role `{}`", role.escape_ascii())),
+            }
         }
         self.access.users.insert(name, User { hash, ..User::default() });
     }
@@ -148,6 +151,6 @@ mod tests {
         assert_eq!(Vec::from_iter(conversion.access.roles.iter().map(describe)), expected);
         assert_eq!(Vec::from_iter(conversion.access.users.keys()), ["ann", "bob", "ops"]);
         assert_eq!(conversion.access.users["bob"].hash, "");
-        assert_eq!(conversion.notes.len(), 8, "{:#?}", conversion.notes);
+        assert_eq!(conversion.notes.len(), 10, "{:#?}", conversion.notes);
     }
 }

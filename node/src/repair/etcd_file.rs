@@ -6,6 +6,7 @@
 use super::RepairError;
 use super::etcd_access::Conversion;
 use super::progress::Progress;
+use super::restore::Tokens;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
 use crate::etcd::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
@@ -46,7 +47,7 @@ pub struct EtcdReport {
     pub totals: ImportTotals,
     /// Whether the new cluster requires authentication.
     pub authentication: Authentication,
-    /// What the import of users and roles leaves out or changes.
+    /// Warnings about skipped or renamed users, roles and permissions.
     pub access_notes: Vec<String>,
     /// Whether the user's file had a SHA-256.
     pub had_checksum: bool,
@@ -124,9 +125,13 @@ impl EtcdFile {
     }
 
     /// Writes the imported state to the disk of `store`, ready to be installed.
-    pub(super) fn stage(&self, store: &Store) -> Result<StagedSnapshot, RepairError> {
+    pub(super) fn stage(&self, store: &Store, tokens: Tokens) -> Result<StagedSnapshot, RepairError> {
+        let mut access = self.access.clone();
+        if tokens == Tokens::Dropped {
+            access.users.values_mut().for_each(|user| user.hash.clear());
+        }
         let (mut progress, mut bytes) = (Progress::of(self.report.summary.checksum.bytes), 0);
-        let staged = self.import.stage(&*store.row_store(), self.position(), &self.access, |location| {
+        let staged = self.import.stage(&*store.row_store(), self.position(), &access, |location| {
             bytes += location.end - location.start;
             progress.show(bytes);
             Ok::<_, RepairError>(key_and_value(self.snapshot.key_value(location)?))
@@ -181,7 +186,8 @@ impl fmt::Display for EtcdReport {
         match authentication {
             Authentication::Required if *users > 0 => writeln!(
                 f,
-                "access        authentication is required, with etcd's users ({users}) and roles ({roles}): start the nodes with --cluster-key"
+                "access        authentication is required, with etcd's users and roles{}: start the nodes with --cluster-key",
+                if access_notes.is_empty() { "" } else { ", apart from the warnings" }
             ),
             Authentication::Required => writeln!(
                 f,
@@ -197,7 +203,7 @@ impl fmt::Display for EtcdReport {
     }
 }
 
-/// Converts the users and roles. Also returns what that leaves out or changes.
+/// Converts the users and roles. Also returns the warnings.
 fn read_access(
     snapshot: &Snapshot<File>,
     summary: &Summary,

@@ -38,6 +38,7 @@ impl RequestContext {
             if service.passwords.verify(pair, fingerprint, self.trace.holder(), self.deadline()).await? {
                 return Ok(Some(login_token::issue(tls, &password.user, &user)));
             }
+            self.trace.notes().change = Some(format!("none: wrong password for user {}", password.user));
         }
         let token = secrets::bare_token(password.text.as_bytes());
         if token.starts_with(secrets::TOKEN_PREFIX) || jwt::is_signed_token(&token) {

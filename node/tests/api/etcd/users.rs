@@ -76,7 +76,8 @@ async fn both_apis_show_and_enforce_the_same_role() {
     manage(&closed, "role/grant", permission("READ", "a/", "a0")).await;
     manage(&closed, "role/grant", permission("READ", "c", "d")).await;
     manage(&closed, "role/revoke", json!({"role": "shop", "key": text("c")})).await;
-    let allow = json!([{"prefix": "a/", "can": ["read", "lock"]}, {"prefix": "c", "can": ["read"]}]);
+    manage(&closed, "role/revoke", json!({"role": "shop", "key": text("a/"), "range_end": text("a0")})).await;
+    let allow = json!([{"prefix": "a/", "can": ["lock"]}, {"prefix": "c", "can": ["read"]}]);
     assert_eq!(closed.as_admin("GET", "/v1/roles/shop", "").await.json::<Value>()["allow"], allow);
 }
 
@@ -175,6 +176,12 @@ async fn the_role_root_is_the_role_admin() {
         manage(&closed, "role/list", json!({})).await,
         json!({"roles": ["anonymous", "root", "shop"]})
     );
+    closed.as_admin("PUT", "/v1/roles/root", r#"{"members":["web"]}"#).await;
+    assert_eq!(
+        manage(&closed, "user/get", json!({"name": "web"})).await,
+        json!({"roles": ["balsa:root", "shop"]})
+    );
+    manage(&closed, "role/delete", json!({"role": "balsa:root"})).await;
     let all = json!({"perm": [{"permType": "READWRITE", "range_end": text("\0")}]});
     assert_eq!(manage(&closed, "role/get", json!({"role": "root"})).await, all);
 }

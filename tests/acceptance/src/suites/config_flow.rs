@@ -22,7 +22,7 @@ const RECORD: &str = r#"echo $(wc -l <shop.env) $(cut -d= -f2 shop.env | sort -u
 /// The keys without the prefix, and their values.
 type State = BTreeMap<String, String>;
 
-/// What the writers have done.
+/// The writers' results.
 #[derive(Default)]
 struct Figures {
     conflicts: u64,

@@ -43,6 +43,7 @@ impl Servers {
             let response = connection.send(request, WAIT_TIMEOUT).await.context(path)?;
             let mut body = normal(path, response.json()?);
             tokens.extend(body["token"].take().as_str().map(str::to_owned));
+            body["detail"] = Value::Null; // Balsa adds the cause of an error.
             if let Some(roles) = body["roles"].as_array_mut() {
                 roles.retain(|role| role != "anonymous");
             }
