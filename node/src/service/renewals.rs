@@ -14,7 +14,10 @@ use tokio::sync::oneshot;
 /// The maximum number of renewals in a batch.
 const BATCH_MAX: usize = 256;
 /// The longest time that a batch waits for the previous one.
-const WAIT_MAX: Duration = Duration::from_millis(2);
+const WAIT_MAX: Duration = Duration::from_millis(10);
+/// How long the next batch keeps filling after one that several renewals shared. A log entry costs as much as dozens of renewals,
+/// and this delay is negligible beside a lease's TTL.
+const PAUSE: Duration = Duration::from_millis(2);
 /// The most by which a batch's deadline may precede that of a renewal in it.
 const DEADLINE_SLACK: Duration = Duration::from_millis(20);
 
@@ -69,11 +72,12 @@ impl Renewals {
     }
 
     async fn commit(self: Arc<Self>, handle: Handle, number: u64) {
-        let _turn = tokio::time::timeout(WAIT_MAX, self.turn.lock()).await;
+        let turn = tokio::time::timeout(WAIT_MAX, self.turn.lock()).await;
         let Some(Batch { caller, deadline, progress, renewals }) = self.open().remove(&number) else {
             return;
         };
         let (leases, senders): (_, Vec<_>) = renewals.into_iter().unzip();
+        let is_shared = (2..BATCH_MAX).contains(&senders.len());
         let command = Command { caller, ..Command::of(Operation::KeepLeases(KeepLeases { leases })) };
         let outcomes = match handle.write_traced(&command, deadline, &progress).await {
             Ok(Reply { result: Some(CommandResult::LeasesKept(kept)), .. }) => {
@@ -83,6 +87,9 @@ impl Renewals {
         };
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
             let _ = sender.send(outcome); // the client may have left
+        }
+        if is_shared && turn.is_ok() {
+            tokio::time::sleep(PAUSE).await;
         }
     }
 

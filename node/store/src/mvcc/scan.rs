@@ -28,19 +28,31 @@ pub(crate) struct ForwardScan<'a> {
     row_store: Peekable<RowIter>,
     /// The scans of the overlays (memtables), oldest first.
     overlays: Vec<Peekable<OverlayScan<'a>>>,
+    /// Whether the last step had to search the key's history, because the row store has a newer version.
+    pub(crate) has_searched_history: bool,
 }
 
 impl<'a> ForwardScan<'a> {
     pub(crate) fn new(layers: &'a Layers, read_point: ReadPoint, keys: KeyRange<'_>, values: Values) -> Self {
         let row_store = flushed_rows(layers, read_point, keys, CachedRows::scan);
         let overlays = layers.overlays().map(|overlay| overlay.scan(keys, read_point.revision).peekable());
-        Self { layers, read_point, values, row_store: row_store.peekable(), overlays: overlays.collect() }
+        Self {
+            layers,
+            read_point,
+            values,
+            row_store: row_store.peekable(),
+            overlays: overlays.collect(),
+            has_searched_history: false,
+        }
     }
 
     /// Visits the next key.
     pub(crate) fn step(&mut self) -> Result<Option<Step>, StoreError> {
         let ReadPoint { revision, clear } = self.read_point;
-        let (change, key) = match self.next_newest()? {
+        let newest = self.next_newest()?;
+        self.has_searched_history =
+            matches!(&newest, Some(Newest::Flushed(_, row)) if row.revision > revision);
+        let (change, key) = match newest {
             None => return Ok(None),
             Some(Newest::Unflushed(change)) if change.row.deleted || change.revision <= clear => {
                 (None, change.key)

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::view::View;
-use crate::tables::lease_table::{Lease, LeaseKind, entries_from};
+use crate::tables::lease_table::{Lease, LeaseKind};
 
 /// A description of an active lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,10 +67,8 @@ impl View {
 
     /// Returns leases like [`View::leases_above`], but only those of `owner`, if one is given.
     pub fn leases_of(&self, owner: Option<&str>, number: u64, at_most: usize) -> Vec<LeaseInfo> {
-        let all = entries_from(&self.state.table.leases, Bound::Excluded(number));
-        let active = all
-            .map(|entry| (*entry.key(), entry.value().lease()))
-            .filter(|(_, lease)| !lease.ended && owner.is_none_or(|owner| owner == lease.owner));
+        let all = self.state.table.leases_above(number);
+        let active = all.filter(|(_, lease)| !lease.ended && owner.is_none_or(|owner| owner == lease.owner));
         active.take(at_most).map(|(number, lease)| info(number, &lease)).collect()
     }
 

@@ -102,7 +102,9 @@ impl<'a> LiveScan<'a> {
                 }
             };
             let Some((key, change)) = step else { return Ok(None) };
-            if change.is_some() && self.scan.values == Values::Wanted {
+            if matches!(&self.source, Source::Forward(scan) if scan.has_searched_history) {
+                self.add_waste(LOOKUP_ROWS, Some(&key))?;
+            } else if change.is_some() && self.scan.values == Values::Wanted {
                 self.waste = self.waste.saturating_sub(LOOKUP_ROWS);
             } else {
                 self.add_waste(1, Some(&key))?;

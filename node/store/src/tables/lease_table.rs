@@ -1,14 +1,16 @@
 //! The concurrent table of leases and lock queues, which readers access while the single writer changes it.
 //!
-//! The table consists of lock-free skip lists. Replacing an entry would make it disappear for a moment, so all mutable
-//! fields are atomics that are updated in place.
+//! Leases are in a B-tree, because every renewal looks one up. Its lock is held for one lookup at a time. The rest consists of
+//! lock-free skip lists. Replacing an entry there would make it disappear for a moment, so all mutable fields are atomics that are
+//! updated in place.
 //!
 //! Never iterate with the skip list's own `range`: it keeps every entry that it passes from being freed. Use
 //! [`entries_from`].
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
@@ -112,46 +114,6 @@ impl LockRequest {
     }
 }
 
-/// A lease that can be updated in place.
-pub(crate) struct SharedLease {
-    ttl_ms: u64,
-    kind: LeaseKind,
-    deadline_ms: AtomicU64,
-    ended: AtomicBool,
-    owner: OnceLock<Box<str>>,
-}
-
-impl SharedLease {
-    fn new(lease: &Lease) -> SharedLease {
-        let entry = SharedLease {
-            ttl_ms: lease.ttl_ms,
-            kind: lease.kind(),
-            deadline_ms: AtomicU64::new(lease.deadline_ms),
-            ended: AtomicBool::new(lease.ended),
-            owner: OnceLock::new(),
-        };
-        entry.set_owner(&lease.owner);
-        entry
-    }
-
-    fn set_owner(&self, owner: &str) {
-        if !owner.is_empty() {
-            self.owner.get_or_init(|| owner.into());
-        }
-    }
-
-    /// Returns a copy of the lease's current state.
-    pub(crate) fn lease(&self) -> Lease {
-        Lease {
-            ttl_ms: self.ttl_ms,
-            deadline_ms: self.deadline_ms.load(Ordering::Relaxed),
-            kind: self.kind as i32,
-            ended: self.ended.load(Ordering::Relaxed),
-            owner: self.owner.get().map(|owner| owner.to_string()).unwrap_or_default(),
-        }
-    }
-}
-
 /// A lock request that can be updated in place.
 pub(crate) struct SharedLockRequest {
     request: LockRequest,
@@ -173,7 +135,7 @@ impl SharedLockRequest {
 /// Leases, their keys and lock queues, shared between the writer and readers.
 #[derive(Default)]
 pub(crate) struct LeaseTable {
-    pub(crate) leases: SkipMap<u64, SharedLease>,
+    leases: RwLock<BTreeMap<u64, Lease>>,
     /// The revision at which each key was attached to its lease, by lease and key.
     pub(crate) keys: SkipMap<(u64, Bytes), AtomicU64>,
     /// Lock requests by lock name and fencing token, which is queue order.
@@ -187,19 +149,36 @@ pub(crate) struct LeaseTable {
 impl LeaseTable {
     /// Returns the current state of a lease.
     pub(crate) fn lease(&self, number: u64) -> Option<Lease> {
-        self.leases.get(&number).map(|entry| entry.value().lease())
+        self.leases().get(&number).cloned()
     }
 
-    /// Adds or updates a lease. Its purpose and duration never change.
-    pub(crate) fn set_lease(&self, number: u64, lease: &Lease) {
-        match self.leases.get(&number) {
-            Some(entry) => {
-                entry.value().deadline_ms.store(lease.deadline_ms, Ordering::Relaxed);
-                entry.value().ended.store(lease.ended, Ordering::Relaxed);
-                entry.value().set_owner(&lease.owner);
-            }
-            None => drop(self.leases.insert(number, SharedLease::new(lease))),
-        }
+    /// Returns the number of leases.
+    pub(crate) fn lease_count(&self) -> usize {
+        self.leases().len()
+    }
+
+    /// Returns the leases whose numbers are above `number`, in order.
+    pub(crate) fn leases_above(&self, number: u64) -> impl Iterator<Item = (u64, Lease)> + '_ {
+        let next = |after: u64| {
+            let leases = self.leases();
+            let (number, lease) = leases.range((Bound::Excluded(after), Bound::Unbounded)).next()?;
+            Some((*number, lease.clone()))
+        };
+        std::iter::successors(next(number), move |(number, _)| next(*number))
+    }
+
+    /// Adds or replaces a lease.
+    pub(crate) fn set_lease(&self, number: u64, lease: Lease) {
+        self.leases.write().unwrap_or_else(PoisonError::into_inner).insert(number, lease);
+    }
+
+    /// Removes a lease, and returns it.
+    pub(crate) fn remove_lease(&self, number: u64) -> Option<Lease> {
+        self.leases.write().unwrap_or_else(PoisonError::into_inner).remove(&number)
+    }
+
+    fn leases(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Lease>> {
+        self.leases.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Attaches a key to a lease, or updates the attachment.

@@ -72,7 +72,7 @@ impl Leases {
             let number = rows::read_number(&row_key[1..])?;
             let lease: Lease = rows::decode(&row_key, row)?;
             open.order.insert((lease.deadline_ms, Due::Lease(number)));
-            open.table.set_lease(number, &lease);
+            open.table.set_lease(number, lease);
         }
         for row in rows_of(row_store, TABLE_LEASE_KEYS) {
             let (row_key, row) = row?;
@@ -99,7 +99,7 @@ impl Leases {
 
     /// Returns the numbers of leases, leased keys and lock requests.
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
-        (self.table.leases.len(), self.lease_of.len(), self.lock_of.len())
+        (self.table.lease_count(), self.lease_of.len(), self.lock_of.len())
     }
 
     /// Returns the earliest deadline of any lease or waiting lock request, in milliseconds of cluster time.
@@ -125,7 +125,7 @@ impl Leases {
 
     /// Checks that one more lease would not exceed the limit on leases.
     pub(crate) fn check_lease_limit(&self) -> Result<(), Limit> {
-        if self.table.leases.len() < self.limits.leases { Ok(()) } else { Err(Limit::Leases) }
+        if self.table.lease_count() < self.limits.leases { Ok(()) } else { Err(Limit::Leases) }
     }
 
     /// Checks that `keys` more leased keys are within the limit.
@@ -171,7 +171,7 @@ impl Leases {
 
     /// Restarts all active leases with their full TTL.
     pub(crate) fn renew_all(&mut self, system: &mut SystemTables<'_>, now_ms: u64) {
-        let numbers: Vec<u64> = self.table.leases.iter().map(|entry| *entry.key()).collect();
+        let numbers: Vec<u64> = self.table.leases_above(0).map(|(number, _)| number).collect();
         for number in numbers {
             if let Some(lease) = self.active(number) {
                 self.keep(system, now_ms, number, lease, "");
@@ -190,13 +190,13 @@ impl Leases {
     fn put_lease(&mut self, system: &mut SystemTables<'_>, number: u64, lease: Lease, is_new: bool) {
         system.put(rows::number_key(TABLE_LEASES, number), lease.encode_to_vec(), is_new);
         self.order.insert((lease.deadline_ms, Due::Lease(number)));
-        self.table.set_lease(number, &lease);
+        self.table.set_lease(number, lease);
     }
 
     /// Removes a lease that has no keys left.
     pub(crate) fn drop_lease(&mut self, system: &mut SystemTables<'_>, number: u64) {
-        if let Some(entry) = self.table.leases.remove(&number) {
-            self.order.remove(&(entry.value().lease().deadline_ms, Due::Lease(number)));
+        if let Some(lease) = self.table.remove_lease(number) {
+            self.order.remove(&(lease.deadline_ms, Due::Lease(number)));
             system.delete(rows::number_key(TABLE_LEASES, number));
         }
     }
