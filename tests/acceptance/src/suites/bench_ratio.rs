@@ -44,16 +44,13 @@ impl Options {
     }
 }
 
-/// The exit code if the machine was too slow or too busy for a verdict.
-pub(crate) const EXIT_VOID: u8 = 4;
-
 pub(super) const NODES: usize = 3;
 pub(super) const PUT_64: Load = Load { op: Op::Put, connections: 64 };
 pub(super) const GET_64: Load = Load { op: Op::Get, connections: 64 };
 const PUT_1: Load = Load { op: Op::Put, connections: 1 };
-/// The minimum puts per second of the baseline server with 64 connections. On a slower machine, the results are
-/// meaningless.
-const BASELINE_MIN: f64 = 60_000.0;
+/// The puts per second of the baseline server, with 64 connections, on the machine for which the limits on CPU time are stated.
+/// They are raised in proportion on a slower one.
+const BASELINE_REFERENCE: f64 = 60_000.0;
 /// How long to measure fdatasync in each round.
 const SYNC_TIME: Duration = Duration::from_millis(500);
 
@@ -187,8 +184,17 @@ fn evaluate(report: &Report, sync: Duration) -> Vec<Threshold> {
         let figure = one.p50_us as f64 / floor;
         threshold("p50 of a lone put, of fdatasync + baseline", Some(figure), Bound::Max(2.2));
     }
-    threshold("server cpu of 100k puts, s", put.and_then(|put| put.server_cpu_s_per_100k), Bound::Max(6.0));
-    threshold("server cpu of 100k gets, s", get.and_then(|get| get.server_cpu_s_per_100k), Bound::Max(2.5));
+    let slowness = find(Kind::Baseline, PUT_64).map_or(1.0, |it| BASELINE_REFERENCE / it.per_second).max(1.0);
+    threshold(
+        "server cpu of 100k puts, s",
+        put.and_then(|put| put.server_cpu_s_per_100k),
+        Bound::Max(6.0 * slowness),
+    );
+    threshold(
+        "server cpu of 100k gets, s",
+        get.and_then(|get| get.server_cpu_s_per_100k),
+        Bound::Max(2.5 * slowness),
+    );
     threshold("elections under load", Some(elections(report) as f64), Bound::Max(0.0));
     threshold("failed requests", Some(errors(report) as f64), Bound::Max(0.0));
     thresholds
@@ -224,12 +230,6 @@ fn verdict(options: &Options, thresholds: &[Threshold], report: &Report) -> Exit
             thresholds.len()
         );
         return conclude("bench-ratio", Ok(outcome));
-    }
-    if baseline < BASELINE_MIN && !broken {
-        println!(
-            "bench-ratio: VOID the baseline reached {baseline:.0}/s, below {BASELINE_MIN:.0}/s: the machine is too slow or too busy for a verdict; {figures}"
-        );
-        return ExitCode::from(EXIT_VOID);
     }
     match missed.as_slice() {
         [] => conclude("bench-ratio", Ok(format!("{figures}; all {} limits met", thresholds.len()))),
@@ -310,6 +310,15 @@ mod tests {
             "failed requests",
         ];
         assert_eq!(missed(rounds), expected);
+    }
+
+    #[test]
+    fn a_slower_machine_may_take_more_cpu_time() {
+        let mut rounds = good();
+        rounds[0].per_second = 30_000.0;
+        rounds[1].server_cpu_s_per_100k = Some(12.0);
+        rounds[4].server_cpu_s_per_100k = Some(5.1);
+        assert_eq!(missed(rounds), ["server cpu of 100k gets, s"]);
     }
 
     #[test]

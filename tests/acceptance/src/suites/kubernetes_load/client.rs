@@ -2,8 +2,8 @@
 
 use super::messages::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, TARGET_MOD_REVISION, TxnRequest, TxnResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TARGET_MOD_REVISION, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use balsa_harness::failure::{Context, Outcome, ensure};
 use bytes::Bytes;
@@ -52,6 +52,16 @@ impl Client {
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         self.call("/etcdserverpb.KV/Range", request).await
+    }
+
+    pub(super) async fn range_stream(
+        &self,
+        request: RangeRequest,
+    ) -> Result<Streaming<RangeStreamResponse>, Status> {
+        let mut grpc = self.0.clone();
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let path = PathAndQuery::from_static("/etcdserverpb.KV/RangeStream");
+        Ok(grpc.server_streaming(Request::new(request), path, ProstCodec::default()).await?.into_inner())
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {

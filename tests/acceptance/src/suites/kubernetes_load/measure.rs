@@ -23,6 +23,9 @@ const API_SERVERS: usize = 3;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that the watchers get to catch up after the last write.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The servers count as idle if they use less than a fifth of a CPU for this long.
+const IDLE_WINDOW: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The API server's default TTL for events: an hour, plus the minute for which it reuses a lease.
 const EVENT_TTL_SECONDS: i64 = 3_660;
 /// The number of events that share a lease. An API server writes this many in a minute with 5,000 nodes.
@@ -40,6 +43,7 @@ pub(super) async fn run(servers: &Servers, workload: Workload) -> Outcome<Figure
     try_join_all(clients.iter().map(fill::require_empty)).await?;
     let mut values = Values::new(workload.seed);
     fill::run(&clients, workload, &mut values).await?;
+    wait_for_background_work(servers).await?;
 
     let started = Instant::now();
     let (lists, list_memory) = servers.with_peak_memory(try_join_all(clients.iter().map(list_all))).await?;
@@ -105,6 +109,22 @@ pub(super) async fn run(servers: &Servers, workload: Workload) -> Outcome<Figure
     };
     println!("  {}", figures.summary());
     Ok(figures)
+}
+
+/// Waits until the servers are nearly idle. etcd frees space before it confirms a compaction, and Balsa afterwards.
+async fn wait_for_background_work(servers: &Servers) -> Outcome<()> {
+    let started = Instant::now();
+    while let Some(before) = servers.cpu_time()? {
+        tokio::time::sleep(IDLE_WINDOW).await;
+        if servers.cpu_time()?.is_none_or(|after| after - before < IDLE_WINDOW / 5) {
+            break;
+        }
+        ensure(started.elapsed() < SETTLE_TIMEOUT, || {
+            "the servers do not become idle after the fill".to_owned()
+        })?;
+    }
+    println!("  idle after {:.1?}", started.elapsed());
+    Ok(())
 }
 
 /// A successful write.

@@ -50,8 +50,6 @@ pub(super) struct RangeResponse {
     pub(super) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
-    #[prost(bool, tag = "3")]
-    pub(super) more: bool,
     #[prost(int64, tag = "4")]
     pub(super) count: i64,
 }
@@ -185,4 +183,10 @@ pub(super) struct Event {
     pub(super) kv: Option<KeyValue>,
     #[prost(message, optional, tag = "3")]
     pub(super) prev_kv: Option<KeyValue>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RangeStreamResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) range: Option<RangeResponse>,
 }

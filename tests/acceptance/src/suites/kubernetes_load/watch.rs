@@ -12,8 +12,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
-const PAGE_KEYS: i64 = 10_000;
-
 /// The result of listing one resource.
 pub(super) struct List {
     pub(super) resource: Resource,
@@ -49,28 +47,24 @@ struct Received {
     failure: Option<Failure>,
 }
 
-/// Lists every resource in pages.
+/// Lists every resource with `RangeStream`, as Kubernetes 1.37 does.
 pub(super) async fn list_all(client: &Client) -> Outcome<Vec<List>> {
     let mut lists = Vec::new();
     for resource in Resource::ALL {
-        let mut request = RangeRequest {
+        let action = format!("list {}", resource.prefix());
+        let request = RangeRequest {
             key: resource.prefix().into(),
             range_end: resource.range_end(),
-            limit: PAGE_KEYS,
             ..RangeRequest::default()
         };
-        let mut keys = HashMap::new();
-        loop {
-            let page = client.range(request.clone()).await.context(format!("list {}", resource.prefix()))?;
-            if request.revision == 0 {
-                request.revision = page.header.unwrap_or_default().revision;
-            }
-            let next = page.kvs.last().filter(|_| page.more).map(|last| format!("{}\0", last.key));
-            keys.extend(page.kvs.into_iter().map(|kv| (kv.key, kv.mod_revision)));
-            let Some(next) = next else { break };
-            request.key = next;
+        let mut parts = client.range_stream(request).await.context(&action)?;
+        let mut list = List { resource, revision: 0, keys: HashMap::new() };
+        while let Some(part) = parts.message().await.context(&action)? {
+            let part = part.range.unwrap_or_default();
+            list.revision = list.revision.max(part.header.unwrap_or_default().revision);
+            list.keys.extend(part.kvs.into_iter().map(|kv| (kv.key, kv.mod_revision)));
         }
-        lists.push(List { resource, revision: request.revision, keys });
+        lists.push(list);
     }
     Ok(lists)
 }

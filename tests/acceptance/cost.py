@@ -1,0 +1,90 @@
+"""Runs a node under valgrind once for each kind of request, and subtracts a run without those requests."""
+
+import contextlib
+import http.client
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+# Instructions in the release profile on x86-64. Lower a figure after an optimization, and raise it only with a reason.
+EXPECTED = {"put": 109_400, "get": 62_800, "watch event": 10_300}
+TOLERANCE = 1.05
+REQUESTS = 2000
+WATCHED_PUTS = 400
+WATCHERS = 20
+KEYS = 100
+TIMEOUT_SECONDS = 60
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def send(connection: http.client.HTTPConnection, method: str, path: str, body: str | None = None) -> http.client.HTTPResponse:
+    connection.request(method, path, body, {"Content-Type": "application/json"})
+    response = connection.getresponse()
+    if response.status != 200:
+        raise ConnectionError(f"{method} {path}: {response.status} {response.read()!r}")
+    return response
+
+
+def connect(port: int) -> http.client.HTTPConnection:
+    """Returns a connection to the node, once it is ready."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while True:
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS)
+        try:
+            send(connection, "GET", "/readyz").read()
+            return connection
+        except ConnectionError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)
+
+
+def load(port: int, puts: int, gets: int, watchers: int) -> None:
+    """Sends one request at a time, and waits for all its events, so that timing cannot change how they are batched."""
+    with contextlib.ExitStack() as connections:
+        connection, *others = (connections.enter_context(contextlib.closing(connect(port))) for _ in range(1 + watchers))
+        watches = [send(other, "GET", "/v1/watch?prefix=cost/") for other in others]
+        for nth in range(KEYS + puts):
+            value = f"{nth:0256}"
+            send(connection, "PUT", f"/v1/kv/cost/{nth % KEYS}", f'{{"value":"{value}"}}').read()
+            if not all(any(value.encode() in line for line in watch) for watch in watches):
+                raise ConnectionError("a watch has ended")
+        for nth in range(gets):
+            send(connection, "GET", f"/v1/kv/cost/{nth % KEYS}").read()
+
+
+def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0) -> int:
+    """Returns the instructions of a node from its start to its end."""
+    with tempfile.TemporaryDirectory() as directory:
+        counts, port, peers = Path(directory, "counts"), free_port(), f"127.0.0.1:{free_port()}"
+        command = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}", node, "serve"]
+        command += ["--data", f"{directory}/data", "--listen", f"127.0.0.1:{port}", "--peer-listen", peers, "--initial-peers", f"0={peers}"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+            try:
+                load(port, puts, gets, watchers)
+            finally:
+                process.terminate()
+        return int(counts.read_text().rpartition("summary:")[2])
+
+
+def main(node: str) -> int:
+    base = count(node)
+    put = (count(node, puts=REQUESTS) - base) // REQUESTS
+    get = (count(node, gets=REQUESTS) - base) // REQUESTS
+    events = count(node, puts=WATCHED_PUTS, watchers=WATCHERS) - base - put * WATCHED_PUTS
+    measured = {"put": put, "get": get, "watch event": events // (WATCHERS * (KEYS + WATCHED_PUTS))}
+    figures = ", ".join(f"{name} {figure:,} ({figure / EXPECTED[name]:.2f} of the expected)" for name, figure in measured.items())
+    passed = all(figure <= EXPECTED[name] * TOLERANCE for name, figure in measured.items())
+    print(f"cost: {'PASS' if passed else 'FAIL'} instructions for each {figures}; the limit is {TOLERANCE}")
+    return 0 if passed else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
