@@ -36,9 +36,6 @@ impl Conversion {
             return;
         }
         let mut name = shown.clone();
-        if name == ADMIN || name == ANONYMOUS {
-            name.insert_str(0, "etcd-");
-        }
         while self.access.roles.contains_key(&name) {
             name.insert_str(0, "etcd-");
         }

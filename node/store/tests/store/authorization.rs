@@ -8,10 +8,10 @@ use balsa_store::command::Permission::{self, Admin, Lock, Read, Write};
 use balsa_store::command::{
     self, AcquireLock, AddToken, Caller, Command, CommandResult, CompareTarget, Comparison, Conditional,
     Delete, DeleteRange, EtcdDelete, EtcdOpKind, EtcdPut, EtcdTxn, Expire, Forbidden, GrantLease, KeepLease,
-    OpenSession, Operation, Put, PutRole, ReleaseLock, RevokeLease, RevokeTokens, Role, Rule, Select,
-    SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest,
+    OpenSession, Operation, Put, PutRole, PutUser, ReleaseLock, RevokeLease, RevokeTokens, Role, Rule,
+    Select, SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, User,
 };
-use balsa_store::{EFFECTS_LEVEL, MemoryRows, Store, StoreConfig, View};
+use balsa_store::{EFFECTS_LEVEL, MemoryRows, Store, StoreConfig, USERS_LEVEL, View};
 
 use crate::common::{clear, compact, delete, put, text};
 
@@ -516,6 +516,20 @@ fn only_requests_that_level_3_cannot_authorize_need_level_4() {
             }
             Operation::OpenSession(OpenSession {})
         });
+    }
+}
+
+#[test]
+fn sessions_close_with_the_last_token_or_the_user_of_their_owner() {
+    let mut fixture = Fixture::at_level(USERS_LEVEL);
+    let put_user = |user| Operation::PutUser(PutUser { name: "web".into(), user, if_access: None });
+    fixture.run("root", put_user(Some(User::default())));
+    for name in ["web", "other"] {
+        fixture.run(name, Operation::OpenSession(OpenSession::default()));
+    }
+    for (operation, sessions) in [(revoke_token("web"), 2), (revoke_token("other"), 1), (put_user(None), 0)] {
+        fixture.run("root", operation);
+        assert_eq!(fixture.store.stats().sessions, sessions);
     }
 }
 

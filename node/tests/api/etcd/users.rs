@@ -109,10 +109,23 @@ async fn only_the_current_password_logs_in() {
 }
 
 #[tokio::test]
+async fn a_denial_does_not_reveal_whether_a_user_exists() {
+    let closed = with_user().await;
+    let body = json!({"name": "certified", "password": "guess", "options": {"no_password": true}});
+    manage(&closed, "user/add", body).await;
+    for name in ["web", "nobody", "certified"] {
+        let response = closed.server.send("GET", "/a", &[&basic(&format!("{name}:guess"))], "").await;
+        assert!(response.text().contains("the user name or the password is wrong"), "{name}: {response:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_remembered_password_needs_neither_a_hash_nor_a_quorum() {
     let closed = with_user().await;
     let caller = basic("web:secret");
     assert_eq!(status_of_put(&closed, &caller, "a/1").await, 200);
+    manage(&closed, "user/add", json!({"name": "other", "password": "secret"})).await;
+    log_in(&closed, "other", "secret").await.unwrap();
     let taken = closed.server.taken();
     assert_eq!(closed.server.send("GET", "/v1/kv/a/1?consistency=stale", &[&caller], "").await.status, 200);
     assert_eq!(closed.server.taken(), taken);
@@ -201,6 +214,7 @@ async fn rejected_calls_name_the_cause() {
         ("user/revoke", json!({"name": "root", "role": "root"}), "invalid auth management"),
         ("user/revoke", json!({"name": "a", "role": "shop"}), "role is not granted to the user"),
         ("user/grant", json!({"user": "web", "role": "admin"}), "role name not found"),
+        ("role/add", json!({}), "role name is empty"),
         ("role/add", json!({"name": "admin"}), "is reserved"),
         ("role/add", json!({"name": "shop"}), "role name already exists"),
         ("role/delete", json!({"role": "root"}), "invalid auth management"),
@@ -224,6 +238,7 @@ async fn rejected_calls_name_the_cause() {
 #[tokio::test]
 async fn authentication_is_enabled_only_with_a_key_and_without_anonymous_access() {
     let open = start().await;
+    assert_eq!(ask(&open, &[], "auth/status", json!({})).await.json::<Value>()["authRevision"], "1");
     for call in ["enable", "user/add", "role/add"] {
         let response = ask(&open, &[], &format!("auth/{call}"), json!({"name": "a"})).await;
         assert!(response.status == 501 && response.text().contains("--cluster-key"), "{response:?}");
