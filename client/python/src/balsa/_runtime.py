@@ -147,7 +147,7 @@ class ThreadRuntime:
         return response
 
     def _finish(self, request: httpx.Request | None) -> None:
-        """Closes the connections once they are all idle. Otherwise a thread could use a descriptor that another file has taken over."""
+        """Closes the connections once all are idle, so that no thread uses a descriptor that another file has reused."""
         with self._mutex:
             if request:
                 self._active.discard(request)

@@ -53,8 +53,8 @@ pub(super) fn has_bare_exponent(value: &Document) -> bool {
         Document::List(list) => list.iter().any(has_bare_exponent),
         Document::Text(_) => false,
         Document::Literal(text) => text.split_once(['e', 'E']).is_some_and(|(digits, exponent)| {
-            !text.starts_with(char::is_alphabetic)
-                && !(digits.contains('.') && exponent.starts_with(['-', '+']))
+            let is_bare = !digits.contains('.') || !exponent.starts_with(['-', '+']);
+            is_bare && !text.starts_with(char::is_alphabetic)
         }),
     }
 }
@@ -87,7 +87,7 @@ fn problem(scalar: &str) -> Option<&'static str> {
         .map_or(unsigned, |(whole, _)| whole);
     let mut places = whole.split(':');
     let is_number = whole.starts_with(|c: char| c.is_ascii_digit())
-        && places.next().is_some_and(|first| is_digits(first))
+        && places.next().is_some_and(&is_digits)
         && places.all(|place| place.len() <= 2 && place.parse::<u8>().is_ok_and(|place| place < 60));
     // Go ignores underscores anywhere in a number, and accepts upper-case prefixes.
     let plain = unsigned.replace('_', "").to_ascii_lowercase();
