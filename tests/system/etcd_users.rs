@@ -78,11 +78,11 @@ impl Users {
 async fn a_login_works_on_every_node_until_its_password_or_user_goes() -> Outcome<()> {
     let mut users = Users::start(3).await?;
     let first = users.log_in(2, PASSWORD).await?;
-    assert!(users.log_in(2, "battery-staple").await.is_err());
     users.cluster.kill_all()?;
     (0..3).try_for_each(|node| users.cluster.restart(node))?;
     users.cluster.wait_until_all_are_ready().await?;
     assert_eq!(users.put(1, &first).await?, 200);
+    assert!(users.log_in(2, "battery-staple").await.is_err());
 
     for (password, action) in [(PASSWORD, "changepw"), ("battery-staple", "delete")] {
         let token = users.log_in(1, password).await?;

@@ -22,6 +22,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// How long to wait for a node to catch up before its feature level is believed, and how often to ask.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 
 /// The maximum number of operations, and of conditions, in one transaction.
 pub(super) const TXN_OPS_MAX: usize = 128;
@@ -92,6 +97,19 @@ pub(super) async fn replace(
     Writer { client, output, operation: None, has_bulk: false }.small(&[change]).await
 }
 
+/// Returns whether the cluster's feature level allows bulk writes. A restarted node reports an old level until it has caught up.
+async fn has_bulk(client: &Client) -> Result<bool, CliError> {
+    let started = Instant::now();
+    loop {
+        let status: ClusterAnswer = client.read("/v1/cluster".to_owned()).await?;
+        let has_bulk = status.feature_level >= bulk::FEATURE_LEVEL;
+        if has_bulk || status.caught_up || started.elapsed() > CATCH_UP_WAIT {
+            return Ok(has_bulk);
+        }
+        tokio::time::sleep(CATCH_UP_POLL).await;
+    }
+}
+
 /// Writes batches. Each write returns its revision, or `None` if a key has changed since it was read.
 pub(super) struct Writer<'a> {
     pub(super) client: &'a Client,
@@ -108,13 +126,7 @@ impl<'a> Writer<'a> {
         output: &'a Output,
         operation: &'a str,
     ) -> Result<Writer<'a>, CliError> {
-        let status: ClusterAnswer = client.read("/v1/cluster".to_owned()).await?;
-        Ok(Writer {
-            client,
-            output,
-            operation: Some(operation),
-            has_bulk: status.feature_level >= bulk::FEATURE_LEVEL,
-        })
+        Ok(Writer { client, output, operation: Some(operation), has_bulk: has_bulk(client).await? })
     }
 
     pub(super) fn split(&self, changes: Vec<Change>) -> VecDeque<Vec<Change>> {

@@ -43,7 +43,7 @@ pub(super) async fn authenticate(
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, EtcdError> {
     let password = Password { user: request.name, text: request.password };
-    let result = token_for(call.context.next_request(), &password).await;
+    let result = token_for(&call.context, &password).await;
     let view = call.context.view();
     let cause = match result {
         Ok(Some(token)) => return Ok(AuthenticateResponse { header: call.header(view.revision()), token }),
@@ -74,11 +74,12 @@ pub(super) async fn authenticate(
 }
 
 /// Returns the token for a user's password. A password that is a valid token is returned as it is, whatever the user name.
-async fn token_for(mut context: RequestContext, password: &Password) -> Result<Option<String>, Error> {
+async fn token_for(context: &RequestContext, password: &Password) -> Result<Option<String>, Error> {
     // The client puts the returned token into a header, so it must not keep the line break or byte order mark of a file.
     let token = secrets::bare_token(password.text.as_bytes());
-    let as_token = context.authenticate(&Credentials::of_token(&token)).await;
-    if as_token.is_ok() && context.caller.name() != ANONYMOUS {
+    let mut attempt = context.next_request();
+    let as_token = attempt.authenticate(&Credentials::of_token(&token)).await;
+    if as_token.is_ok() && attempt.caller.name() != ANONYMOUS {
         return Ok(Some(token));
     }
     if context.view().access().users().contains_key(&password.user) {

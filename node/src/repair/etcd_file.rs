@@ -6,7 +6,6 @@
 use super::RepairError;
 use super::etcd_access::Conversion;
 use super::progress::Progress;
-use super::restore::Tokens;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
 use crate::etcd::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
@@ -125,9 +124,9 @@ impl EtcdFile {
     }
 
     /// Writes the imported state to the disk of `store`, ready to be installed.
-    pub(super) fn stage(&self, store: &Store, tokens: Tokens) -> Result<StagedSnapshot, RepairError> {
+    pub(super) fn stage(&self, store: &Store, keeps_passwords: bool) -> Result<StagedSnapshot, RepairError> {
         let mut access = self.access.clone();
-        if tokens == Tokens::Dropped {
+        if !keeps_passwords {
             access.users.values_mut().for_each(|user| user.hash.clear());
         }
         let (mut progress, mut bytes) = (Progress::of(self.report.summary.checksum.bytes), 0);

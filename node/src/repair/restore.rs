@@ -420,7 +420,7 @@ impl<'a> Source<'a> {
     ) -> Result<StagedSnapshot, RepairError> {
         let file = match self {
             Source::Backup(file, _) => file,
-            Source::Etcd(etcd) => return etcd.stage(store, begun.tokens),
+            Source::Etcd(etcd) => return etcd.stage(store, begun.tokens == Tokens::Kept),
         };
         let sink = store.begin_install()?;
         let mut sink = match begun.tokens {

@@ -239,6 +239,7 @@ mod tests {
             scripts.map(|script| script.unwrap().file_name().into_string().unwrap()).collect();
         existing.extend(Args::command().get_subcommands().map(|suite| suite.get_name().to_owned()));
         existing.remove("kubeconfig");
+        existing.remove("client-driver");
         assert_eq!(listed.symmetric_difference(&existing).collect::<Vec<_>>(), [""; 0]);
     }
 

@@ -6,7 +6,6 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::TxnRejected;
-use crate::format::rows::KeyRange;
 
 /// The maximum number of changes in a bulk write.
 pub const BULK_CHANGES_MAX: usize = 10_000;
@@ -61,7 +60,7 @@ pub struct Unchanged {
 }
 
 impl Unchanged {
-    pub(crate) fn keys(&self) -> KeyRange<'_> {
+    pub(crate) fn keys(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         (Bound::Included(&self.start), self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
     }
 }
