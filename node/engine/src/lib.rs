@@ -331,10 +331,12 @@ impl<T: Tickets> Engine<T> {
         if !self.is_removed() {
             self.raft.tick(); // a node removed from the cluster must not start an election
         }
+        self.confirm_leadership();
+        self.writes.resume();
+        self.reads.resume();
         self.trim_archive();
         self.maybe_expire();
         if self.ticks.is_multiple_of(self.config.deadline_ticks) {
-            self.confirm_leadership();
             self.request_catch_up_index();
             self.expire_writes();
             self.expire_reads();
@@ -434,7 +436,7 @@ impl<T: Tickets> Engine<T> {
     fn handle_not_sent(&mut self, to: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Raft(_) => self.raft.handle_unreachable(to),
-            PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(id),
+            PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(to, id),
             // Only Raft messages and forwarded writes need handling when they cannot be sent: read requests are retried
             // on a timer, and if a response is lost, the requesting node times out.
             _ => {}

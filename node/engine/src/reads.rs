@@ -65,6 +65,11 @@ impl<T: Tickets> Reads<T> {
             count: 0,
         }
     }
+
+    /// Allows requests to a leader that has rejected one.
+    pub(super) fn resume(&mut self) {
+        self.asked.resume();
+    }
 }
 
 impl<T: Tickets> Engine<T> {
@@ -87,7 +92,7 @@ impl<T: Tickets> Engine<T> {
             return;
         }
         let link = self.route_to_leader();
-        if link == LeaderRoute::None {
+        if !self.reads.asked.may_retry(link) {
             return;
         }
         let id = self.reads.asked.take_id();
@@ -106,9 +111,9 @@ impl<T: Tickets> Engine<T> {
     }
 
     /// As leader, confirms leadership with a quorum in order to bound the staleness of the local state. A leader that
-    /// was paused or partitioned may have been replaced without knowing it.
+    /// was paused or partitioned may have been replaced without knowing it. The check shares the periodic heartbeat.
     pub(super) fn confirm_leadership(&mut self) {
-        if self.reads.freshness.is_some() || !self.raft.is_leader() {
+        if self.reads.freshness.is_some() || !self.raft.is_heartbeat_due() {
             return;
         }
         let id = self.reads.asked.take_id();
@@ -158,7 +163,10 @@ impl<T: Tickets> Engine<T> {
         let Some(batch) = self.reads.asked.responded(from, id) else { return };
         match index {
             Some(index) => self.release_reads(batch.reads, index),
-            None => self.reads.arrived.extend(batch.reads),
+            None => {
+                self.reads.asked.pause(from);
+                self.reads.arrived.extend(batch.reads);
+            }
         }
     }
 

@@ -214,6 +214,37 @@ fn retried_write_keeps_its_unknown_outcome() {
 }
 
 #[test]
+fn a_rejected_write_is_retried_at_the_next_tick_or_with_the_next_leader() {
+    let rejected = |is_sent| {
+        let mut engine = connected();
+        engine.handle(0, Event::Connected(OTHER));
+        let id = forwarded_id(&write(&mut engine, false)).unwrap();
+        let event = if is_sent {
+            let message = PeerMessage::ForwardReply { id, result: ForwardResult::Rejected };
+            Event::Message { from: LEADER, message }
+        } else {
+            Event::NotSent { to: LEADER, message: PeerMessage::Forward { id, command: Bytes::new() } }
+        };
+        engine.handle(1, event);
+        assert_eq!(forwarded_id(&engine.finish()), None);
+        engine
+    };
+    for is_sent in [true, false] {
+        let mut engine = rejected(is_sent);
+        engine.handle(2, Event::Tick);
+        assert!(forwarded_id(&engine.finish()).is_some());
+
+        let mut engine = rejected(is_sent);
+        let body = Body::Heartbeat { commit: Index(0), context: 0 };
+        let message = PeerMessage::Raft(Message { from: OTHER, to: ME, term: TERM.next(), body });
+        engine.handle(2, Event::Message { from: OTHER, message });
+        let is_retry =
+            |effect| matches!(effect, Effect::Send { to: OTHER, message: PeerMessage::Forward { .. } });
+        assert!(engine.finish().into_iter().any(is_retry));
+    }
+}
+
+#[test]
 fn lagging_node_is_neither_caught_up_nor_fresh() {
     let mut engine = follower();
     heartbeat(&mut engine, 10);
@@ -413,8 +444,9 @@ fn leader_is_fresh_only_after_a_quorum_confirms() {
     persist(&mut engine, 3, vec![Event::Applied { index: Index(2), hints: LeaderHints::default() }]);
     assert!(engine.raft().is_leader());
 
-    persist(&mut engine, 10, vec![Event::Tick]);
-    persist(&mut engine, 5_000, vec![Event::Tick]);
+    // A heartbeat is due at every second tick.
+    persist(&mut engine, 10, vec![Event::Tick, Event::Tick]);
+    persist(&mut engine, 5_000, vec![Event::Tick, Event::Tick]);
     assert_eq!(engine.fresh_ms(), 0, "nobody has said that it still leads");
     persist(&mut engine, 5_001, vec![message(LEADER, next, Body::HeartbeatReply { context: 1 })]);
     assert_eq!(engine.fresh_ms(), 10);

@@ -4,6 +4,7 @@
 //! A pending request is stored in exactly one collection and is removed from it to be completed, so it gets exactly one
 //! response.
 
+use super::LeaderRoute;
 use balsa_raft::{Entry, Index, NodeId, Term};
 use std::collections::BTreeMap;
 
@@ -11,13 +12,35 @@ use std::collections::BTreeMap;
 pub(super) struct ForwardedRequests<Q> {
     open: BTreeMap<u64, (NodeId, Q)>,
     last_id: u64,
+    /// The leader that rejected a request since the last tick. A deposed leader rejects at once, so immediate retries would
+    /// flood it until this node learns of its successor.
+    paused: Option<NodeId>,
 }
 
 impl<Q> ForwardedRequests<Q> {
     /// Creates an empty table that allocates request IDs above `last_id`. No peer may still remember a higher request
     /// ID from this node.
     pub(super) fn new(last_id: u64) -> ForwardedRequests<Q> {
-        ForwardedRequests { open: BTreeMap::new(), last_id }
+        ForwardedRequests { open: BTreeMap::new(), last_id, paused: None }
+    }
+
+    /// Holds back retries to `leader` until [`ForwardedRequests::resume`].
+    pub(super) fn pause(&mut self, leader: NodeId) {
+        self.paused = Some(leader);
+    }
+
+    /// Allows retries again. Call this on every tick.
+    pub(super) fn resume(&mut self) {
+        self.paused = None;
+    }
+
+    /// Returns whether requests may be retried on `route`.
+    pub(super) fn may_retry(&self, route: LeaderRoute) -> bool {
+        match route {
+            LeaderRoute::Here => true,
+            LeaderRoute::Peer(leader) => self.paused != Some(leader),
+            LeaderRoute::None => false,
+        }
     }
 
     /// Allocates the next request ID.

@@ -68,6 +68,11 @@ impl<T: Tickets> Writes<T> {
         self.waiting.push_back(write);
     }
 
+    /// Allows retries to a leader that has rejected a write.
+    pub(super) fn resume(&mut self) {
+        self.forwarded.resume();
+    }
+
     /// Returns the number of pending writes: those waiting for a leader, proposed by this node, or forwarded to the
     /// leader.
     pub(super) fn len(&self) -> usize {
@@ -98,7 +103,7 @@ impl<T: Tickets> Engine<T> {
 
     /// Retries the waiting writes if a leader is reachable.
     pub(super) fn dispatch_waiting_writes(&mut self) {
-        if self.writes.waiting.is_empty() || self.route_to_leader() == LeaderRoute::None {
+        if self.writes.waiting.is_empty() || !self.writes.forwarded.may_retry(self.route_to_leader()) {
             return;
         }
         for write in std::mem::take(&mut self.writes.waiting) {
@@ -211,7 +216,10 @@ impl<T: Tickets> Engine<T> {
         let Some(mut write) = self.writes.forwarded.responded(from, id) else { return };
         let response = match result {
             ForwardResult::Applied(reply) => Ok(reply),
-            ForwardResult::Rejected => return self.writes.waiting.push_back(write),
+            ForwardResult::Rejected => {
+                self.writes.forwarded.pause(from);
+                return self.writes.waiting.push_back(write);
+            }
             ForwardResult::Overloaded => {
                 Err(write.failure(Unavailable::Overloaded { what: "the leader's queues" }.into()))
             }
@@ -226,7 +234,8 @@ impl<T: Tickets> Engine<T> {
     }
 
     /// Requeues a forwarded write that never left this node.
-    pub(super) fn handle_forward_not_sent(&mut self, id: u64) {
+    pub(super) fn handle_forward_not_sent(&mut self, to: NodeId, id: u64) {
+        self.writes.forwarded.pause(to);
         self.writes.waiting.extend(self.writes.forwarded.not_sent(id));
     }
 

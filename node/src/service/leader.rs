@@ -2,10 +2,12 @@
 
 use super::state::Service;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 /// Interval at which the monitor reads the engine's status.
-const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which a request that waits for an election reads the engine's status.
+const ELECTION_POLL: Duration = Duration::from_millis(20);
 /// The number of election timeouts without a leader after which the leader counts as lost.
 const ELECTION_TIMEOUTS_MAX: u32 = 3;
 
@@ -13,8 +15,6 @@ const ELECTION_TIMEOUTS_MAX: u32 = 3;
 #[derive(Default)]
 pub(super) struct LeaderMonitor {
     is_lost: watch::Sender<bool>,
-    /// Notified after each check.
-    checked: Notify,
 }
 
 impl Service {
@@ -33,7 +33,6 @@ impl Service {
                     && leaderless_since.get_or_insert_with(Instant::now).elapsed() >= limit;
                 *is_lost
             });
-            self.leader.checked.notify_waiters();
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -57,7 +56,7 @@ impl Service {
     /// Waits until this node knows a leader, or has had none for three election timeouts.
     pub(crate) async fn wait_for_election(&self) {
         while !self.has_leader() && !self.is_leader_lost() && !self.is_stopping() {
-            self.leader.checked.notified().await;
+            tokio::time::sleep(ELECTION_POLL).await;
         }
     }
 }

@@ -93,6 +93,8 @@ fn lost_or_rejected_read_index_request_is_retried() {
     replies(&mut engine, LEADER, lost, Some(0));
     assert_eq!(finish(&mut engine), (None, vec![]), "that is not the question any more");
     replies(&mut engine, LEADER, not_taken, None);
+    assert_eq!(finish(&mut engine), (None, vec![]), "a retry waits for the next tick");
+    engine.handle(100, Event::Tick);
     assert!(finish(&mut engine).0.is_some_and(|id| id != lost && id != not_taken));
     engine.handle(100, Event::Disconnected(LEADER));
     assert_eq!(finish(&mut engine), (None, vec![]));
@@ -191,21 +193,46 @@ fn leader_with_a_lagging_store_is_not_fresh() {
     carry(&mut node, 1, accepted);
     assert_eq!(node.engine.raft().commit_index(), written);
     let fresh_ms = node.engine.fresh_ms();
-    let context = carry(&mut node, 50, Event::Tick);
+    // A heartbeat is due at every second tick.
+    let heartbeat =
+        |node: &mut Node, now_ms| carry(node, now_ms, Event::Tick).max(carry(node, now_ms, Event::Tick));
+    let context = heartbeat(&mut node, 50);
     let confirmed = says(&node, Body::HeartbeatReply { context });
     carry(&mut node, 50, confirmed);
     assert_eq!(node.engine.fresh_ms(), fresh_ms, "what is committed is not applied");
     carry(&mut node, 51, Event::Applied { index: written, hints: LeaderHints::default() });
-    let context = carry(&mut node, 60, Event::Tick);
+    let context = heartbeat(&mut node, 60);
     let confirmed = says(&node, Body::HeartbeatReply { context });
     carry(&mut node, 60, confirmed);
     assert_eq!(node.engine.fresh_ms(), 60);
 }
 
 #[test]
+fn an_idle_leader_confirms_its_leadership_with_its_periodic_heartbeats() {
+    let mut node = Node::leading(3);
+    let mut heartbeats = 0;
+    for now_ms in 1..=10 {
+        node.sent.clear();
+        node.now_ms = now_ms;
+        node.give(Event::Tick);
+        for (to, message) in node.sent.clone() {
+            if let (LEADER, PeerMessage::Raft(Message { body: Body::Heartbeat { context, .. }, .. })) =
+                (to, message)
+            {
+                heartbeats += 1;
+                node.hears(2, Body::HeartbeatReply { context });
+                assert_eq!(node.engine.fresh_ms(), now_ms);
+            }
+        }
+    }
+    assert_eq!(heartbeats, 5, "one for every two ticks");
+}
+
+#[test]
 fn reelected_leader_becomes_fresh_again() {
     let mut node = Node::leading(3);
-    // This tick makes the leader start confirming its leadership with a quorum. A new leader interrupts that check.
+    // These ticks make the leader start confirming its leadership with a quorum. A new leader interrupts that check.
+    node.give(Event::Tick);
     node.give(Event::Tick);
     let next = node.engine.raft().term().next();
     node.hears_in(next, 2, Body::Heartbeat { commit: Index(1), context: 0 });
@@ -214,6 +241,7 @@ fn reelected_leader_becomes_fresh_again() {
     node.all_respond(&[2]);
     node.sent.clear();
     node.now_ms = 500;
+    node.give(Event::Tick);
     node.give(Event::Tick);
     let asked = node.sent.iter().filter_map(|(_, message)| match message {
         PeerMessage::Raft(Message { body: Body::Heartbeat { context, .. }, .. }) => Some(*context),

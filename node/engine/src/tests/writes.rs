@@ -98,6 +98,7 @@ fn unsent_write_is_always_retried() {
     let id = forwarded_id(&write(&mut engine, false)).unwrap();
     let message = PeerMessage::Forward { id, command: Bytes::new() };
     engine.handle(1, Event::NotSent { to: LEADER, message });
+    engine.handle(1, Event::Tick);
     let again = forwarded_id(&engine.finish()).expect("another attempt");
     assert!(again != id);
     let reply = PeerMessage::ForwardReply { id: again, result: ForwardResult::Overloaded };

@@ -95,6 +95,11 @@ impl Raft {
         }
     }
 
+    /// Returns whether this node leads, and its next `Ready` has the periodic heartbeats. A read that starts now needs no others.
+    pub fn is_heartbeat_due(&self) -> bool {
+        self.leading().is_some_and(|leader| leader.heartbeat_due)
+    }
+
     /// Sends an empty append to every idle peer, because only an append carries the leader's true commit index. A peer that has
     /// restarted needs that index to know that it has caught up. Does nothing unless this node is the leader.
     pub fn announce_commit(&mut self) {
