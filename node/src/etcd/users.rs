@@ -26,11 +26,15 @@ fn check_exists(access: &Access, name: &str) -> Result<(), EtcdError> {
 }
 
 /// Returns Balsa's names of a user's roles.
-fn roles_of<'a>(access: &'a Access, user: &'a str) -> impl Iterator<Item = &'a String> {
-    let is_member = move |name: &str, members: &[String]| {
-        (user, name) == (ROOT, ADMIN) || members.iter().any(|it| it == user)
-    };
-    access.roles().iter().filter(move |(name, role)| is_member(name, &role.members)).map(|(name, _)| name)
+fn roles_of<'a>(access: &'a Access, user: &str) -> Vec<&'a String> {
+    let is_member =
+        |name: &str, members: &[String]| (user, name) == (ROOT, ADMIN) || members.iter().any(|it| it == user);
+    access
+        .roles()
+        .iter()
+        .filter(|(name, role)| is_member(name, &role.members))
+        .map(|(name, _)| name)
+        .collect()
 }
 
 /// Returns a user with a password, or with a hash that the client has computed and encoded in Base64.
@@ -97,7 +101,9 @@ pub(super) async fn delete(call: Arc<Call>, request: NamedRequest) -> Result<Don
         }
         check_exists(access, &name)?;
         // The leader would add the name to a declared role again, and so let its certificate back in.
-        roles_of(access, &name).try_for_each(|role| call.context.service.check_role_is_editable(role))?;
+        for role in roles_of(access, &name) {
+            call.context.service.check_role_is_editable(role)?;
+        }
         Ok(Change::User(name.clone(), None))
     })
     .await
@@ -122,7 +128,7 @@ pub(super) async fn get(call: Arc<Call>, request: NamedRequest) -> Result<RolesR
     check_exists(view.access(), &name)?;
     Ok(RolesResponse {
         header: call.header(view.revision()),
-        roles: roles::names(roles_of(view.access(), &name)),
+        roles: roles::names(roles_of(view.access(), &name).into_iter()),
     })
 }
 
@@ -130,7 +136,7 @@ pub(super) async fn grant_role(call: Arc<Call>, request: GrantRoleRequest) -> Re
     apply(&call, |access| {
         check_exists(access, &request.user)?;
         let (name, mut role) = roles::find(access, &request.role)?;
-        if roles_of(access, &request.user).any(|granted| *granted == name) {
+        if roles_of(access, &request.user).contains(&&name) {
             return Ok(Change::Nothing);
         }
         role.members.push(request.user.clone());

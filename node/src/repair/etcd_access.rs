@@ -116,6 +116,14 @@ mod tests {
     }
 
     #[test]
+    fn a_user_keeps_its_hash() {
+        let hash = bcrypt::hash("secret", 4).unwrap();
+        let mut conversion = Conversion::new();
+        conversion.add_user(etcd::User { hash: hash.clone().into(), ..user("ann", "", &[]) });
+        assert_eq!(conversion.access.users["ann"].hash, hash);
+    }
+
+    #[test]
     fn nobody_gains_a_permission() {
         let mut conversion = Conversion::new();
         let roles = [

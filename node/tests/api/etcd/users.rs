@@ -2,7 +2,8 @@
 
 use super::{ask, text};
 use crate::access::SecureServer;
-use crate::server::start;
+use crate::server::{EngineMode, start};
+use balsa_engine::request::Unavailable;
 use balsa_store::USERS_LEVEL;
 use balsa_store::command::{Operation, SetFeatureLevel};
 use balsa_wire::base64;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 async fn with_user() -> SecureServer {
     let closed = SecureServer::start().await;
     closed.server.apply(Operation::SetFeatureLevel(SetFeatureLevel { level: USERS_LEVEL })).await;
-    manage(&closed, "user/add", json!({"name": "web", "password": "secret"})).await;
+    manage(&closed, "user/add", json!({"name": "web", "password": "secret", "options": {}})).await;
     manage(&closed, "role/add", json!({"name": "shop"})).await;
     manage(&closed, "role/grant", permission("READWRITE", "a/", "a0")).await;
     manage(&closed, "user/grant", json!({"user": "web", "role": "shop"})).await;
@@ -129,6 +130,43 @@ async fn a_remembered_password_needs_neither_a_hash_nor_a_quorum() {
     let taken = closed.server.taken();
     assert_eq!(closed.server.send("GET", "/v1/kv/a/1?consistency=stale", &[&caller], "").await.status, 200);
     assert_eq!(closed.server.taken(), taken);
+}
+
+#[tokio::test]
+async fn a_login_without_a_quorum_is_not_called_wrong() {
+    let closed = with_user().await;
+    let body = json!({"name": "web", "password": "guess"});
+    let denied: Value = ask(&closed.server, &[], "auth/authenticate", body).await.json();
+    assert!(denied["detail"].as_str().unwrap().contains("the password is wrong"), "{denied}");
+    closed.server.set_mode(EngineMode::Unavailable(Unavailable::NoLeader));
+    assert!(log_in(&closed, "web", "secret").await.unwrap_err().contains("no leader"));
+}
+
+#[tokio::test]
+async fn a_token_as_the_password_is_checked_only_as_a_token() {
+    let closed = with_user().await;
+    let token = closed.caller("batch", json!([{"prefix": "b", "can": ["write"]}])).await;
+    let secret = token.rsplit(' ').next().unwrap();
+    let taken = closed.server.taken();
+    assert_eq!(status_of_put(&closed, &basic(&format!("web:{secret}")), "b").await, 200);
+    assert_eq!(closed.server.taken(), taken + 1, "only the write needs the engine");
+
+    for (credentials, cause) in
+        [(format!("web:{}", &secret[..12]), "incomplete"), (":guess".to_owned(), "token")]
+    {
+        let response = closed.server.send("GET", "/b", &[&basic(&credentials)], "").await;
+        assert!(response.status == 401 && response.text().contains(cause), "{credentials}: {response:?}");
+        assert!(!response.text().contains("the password is wrong"), "{credentials}: {response:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_open_cluster_knows_its_users_and_ignores_the_credentials_for_a_proxy() {
+    let closed = with_user().await;
+    let everything = json!({"allow": [{"prefix": "", "can": ["admin"]}]}).to_string();
+    assert_eq!(closed.as_admin("PUT", "/v1/roles/anonymous", &everything).await.status, 200);
+    assert_eq!(status_of_put(&closed, &basic("proxy:guess"), "z").await, 200);
+    assert_eq!(status_of_put(&closed, &basic("web:guess"), "z").await, 401);
 }
 
 #[tokio::test]

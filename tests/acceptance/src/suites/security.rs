@@ -6,7 +6,7 @@ use balsa_client::bench::median;
 use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use balsa_harness::disk;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
-use balsa_harness::http::{Connection, Request};
+use balsa_harness::http::{Connection, Request, send};
 use balsa_harness::keys::{KeyFiles, Load, authorize_load};
 use balsa_harness::nemesis::network::Network;
 use balsa_peer::PeerConfig;
@@ -29,7 +29,7 @@ pub(crate) enum Row {
     NewKeys,
     /// Change roles continuously while a client that stays authorized sends requests
     Roles,
-    /// Send tokens without TLS, and check local access
+    /// Send tokens and passwords without TLS, and check local access
     Places,
     /// Attempt a TLS downgrade between peers through a proxy that imitates a node without a key
     Downgrade,
@@ -165,6 +165,10 @@ async fn curl(network: &Network, arguments: &[&str]) -> Outcome<String> {
     Ok(String::from_utf8_lossy(&said.stdout).into_owned())
 }
 
+fn port_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
 async fn places() -> Outcome<String> {
     let files = KeyFiles::new()?;
     let key = files.key();
@@ -172,9 +176,11 @@ async fn places() -> Outcome<String> {
     let mut cluster = Cluster::start_in(Network::make(1).await?, Disks::Normal, 1, &arguments).await?;
     // The node listens on all interfaces, as it does in a Pod.
     let address = cluster.address(0).to_owned();
-    let port = address.rsplit_once(':').map_or("", |(_, port)| port);
+    let etcd = cluster.argument(0, "--etcd-listen")?;
+    let port = port_of(&address);
     let process = cluster.process(0);
     process.set_argument("--listen", &format!("0.0.0.0:{port}"));
+    process.set_argument("--etcd-listen", &format!("0.0.0.0:{}", port_of(&etcd)));
     process.spec_mut().arguments.extend(["--advertise".to_owned(), address.clone()]);
     cluster.restart_gracefully(0).await?;
     let network = cluster.network()?;
@@ -184,6 +190,7 @@ async fn places() -> Outcome<String> {
     ensure(in_clear.text().contains("credentials_in_clear"), || {
         format!("a token in the clear: {}", in_clear.text())
     })?;
+    reject_password_in_the_clear(network, &address, &etcd).await?;
     let mut seen =
         vec![curl(network, &[&local]).await?, curl(network, &["-H", "Host: shop.example", &local]).await?];
     let runner = network.runner(0);
@@ -207,7 +214,27 @@ async fn places() -> Outcome<String> {
     ensure(seen == ["200", "401", "401"], || {
         format!("local access, foreign Host, beside a listener: {seen:?}")
     })?;
-    Ok("a token in the clear, a foreign Host, a listening sidecar: refused; local access: served".to_owned())
+    Ok("secrets in the clear, a foreign Host, a listening sidecar: refused; local access: served".to_owned())
+}
+
+/// Adds a user through local access, and checks that both APIs reject its password from a remote address without TLS.
+async fn reject_password_in_the_clear(network: &Network, http: &str, etcd: &str) -> Outcome<()> {
+    let user = r#"{"name":"web","password":"secret"}"#;
+    for call in ["user/add", "authenticate"] {
+        let url = format!("http://127.0.0.1:{}/v3/auth/{call}", port_of(etcd));
+        let status = curl(network, &["-d", user, &url]).await?;
+        ensure(status == "200", || format!("{call} on loopback: {status}"))?;
+    }
+    let basic = format!("Basic {}", balsa_wire::base64::encode(b"web:secret"));
+    let login = Request { method: "POST", ..Request::put("/v3/auth/authenticate", user) };
+    let get = Request { headers: &[("authorization", &basic)], ..Request::get("/a") };
+    for (address, request, field) in [(etcd, login, "detail"), (http, get, "message")] {
+        let response = send(address, request, WAIT_TIMEOUT).await.context("send a password")?;
+        let body: Value = response.json()?;
+        let reason = body[field].as_str().or(body["error"][field].as_str()).unwrap_or_default();
+        ensure(reason.contains("without TLS"), || format!("a password in the clear: {body}"))?;
+    }
+    Ok(())
 }
 
 async fn downgrade() -> Outcome<String> {
