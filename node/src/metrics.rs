@@ -34,6 +34,28 @@ pub(crate) const LATENCY_SECONDS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
+/// The requests that [`Counts`] has as writes of keys. A transaction counts even if it only reads.
+const WRITE_ROUTES: &[(Route, Method)] = &[
+    (Route::RootKey, Method::Put),
+    (Route::RootKey, Method::Delete),
+    (Route::KvKey, Method::Put),
+    (Route::KvKey, Method::Delete),
+    (Route::Kv, Method::Delete),
+    (Route::Clear, Method::Post),
+    (Route::Txn, Method::Post),
+    (Route::Bulk, Method::Post),
+    (Route::Undo, Method::Post),
+];
+/// The requests that [`Counts`] has as reads of keys.
+const READ_ROUTES: &[(Route, Method)] = &[
+    (Route::RootKey, Method::Get),
+    (Route::RootKey, Method::Head),
+    (Route::KvKey, Method::Get),
+    (Route::KvKey, Method::Head),
+    (Route::Kv, Method::Get),
+    (Route::Kv, Method::Head),
+];
+
 /// Number of member slots that get their own value of the `slot` label. Members in higher slots share the value
 /// `other`.
 pub const SLOTS_MAX: u32 = 16;
@@ -462,17 +484,17 @@ impl Metrics {
 
     /// Returns the current values of the counters in [`Counts`].
     pub fn counts(&self) -> Counts {
-        let of = |method, calls: &'static [EtcdCall]| {
-            let http = [Route::RootKey, Route::KvKey].map(|route| self.series(route, method));
-            http.into_iter().chain(calls.iter().map(|call| &self.etcd[*call as usize]))
+        let of = |routes: &'static [(Route, Method)], calls: &'static [EtcdCall]| {
+            let http = routes.iter().map(|&(route, method)| self.series(route, method));
+            http.chain(calls.iter().map(|call| &self.etcd[*call as usize]))
         };
-        let puts = of(Method::Put, &[EtcdCall::Put, EtcdCall::Txn]);
+        let puts = of(WRITE_ROUTES, &[EtcdCall::Put, EtcdCall::Delete, EtcdCall::Txn]);
         let count = |series: &HttpSeries| series.requests.iter().map(IntCounter::get).sum::<u64>();
         let add =
             |sum: Vec<u64>, more: Vec<u64>| sum.iter().zip(more).map(|(sum, more)| sum + more).collect();
         Counts {
             puts: puts.clone().map(count).sum(),
-            gets: of(Method::Get, &[EtcdCall::Range]).map(count).sum(),
+            gets: of(READ_ROUTES, &[EtcdCall::Range]).map(count).sum(),
             put_buckets: puts.map(|series| cumulative(&series.seconds)).reduce(add).unwrap_or_default(),
             sync_buckets: cumulative(&self.fsync_seconds),
             backups: self.backups_sent.get(),
@@ -585,6 +607,25 @@ mod tests {
 
     fn text(metrics: &Metrics) -> String {
         String::from_utf8(metrics.render().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn the_counts_include_transactions_deletes_and_ranges_of_both_apis() {
+        let metrics = Metrics::new().unwrap();
+        for (route, method) in [
+            (Route::Txn, Method::Post),
+            (Route::Bulk, Method::Post),
+            (Route::KvKey, Method::Delete),
+            (Route::Kv, Method::Get),
+            (Route::Cluster, Method::Get),
+        ] {
+            metrics.observe_http(route, method, 200, Duration::ZERO);
+        }
+        for call in [EtcdCall::Delete, EtcdCall::Range, EtcdCall::Watch] {
+            metrics.observe_etcd(call, 200, Duration::ZERO);
+        }
+        let counts = metrics.counts();
+        assert_eq!((counts.puts, counts.gets, counts.put_buckets.last()), (4, 2, Some(&4)));
     }
 
     #[test]

@@ -13,13 +13,13 @@ pub struct SamplesAnswer {
     pub at_ms: Vec<u64>,
     /// The store's revision at each sample.
     pub revision: Vec<u64>,
-    /// The number of single-key writes that this node served in each second.
+    /// The number of puts, deletes and transactions that this node served in each second.
     pub puts: Vec<u64>,
-    /// The number of single-key reads that this node served in each second.
+    /// The number of key and range reads that this node served in each second.
     pub gets: Vec<u64>,
-    /// The median latency of single-key writes in each second, in milliseconds, or `null` if there were none.
+    /// The median latency of puts, deletes and transactions in each second, in milliseconds, or `null` if there were none.
     pub put_ms: Vec<Option<f64>>,
-    /// The 99th percentile latency of single-key writes in each second, in milliseconds.
+    /// The 99th percentile latency of puts, deletes and transactions in each second, in milliseconds.
     pub slow_put_ms: Vec<Option<f64>>,
     /// The 99th percentile latency of log syncs in each second, in milliseconds.
     pub slow_sync_ms: Vec<Option<f64>>,

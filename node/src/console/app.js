@@ -1,7 +1,7 @@
 /** The console's shell: navigation, keyboard shortcuts, the token prompt, and the banner for a lost connection. */
 import { html, render, useEffect, useState } from './preact.js';
 import { Cluster } from './cluster.js';
-import { Dialog, ask, askPerson, clock, copy, go, hasToken, page, place, quoted, setPage, setToken, signOut, usePage, visible } from './kit.js';
+import { Dialog, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, setPage, setToken, signOut, usePage, visible } from './kit.js';
 
 const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', changes: 'Changes', locks: 'Locks', load: 'Load' });
 /** Imports a module. Each retry uses a new URL, because browsers may cache a failed import. @param {string} file @param {number} tries @returns {Promise<any>} */
@@ -21,17 +21,10 @@ const keyboard = () => askPerson({
     .map(([keys, text]) => html`<dt><kbd>${keys}</kbd></dt><dd>${text}</dd>`)}</dl>`,
 });
 
-/** Returns the page's last request as a curl command. */
-function command() {
-  const url = new URL('../' + page.request, location.href).href;
-  return `curl ${page.method === 'GET' ? '' : `-X ${page.method} `}${quoted(url)}`;
-}
-
 function App() {
   const [at, setAt] = useState(place());
   const [views, setViews] = useState(/** @type {Record<string, any>} */ ({ cluster: Cluster }));
-  const [name, setName] = useState('');
-  const { lostAt, needsToken, toast, dialog } = usePage(), [turn, setTurn] = useState(0);
+  const { cluster: name, lostAt, needsToken, toast, dialog } = usePage(), [turn, setTurn] = useState(0);
   useEffect(() => {
     const moved = () => setAt(place());
     let goes = false;
@@ -66,12 +59,9 @@ function App() {
     if (hasToken() && !needsToken) ask('v1/whoami', { quiet: true }).then(answer => setUser(JSON.parse(answer.text).name ?? '')).catch(() => {});
   }, [turn, needsToken, lostAt]);
   useEffect(() => {
-    // After a lost connection, a port-forward may lead to another cluster.
-    if (needsToken || lostAt) return;
-    const read = () => ask('v1/cluster', { quiet: true }).then(answer => {
-      const told = JSON.parse(answer.text);
-      setName(told.name ?? (told.cluster ? `cluster ${told.cluster.slice(0, 8)}` : ''));
-    }).catch(() => {});
+    // After a lost connection, a port-forward may lead to another cluster. The Cluster view reads the name itself.
+    if (needsToken || lostAt || at.view === 'cluster') return;
+    const read = () => ask('v1/cluster', { quiet: true }).then(answer => nameCluster(JSON.parse(answer.text))).catch(() => {});
     read();
     const timer = setInterval(read, 10_000);
     return () => clearInterval(timer);
@@ -93,7 +83,7 @@ function App() {
     ${lostAt ? html`<div class="lost" role="alert">No response from this node since ${clock(lostAt)}. Retrying. If you use a port-forward, restart it.</div>` : null}
     ${needsToken && !dialog ? html`<div class="lost" role="alert">${needsToken} <button class="button" onClick=${askToken}>Enter a token</button></div>` : null}
     <main tabindex="-1">${View ? html`<${View} key=${turn} place=${at} />` : null}</main>
-    <footer class="foot"><div><span>Last request</span><code>${command()}</code><button class="button quiet" onClick=${() => copy(command())}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
+    <footer class="foot"><div><span>Last request</span><code>${plain(curl(page.request))}</code><button class="button quiet" onClick=${() => copy(curl(page.request))}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
     ${toast && html`<div class="toast" role="status">${toast.text}${toast.action && html`<button onClick=${() => { setPage({ toast: null }); toast.act?.(); }}>${toast.action}</button>`}</div>`}
     <${Dialog} />`;
 }

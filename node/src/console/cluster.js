@@ -1,6 +1,6 @@
 /** The Cluster view: health, replication progress, findings and charts. The node computes the verdict; this module only renders it. */
 import { html, useRef, useState } from './preact.js';
-import { Command, ask, clock, count, page, size, span, useTicking, visible } from './kit.js';
+import { Command, ask, clock, count, nameCluster, page, size, span, useTicking, visible } from './kit.js';
 
 /** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, disk_low: boolean }} Member */
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
@@ -72,8 +72,8 @@ function Charts({ samples }) {
   const line = (/** @type {string} */ name, /** @type {string} */ series, /** @type {string} */ paint) => ({ name, values: samples[series], paint: `var(--${paint})` });
   const shared = { times: samples.at_ms, at, onAt: setAt };
   return html`<div class="charts">
-    <${Chart} ...${shared} title="Requests per second" unit="" digits=${0} lines=${[line('puts', 'puts', 'oak'), line('gets', 'gets', 'deep')]} />
-    <${Chart} ...${shared} title="Put latency" unit=" ms" digits=${1} lines=${[line('median', 'put_ms', 'deep'), line('p99', 'slow_put_ms', 'oak')]} />
+    <${Chart} ...${shared} title="Requests per second at this node" unit="" digits=${0} lines=${[line('writes', 'puts', 'oak'), line('reads', 'gets', 'deep')]} />
+    <${Chart} ...${shared} title="Write latency" unit=" ms" digits=${1} lines=${[line('median', 'put_ms', 'deep'), line('p99', 'slow_put_ms', 'oak')]} />
     <${Chart} ...${shared} title="Log sync latency" unit=" ms" digits=${1} lines=${[line('p99', 'slow_sync_ms', 'deep')]} /></div>`;
 }
 
@@ -100,6 +100,7 @@ export function Cluster() {
     if (cluster.status !== 200) return setWhy(cluster.problem?.detail ?? `The node responded with status ${cluster.status}.`);
     setWhy('');
     const told = JSON.parse(cluster.text);
+    nameCluster(told);
     setSeen({ cluster: told, at: Date.now() });
     const more = await ask(`v1/samples${newest.current ? `?after=${newest.current}` : ''}`, { quiet: true });
     if (more.status !== 200) return;

@@ -25,7 +25,7 @@ async function changes(key, from) {
   const until = Number((await ask(`v1/kv?${new URLSearchParams({ start: key, end: key + '\0', keys_only: '' })}`, { quiet: true })).headers.get('balsa-revision'));
   for (let oldest = 0; from <= until;) {
     const target = new URLSearchParams({ key, from: String(from), until: String(until), prev: '' });
-    setPage({ request: `v1/watch?${target}`, method: 'GET' });
+    setPage({ request: { target: `v1/watch?${target}` } });
     /** @type {Change[]} */
     const found = [];
     try {

@@ -24,7 +24,7 @@ async function level(prefix, at, cursor) {
   const target = `v1/kv?${query}`;
   let hasMajority = true;
   if (!heavy.has(prefix)) {
-    setPage({ request: target, method: 'GET' });
+    setPage({ request: { target } });
     const ending = new AbortController(), response = await send(target, { signal: ending.signal, headers: { 'Balsa-Timeout-Ms': '2000' } });
     if (response.ok && Number(response.headers.get('content-length')) <= WITH_VALUES_MAX) {
       const text = await response.text(), found = /** @type {Level} */ (JSON.parse(text));

@@ -39,7 +39,7 @@ export function go(change, isSmall = false) {
 }
 
 /** State that all views share. */
-export const page = { request: 'v1/cluster', method: 'GET', lostAt: 0, needsToken: '', toast: /** @type {Toast | null} */ (null), dialog: /** @type {any} */ (null) };
+export const page = { request: /** @type {Asking & { target: string }} */ ({ target: 'v1/cluster' }), cluster: '', lostAt: 0, needsToken: '', toast: /** @type {Toast | null} */ (null), dialog: /** @type {any} */ (null) };
 /** @typedef {{ text: string, action?: string, act?: () => void }} Toast */
 /** @type {Set<() => void>} */
 const listeners = new Set();
@@ -49,6 +49,9 @@ export function setPage(part) {
   Object.assign(page, part);
   for (const listener of listeners) listener();
 }
+
+/** Shows the cluster's name on every page. @param {{ name?: string, cluster?: string }} told the response of `GET /v1/cluster` */
+export const nameCluster = ({ name, cluster }) => setPage({ cluster: name ?? (cluster ? `cluster ${cluster.slice(0, 8)}` : '') });
 
 /** Returns the shared page state, and re-renders the component whenever it changes. */
 export function usePage() {
@@ -116,7 +119,7 @@ export async function send(target, { method = 'GET', headers = {}, body, signal 
  * @returns {Promise<Answer>}
  */
 export async function ask(target, asking = {}) {
-  if (!asking.quiet) setPage({ request: target, method: asking.method ?? 'GET' });
+  if (!asking.quiet) setPage({ request: { target, ...asking } });
   const response = await send(target, asking);
   const text = await response.text();
   const isProblem = response.headers.get('content-type')?.startsWith('application/problem+json');
@@ -172,6 +175,23 @@ export const visible = text => text.split(HIDDEN).map((part, index) => (index % 
 export const plain = text => text.split(HIDDEN).map((part, index) => (index % 2 ? escaped(part) : part)).join('');
 /** Quotes text for a POSIX shell. @param {string} text */
 export const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
+
+/** The longest body that a curl command contains. */
+const INLINE_BODY_MAX = 10_000;
+
+/**
+ * Returns a request as a curl command. It takes the credentials from the CLI's variables, and a binary or long body from the file `body`.
+ * @param {Asking & { target: string }} request
+ */
+export function curl({ target, method = 'GET', headers = {}, body }) {
+  const words = method === 'GET' ? ['curl'] : ['curl', '-X', method];
+  if (location.protocol === 'https:') words.push('${BALSA_CA:+--cacert} ${BALSA_CA:+"$BALSA_CA"}');
+  if (hasToken()) words.push('-H "Authorization: Bearer $BALSA_TOKEN"');
+  // With the page's Idempotency-Key, the node would only replay its earlier response.
+  for (const [name, value] of Object.entries(headers)) if (name !== 'Idempotency-Key') words.push('-H', quoted(`${name}: ${value}`));
+  if (body !== undefined) words.push(typeof body === 'string' && body.length <= INLINE_BODY_MAX ? `--data-raw ${quoted(body)}` : '--data-binary @body');
+  return [...words, quoted(new URL(`../${target}`, location.href).href)].join(' ');
+}
 
 /** @param {string} text @param {string} [action] @param {() => void} [act] */
 export function toast(text, action, act) {

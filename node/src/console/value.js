@@ -1,6 +1,6 @@
 /** The detail pane for one key: the value editor, the history, and usage examples. */
 import { html, useEffect, useMemo, useRef, useState } from './preact.js';
-import { Command, Wrong, askPerson, count, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
+import { Command, Wrong, askPerson, count, curl, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
 import { arranged, compact, fault, tokens, unquoted } from './json.js';
 import { Difference, History } from './history.js';
 import { blob, putBack, read, set } from './store.js';
@@ -127,7 +127,7 @@ function Value({ name, now, at, onSaved }) {
 }
 
 /** @param {{ name: string }} props */
-const Use = ({ name }) => [['With curl', `curl ${quoted(new URL(`../v1/kv/${path(name)}`, location.href).href)}`], ['With the command line tool', `balsa get ${quoted(name)}`], ['Watch it', `balsa watch ${quoted(name)}`]]
+const Use = ({ name }) => [['With curl', curl({ target: `v1/kv/${path(name)}` })], ['With the command line tool', `balsa get ${quoted(name)}`], ['Watch it', `balsa watch ${quoted(name)}`]]
   .map(([text, run]) => html`<div class="use">${text}<${Command} run=${run} /></div>`);
 
 /** @param {{ name: string, tab: string, at: string, onTab: (tab: string) => void, onBack: () => void, onChange: () => void }} props */

@@ -16,8 +16,9 @@ use balsa_store::command::{
 };
 use balsa_store::{LeaseInfo, View};
 use balsa_wire::duration;
-use balsa_wire::leases::{GrantLease as Grant, LeaseAnswer, LeaseState, LeasesAnswer, RevokeAnswer};
+use balsa_wire::leases::{GrantLease as Grant, LeaseAnswer, LeaseState, RevokeAnswer};
 use bytes::Bytes;
+use serde::Serialize;
 
 /// The allowed range of a lease's time to live, in milliseconds.
 pub const TTL_MS: std::ops::RangeInclusive<u64> = 100..=365 * 86_400_000;
@@ -28,6 +29,22 @@ pub(super) const TTL_EXPECTED: &str = "a number with the unit ms, s, m, h or d, 
 const KEYS_MAX: u32 = 256;
 /// Maximum number of leases, or of a lease's keys, in one response.
 const LIST_MAX: usize = 1_000;
+
+/// A [`LeaseState`] with its owner. Adding the field to the published type would break code that constructs it.
+#[derive(Serialize)]
+struct OwnedLease {
+    #[serde(flatten)]
+    state: LeaseState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+}
+
+/// A [`balsa_wire::leases::LeasesAnswer`] with the leases' owners.
+#[derive(Serialize)]
+struct OwnedLeases {
+    leases: Vec<OwnedLease>,
+    more: bool,
+}
 
 /// Parses a time to live such as `10s` into milliseconds.
 pub(super) fn ttl_ms(text: &str) -> Option<u64> {
@@ -101,7 +118,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let no_lease = || Error::NoLease { lease, path: None };
     let caller = context.caller.reauthorized(&view);
     let rights = caller.rights();
-    let is_own = view.owner_of_lease(lease).map(|owner| owner == caller.name());
+    let owner = view.owner_of_lease(lease);
+    let is_own = owner.as_ref().map(|owner| owner == caller.name());
     let found = view.lease(lease).filter(|_| is_own != Some(false) || rights.is_admin());
     let found = found.ok_or_else(no_lease)?;
     // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each cleared key.
@@ -115,7 +133,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     keys.truncate(LIST_MAX);
     keys.retain(may_read);
     let keys = keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
-    Ok((AppliedAge(age_ms), Json(LeaseState { keys, more, ..state(&context, &found) })).into_response())
+    let state = LeaseState { keys, more, ..state(&context, &found) };
+    Ok((AppliedAge(age_ms), Json(OwnedLease { state, owner })).into_response())
 }
 
 /// Handles `GET /v1/leases`, which lists the leases.
@@ -126,13 +145,16 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
         Some(text) => number(text)?,
     };
     let age_ms = context.prepare_read(query.consistency, Permission::Anything, Scope::Any).await?;
-    let mut found = context
-        .visible_leases(context.view_for(Permission::Anything, Scope::Any)?, above, LIST_MAX + 1)
-        .await?;
+    let view = context.view_for(Permission::Anything, Scope::Any)?;
+    let mut found = context.visible_leases(view.clone(), above, LIST_MAX + 1).await?;
     let more = found.len() > LIST_MAX;
     found.truncate(LIST_MAX);
-    let leases = found.iter().map(|lease| state(&context, lease)).collect();
-    Ok((AppliedAge(age_ms), Json(LeasesAnswer { leases, more })).into_response())
+    let owned = |lease: &LeaseInfo| OwnedLease {
+        state: state(&context, lease),
+        owner: view.owner_of_lease(lease.number),
+    };
+    let leases = found.iter().map(owned).collect();
+    Ok((AppliedAge(age_ms), Json(OwnedLeases { leases, more })).into_response())
 }
 
 fn state(context: &RequestContext, lease: &LeaseInfo) -> LeaseState {

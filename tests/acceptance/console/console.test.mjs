@@ -49,6 +49,7 @@ test('the first render is fast', async () => {
   await page.waitForSelector('.raft');
   const took = performance.now() - begun;
   figure(`first picture after ${took.toFixed(0)} ms, ${requests.length} requests and the icon`);
+  assert.match(await page.textContent('header .tag'), /^cluster [0-9a-f]{8}$/);
   assert.ok(requests.length <= 8, requests.join('\n'));
   assert.ok(took <= 1_000, `${took} ms`);
   await close(page);
@@ -315,6 +316,32 @@ test('a user with rights on one prefix sees its name and its locks, but not the 
   await page.click('text=Sign out');
   await signIn(admin);
   await page.waitForSelector('td:has-text("worker at 127.0.0.1")');
+  await close(page);
+  await closed.stop();
+  rmSync(folder, { recursive: true });
+});
+
+test('a lease shows its owner and keys, and the last request works in a shell', async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'balsa-key-')), key = join(folder, 'key');
+  writeFileSync(key, execFileSync(process.env.BALSA_NODE, ['new-key']), { mode: 0o600 });
+  const admin = execFileSync(process.env.BALSA_NODE, ['admin-token', '--cluster-key', key]).toString().trim();
+  const closed = await Cluster.start(1, ['--cluster-key', key]);
+  const call = async (method, target, body) => (await fetch(closed.url(0, target), { method, headers: { Authorization: `Bearer ${admin}`, 'Content-Type': 'application/json' }, body: JSON.stringify(body) })).json();
+  await call('PUT', 'v1/kv/service/a?ttl=1h', { value: 1 });
+  const page = await open(closed.url(0) + '#/locks');
+  await page.fill('dialog input[type=password]', admin);
+  await page.keyboard.press('Enter');
+  await page.click('tr:has(td[data-label=Owner]:text-is("root")) summary');
+  await page.click('details a:text-is("service/a")');
+
+  // The write is held back, so that only the shell applies it.
+  await page.route('**/v1/kv/**', route => route.request().method() === 'PUT' || route.continue());
+  await page.fill('textarea', JSON.stringify(HOSTILE));
+  await page.keyboard.press('Control+s');
+  const command = await page.textContent('footer code:has-text("-X PUT")');
+  assert.ok(!command.includes(admin), command);
+  execFileSync('sh', ['-c', command], { env: { ...process.env, BALSA_TOKEN: admin }, stdio: 'ignore' });
+  assert.equal((await call('GET', 'v1/kv/service/a')).value, HOSTILE);
   await close(page);
   await closed.stop();
   rmSync(folder, { recursive: true });

@@ -1,4 +1,4 @@
-// Takes the screenshots for the documentation. Run `node picture.mjs DIR` with the same environment variables as the tests.
+// Takes the screenshots for the documentation. `tests/run console --screenshots` runs this.
 import { join } from 'node:path';
 import { chromium } from 'playwright-core';
 import { Cluster, until } from './cluster.mjs';
@@ -11,7 +11,7 @@ try {
     'shop/config': { currency: 'EUR', limits: { 'cart items': 40, 'order total': 2500 }, maintenance: false },
     'shop/flags/dark-mode': true, 'shop/flags/express-checkout': false, 'shop/flags/gift-cards': true,
     'shop/rates/eur': 1, 'shop/rates/usd': 1.08, 'services/api/a': '10.0.4.11:8080', 'services/api/b': '10.0.4.12:8080',
-    'services/search/a': '10.0.4.21:9200', 'teams/payments/on-call': 'Mira', 'version': '4.2.0',
+    'services/search/a': '10.0.4.21:9200', 'teams/payments/channel': '#payments', 'version': '4.2.0',
   })) await cluster.put(key, value);
   for (const limit of [45, 50]) {
     await cluster.put('shop/config', { currency: 'EUR', limits: { 'cart items': limit, 'order total': 2500 }, maintenance: false });

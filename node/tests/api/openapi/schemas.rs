@@ -129,6 +129,7 @@ pub(super) fn all() -> Map<String, Value> {
         let description = "The key in base64. Present only if the key is not valid UTF-8, which the etcd API allows; `key` then has U+FFFD in place of the invalid bytes.";
         all[name]["properties"]["key_base64"] = json!({ "type": "string", "description": description });
     }
+    all["LeaseState"]["properties"]["owner"] = json!({ "type": "string", "description": "The name of the caller that owns the lease. Absent on a cluster without roles." });
     all.retain(|name, _| name != "Outlook" && name != "HolderDetails");
     all["HeldLock"]["properties"]["waiting"] = all["LockState"]["properties"]["waiting"].clone();
     all["RangeAnswer"]["properties"]["folders"] = json!({ "type": "array", "items": reference("schemas", "Folder"), "description": "With `delimiter`: the keys that contain the delimiter after the prefix, grouped into folders." });
