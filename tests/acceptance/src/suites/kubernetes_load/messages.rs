@@ -33,8 +33,6 @@ pub(super) struct RangeRequest {
     pub(super) key: String,
     #[prost(string, tag = "2")]
     pub(super) range_end: String,
-    #[prost(int64, tag = "3")]
-    pub(super) limit: i64,
     #[prost(int64, tag = "4")]
     pub(super) revision: i64,
     #[prost(bool, tag = "8")]
