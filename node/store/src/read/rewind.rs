@@ -115,6 +115,7 @@ impl View {
         let meta = Durable { position, live_keys: report.keys, sweep, periods: Vec::new() }.to_row();
         sink.add_row(Bytes::from_static(META_KEY), meta.encode_to_vec().into())?;
         self.copy_tables(META_KEY[0] + 1, TABLE_STAMPS, &mut sink)?;
+        self.copy_tables(TABLE_STAMPS + 1, u8::MAX, &mut sink)?;
         Ok((sink.stage_at(position.applied_index)?, report))
     }
 

@@ -107,6 +107,11 @@ pub(crate) fn check_rewinds(view: &View, model: &Model) {
         let (staged, report) = view.rewind(revision, copy.begin_install().unwrap()).unwrap();
         copy.install_snapshot(staged).unwrap();
         let copy = copy.reader().view();
+        let (kept, access) = (copy.access(), view.access());
+        assert_eq!(
+            (kept.roles(), kept.tokens(), kept.users()),
+            (access.roles(), access.tokens(), access.users())
+        );
         let expected = model.past.keys().filter_map(|key| {
             let value =
                 match (model.value_at(key, revision), model.keys.get(key).filter(|now| now.lease != 0)) {
