@@ -228,10 +228,10 @@ async fn reject_password_in_the_clear(network: &Network, http: &str, etcd: &str)
     let basic = format!("Basic {}", balsa_wire::base64::encode(b"web:secret"));
     let login = Request { method: "POST", ..Request::put("/v3/auth/authenticate", user) };
     let get = Request { headers: &[("authorization", &basic)], ..Request::get("/a") };
-    for (address, request, field) in [(etcd, login, "detail"), (http, get, "message")] {
+    for (address, request) in [(etcd, login), (http, get)] {
         let response = send(address, request, WAIT_TIMEOUT).await.context("send a password")?;
         let body: Value = response.json()?;
-        let reason = body[field].as_str().or(body["error"][field].as_str()).unwrap_or_default();
+        let reason = body["detail"].as_str().unwrap_or_default();
         ensure(reason.contains("without TLS"), || format!("a password in the clear: {body}"))?;
     }
     Ok(())
