@@ -158,6 +158,16 @@ async fn a_running_cluster_gets_a_key_node_by_node_and_then_keeps_it() -> Outcom
 }
 
 #[tokio::test]
+async fn a_token_can_be_created_as_soon_as_a_node_with_a_new_key_is_ready() -> Outcome<()> {
+    let files = KeyFiles::new()?;
+    let mut cluster = Cluster::start(1, &["--config", files.settings().to_str().unwrap()]).await?;
+    files.enable()?;
+    cluster.restart_gracefully(0).await?;
+    let request = Request { method: "POST", ..Request::put("/v1/tokens", r#"{"name":"web"}"#) };
+    cluster.request_ok(0, request).await.map(drop)
+}
+
+#[tokio::test]
 async fn concurrent_calls_share_connections_and_do_not_delay_keep_alives() -> Outcome<()> {
     const CALLS: usize = 600;
     let files = KeyFiles::new()?;

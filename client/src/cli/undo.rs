@@ -159,7 +159,7 @@ impl Undo<'_> {
         }
         let RevertAnswer { put, deleted, writes, .. } = plan;
         let writes = writes.unwrap_or_default();
-        if has_target && writes > 0 {
+        if has_target && writes > 0 && !(put.is_empty() && deleted.is_empty()) {
             output.note(&format!("this reverts {writes} later writes, whoever made them"));
         }
         if dry_run {

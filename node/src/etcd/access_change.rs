@@ -25,7 +25,7 @@ pub(super) async fn administrator_view(call: &Call) -> Result<View, EtcdError> {
 pub(super) async fn authorize(call: &Call) -> Result<(), EtcdError> {
     call.context.audit();
     call.context.authorize(Permission::Admin, ALL).await?;
-    call.context.service.require_cluster_key().map_err(|_| {
+    call.context.service.require_cluster_key().await.map_err(|_| {
         EtcdError::plain(
             Code::Unimplemented,
             "Balsa needs a cluster key for authentication: create one with `balsa-node new-key`, and start every node with \

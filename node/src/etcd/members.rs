@@ -21,7 +21,7 @@ pub(super) async fn list(
     let scheme = |is_encrypted| if is_encrypted { "https" } else { "http" };
     // The etcd port serves both schemes, so the client can keep the one that it uses.
     let client_scheme = scheme(call.context.trace.connection.is_encrypted);
-    let peer_scheme = scheme(call.context.service.require_cluster_key().is_ok());
+    let peer_scheme = scheme(call.context.service.has_cluster_key());
     let members = status.members.iter().map(|member| {
         let address = etcd_address(member, &status.members, call.port_offset);
         Member {

@@ -69,6 +69,7 @@ pub(super) async fn put_role(
     head.query(&[])?;
     let expected_tag = conditions::for_role(&head.headers)?;
     context.service.check_role_is_editable(&name)?;
+    context.service.require_cluster_key().await?;
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     let expected =
         "{\"allow\": [{\"prefix\": PREFIX, \"can\": [\"read\", \"write\", \"lock\"]}], \"members\": [NAME]}";
@@ -104,6 +105,7 @@ pub(super) async fn delete_role(
     head.query(&[])?;
     head.reject_conditions()?;
     context.service.check_role_is_editable(&name)?;
+    context.service.require_cluster_key().await?;
     if roles::check_name("", &name).is_err() {
         return Err(HttpError::Parameters("invalid role name; GET /v1/roles lists the roles"));
     }
@@ -176,7 +178,7 @@ pub(super) async fn new_token(
     head.query(&[])?;
     head.reject_conditions()?;
     request_id::reject(&head.headers)?;
-    context.service.require_cluster_key()?;
+    context.service.require_cluster_key().await?;
     let body = receive::read_small(&context, body).await?;
     let request: wire::NewToken = body::parse(&body, "{\"name\": NAME, \"ttl\"?: \"2160h\"}")?;
     let name = request.name;

@@ -10,7 +10,7 @@ use crate::service::{Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use balsa_store::access::Scope;
+use balsa_store::access::{ALL, Scope};
 use balsa_store::command::{
     GrantLease, KeepLease, LeaseActive, LeaseRevoked, Operation, Permission, RevokeLease,
 };
@@ -120,7 +120,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let rights = caller.rights();
     let owner = view.owner_of_lease(lease);
     let is_own = owner.as_ref().map(|owner| owner == caller.name());
-    let found = view.lease(lease).filter(|_| is_own != Some(false) || rights.is_admin());
+    let sees_all = rights.check(Permission::Read, ALL).is_ok();
+    let found = view.lease(lease).filter(|_| is_own != Some(false) || sees_all);
     let found = found.ok_or_else(no_lease)?;
     // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each cleared key.
     let mut keys = context.read_history(move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;

@@ -36,6 +36,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
+/// How long a request waits for this node to learn that all members have the cluster key, as after a restore.
+const KEY_CONFIRMATION_TIME: Duration = Duration::from_secs(2);
+
 /// The settings of the web console.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Console {
@@ -276,13 +279,17 @@ impl Service {
         Ok(origin::check(headers, &self.console.hosts)?)
     }
 
+    /// Returns whether all members are known to have the cluster key.
+    pub(crate) fn has_cluster_key(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.peers().is_closed())
+    }
+
     /// Checks that roles and tokens may be managed. That needs a cluster key: without one, tokens would cross the network in
     /// plaintext, and a cluster that lost its last administrator could not be recovered.
-    pub(crate) fn require_cluster_key(&self) -> Result<(), Error> {
-        match &self.tls {
-            Some(tls) if tls.peers().is_closed() => Ok(()),
-            _ => Err(Error::ClusterKeyRequired),
-        }
+    pub(crate) async fn require_cluster_key(&self) -> Result<(), Error> {
+        let tls = self.tls.as_ref().ok_or(Error::ClusterKeyRequired)?;
+        let confirmed = tokio::time::timeout(KEY_CONFIRMATION_TIME, tls.peers().closed());
+        confirmed.await.map_err(|_| Error::ClusterKeyRequired)
     }
 
     /// Checks that a role may be changed. The leader would revert a change to a role that the settings declare.
@@ -290,7 +297,7 @@ impl Service {
         if self.declared_roles.iter().any(|declared| declared == name) {
             return Err(Error::DeclaredRole);
         }
-        self.require_cluster_key()
+        Ok(())
     }
 
     /// Counts a response body of at least `large` bytes against the response budget until the client has read it. Fails if the

@@ -295,6 +295,7 @@ impl Shared {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut proof: Option<Proof> = None;
         let mut was_damaged = false;
+        let mut access_changed_at = None;
         let mut due = tokio::time::Instant::now();
         while self.watchers.load(Ordering::SeqCst) > 0 {
             let mut published = pin!(listener.next());
@@ -307,6 +308,11 @@ impl Shared {
                     self.end_all(EndReason::Damaged);
                 }
                 was_damaged = is_damaged;
+                // Idle watchers also have to notice that they have lost their permission.
+                let changed_at = Some(self.reader.load().access_changed_at());
+                self.head.send_if_modified(|_| {
+                    std::mem::replace(&mut access_changed_at, changed_at) != changed_at
+                });
                 let woken = self.follow(feed)?;
                 due = tokio::time::Instant::now() + pace(woken);
             }

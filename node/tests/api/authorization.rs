@@ -125,7 +125,8 @@ async fn leases_and_locks_name_only_the_keys_that_the_caller_may_read() {
     for (owner, grants, line, status, named) in [
         ("web", "read=", LEASE, 200, &["a/key", "b/key"][..]),
         ("web", "read=a/ write=", LEASE, 200, &["a/key"]),
-        ("other", "read= write=", LEASE, 404, &[]),
+        ("other", "read=", LEASE, 200, &["a/key", "b/key"]),
+        ("other", "read=a/ read=b/ write=", LEASE, 404, &[]),
         ("other", "admin=", LEASE, 200, &["a/key", "b/key"]),
         ("anonymous", "read=", LEASE, 200, &["a/key", "b/key"]),
         ("anonymous", "read=a/ write=", LEASE, 404, &[]),
@@ -294,6 +295,19 @@ async fn a_stream_ends_before_the_first_change_that_its_caller_may_not_read() {
         r#"POST /v3/election/observe {"name":<a/e>}"#,
     ];
     join_all(streams.into_iter().flat_map(|line| Loss::OF_READ.map(|loss| check(line, loss)))).await;
+}
+
+#[tokio::test]
+async fn an_idle_watch_ends_when_its_token_is_revoked() {
+    for line in [HTTP_WATCH, ETCD_WATCH] {
+        let closed = SecureServer::start().await;
+        let caller = Loss::TokenRevoked.caller(&closed).await;
+        put(&closed, "before").await;
+        let mut stream = OpenRequest::start(&closed, &caller, line).await;
+        assert!(stream.receives("before").await, "{line}: {}", stream.received);
+        Loss::TokenRevoked.happen(&closed, &caller).await;
+        assert!(!stream.receives("secret").await);
+    }
 }
 
 #[tokio::test]

@@ -11,10 +11,10 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
@@ -51,7 +51,7 @@ pub struct PeerTls(Arc<Shared>);
 
 struct Shared {
     current: ArcSwap<KeyState>,
-    is_closed: AtomicBool,
+    is_closed: watch::Sender<bool>,
     pace: HandshakePacer,
 }
 
@@ -75,7 +75,7 @@ impl PeerTls {
         let current = ArcSwap::from_pointee(KeyState::new(keys, &[])?);
         Ok(PeerTls(Arc::new(Shared {
             current,
-            is_closed: AtomicBool::new(is_closed),
+            is_closed: watch::Sender::new(is_closed),
             pace: HandshakePacer::default(),
         })))
     }
@@ -89,12 +89,17 @@ impl PeerTls {
 
     /// Disables the plaintext fallback, so that every peer must authenticate with a cluster key from now on.
     pub fn close(&self) {
-        self.0.is_closed.store(true, Ordering::Relaxed);
+        self.0.is_closed.send_replace(true);
     }
 
     /// Returns whether peers without a cluster key are rejected.
     pub fn is_closed(&self) -> bool {
-        self.0.is_closed.load(Ordering::Relaxed)
+        *self.0.is_closed.borrow()
+    }
+
+    /// Waits until peers without a cluster key are rejected.
+    pub async fn closed(&self) {
+        drop(self.0.is_closed.subscribe().wait_for(|is_closed| *is_closed).await);
     }
 
     /// Returns the TLS server configuration for connections from other nodes.
