@@ -124,7 +124,7 @@ impl FlushJob {
         let durable = Durable { position, live_keys: changes.live_keys, sweep: sweep.done, periods };
         let mut system: BTreeMap<Bytes, Option<Bytes>> =
             sweep.removed.into_iter().map(|key| (key, None)).collect();
-        system.extend(self.frozen.system.iter().map(|(key, value)| (key.clone(), value.clone())));
+        system.extend(self.frozen.system.iter());
         system.extend(self.stamp_rows(beneath)?);
         system.insert(Bytes::from_static(META_KEY), Some(Bytes::from(durable.to_row().encode_to_vec())));
 

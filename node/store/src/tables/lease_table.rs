@@ -1,13 +1,13 @@
 //! The concurrent table of leases and lock queues, which readers access while the single writer changes it.
 //!
-//! Leases are in a B-tree, because every renewal looks one up. Its lock is held for one lookup at a time. The rest consists of
+//! Leases are in a hash map, because every renewal looks one up. Its lock is held for one lookup at a time. The rest consists of
 //! lock-free skip lists. Replacing an entry there would make it disappear for a moment, so all mutable fields are atomics that are
 //! updated in place.
 //!
 //! Never iterate with the skip list's own `range`: it keeps every entry that it passes from being freed. Use
 //! [`entries_from`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -132,10 +132,17 @@ impl SharedLockRequest {
     }
 }
 
+/// All leases by number, and their numbers in order.
+#[derive(Default)]
+struct LeaseMap {
+    by_number: HashMap<u64, Lease>,
+    numbers: BTreeSet<u64>,
+}
+
 /// Leases, their keys and lock queues, shared between the writer and readers.
 #[derive(Default)]
 pub(crate) struct LeaseTable {
-    leases: RwLock<BTreeMap<u64, Lease>>,
+    leases: RwLock<LeaseMap>,
     /// The revision at which each key was attached to its lease, by lease and key.
     pub(crate) keys: SkipMap<(u64, Bytes), AtomicU64>,
     /// Lock requests by lock name and fencing token, which is queue order.
@@ -149,35 +156,40 @@ pub(crate) struct LeaseTable {
 impl LeaseTable {
     /// Returns the current state of a lease.
     pub(crate) fn lease(&self, number: u64) -> Option<Lease> {
-        self.leases().get(&number).cloned()
+        self.leases().by_number.get(&number).cloned()
     }
 
     /// Returns the number of leases.
     pub(crate) fn lease_count(&self) -> usize {
-        self.leases().len()
+        self.leases().numbers.len()
     }
 
     /// Returns the leases whose numbers are above `number`, in order.
     pub(crate) fn leases_above(&self, number: u64) -> impl Iterator<Item = (u64, Lease)> + '_ {
         let next = |after: u64| {
             let leases = self.leases();
-            let (number, lease) = leases.range((Bound::Excluded(after), Bound::Unbounded)).next()?;
-            Some((*number, lease.clone()))
+            let number = leases.numbers.range((Bound::Excluded(after), Bound::Unbounded)).next()?;
+            Some((*number, leases.by_number[number].clone()))
         };
         std::iter::successors(next(number), move |(number, _)| next(*number))
     }
 
     /// Adds or replaces a lease.
     pub(crate) fn set_lease(&self, number: u64, lease: Lease) {
-        self.leases.write().unwrap_or_else(PoisonError::into_inner).insert(number, lease);
+        let mut leases = self.leases.write().unwrap_or_else(PoisonError::into_inner);
+        if leases.by_number.insert(number, lease).is_none() {
+            leases.numbers.insert(number);
+        }
     }
 
     /// Removes a lease, and returns it.
     pub(crate) fn remove_lease(&self, number: u64) -> Option<Lease> {
-        self.leases.write().unwrap_or_else(PoisonError::into_inner).remove(&number)
+        let mut leases = self.leases.write().unwrap_or_else(PoisonError::into_inner);
+        leases.numbers.remove(&number);
+        leases.by_number.remove(&number)
     }
 
-    fn leases(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Lease>> {
+    fn leases(&self) -> RwLockReadGuard<'_, LeaseMap> {
         self.leases.read().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -8,6 +8,7 @@ use std::collections::hash_map::Entry;
 
 use bytes::Bytes;
 use prost::Message;
+use smallvec::SmallVec;
 
 use crate::command::Reply;
 use crate::error::StoreError;
@@ -17,16 +18,19 @@ use crate::row_store::RowSnapshot;
 /// The memory overhead of a changed row.
 const ROW_BYTES: usize = 120;
 
+/// Bytes that are stored in place if they are few. Every renewal replaces a lease's row, which then costs one cache miss.
+type SmallBytes = SmallVec<[u8; 16]>;
+
 /// The rows of the system tables that changed in one overlay (memtable), by row key.
 #[derive(Default)]
 pub(crate) struct SystemRows {
-    rows: HashMap<Bytes, SmallRow>,
+    rows: HashMap<SmallBytes, SmallRow>,
     bytes: usize,
 }
 
 struct SmallRow {
     /// The new value, or `None` for a deletion.
-    value: Option<Bytes>,
+    value: Option<SmallBytes>,
     /// Whether the older layers (frozen memtable and row store) lack this key, so that deleting it needs no tombstone.
     fresh: bool,
 }
@@ -34,16 +38,17 @@ struct SmallRow {
 impl SystemRows {
     /// Returns the row if it changed in this memtable. `Some(None)` means that it was deleted.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.rows.get(key).map(|row| row.value.clone())
+        self.rows.get(key).map(|row| row.value.as_deref().map(Bytes::copy_from_slice))
     }
 
     /// Sets a row. Pass `absent_beneath` only if the frozen memtable and the row store are known not to have the key.
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes, absent_beneath: bool) {
         self.bytes += value.len();
-        match self.rows.entry(key) {
+        let value = SmallBytes::from_slice(&value);
+        match self.rows.entry(SmallBytes::from_slice(&key)) {
             Entry::Occupied(mut entry) => {
                 let row = entry.get_mut();
-                self.bytes -= row.value.as_ref().map_or(0, Bytes::len);
+                self.bytes -= row.value.as_ref().map_or(0, SmallBytes::len);
                 row.value = Some(value);
             }
             Entry::Vacant(entry) => {
@@ -55,9 +60,9 @@ impl SystemRows {
 
     /// Deletes a row.
     pub(crate) fn delete(&mut self, key: Bytes) {
-        match self.rows.entry(key) {
+        match self.rows.entry(SmallBytes::from_slice(&key)) {
             Entry::Occupied(mut entry) => {
-                self.bytes -= entry.get().value.as_ref().map_or(0, Bytes::len);
+                self.bytes -= entry.get().value.as_ref().map_or(0, SmallBytes::len);
                 if entry.get().fresh {
                     self.bytes -= entry.key().len() + ROW_BYTES;
                     entry.remove();
@@ -78,8 +83,9 @@ impl SystemRows {
     }
 
     /// Returns all changed rows, unsorted.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
-        self.rows.iter().map(|(key, row)| (key, &row.value))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+        let copy = Bytes::copy_from_slice;
+        self.rows.iter().map(move |(key, row)| (copy(key), row.value.as_deref().map(copy)))
     }
 }
 
