@@ -1,7 +1,7 @@
 //! `balsa whoami`, `balsa role` and `balsa token`.
 
 use super::args::{RoleCommand, TokenCommand};
-use super::error::CliError;
+use super::error::{CliError, require_response};
 use super::output::Output;
 use crate::{Client, RolesVersion, WriteError};
 use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
@@ -159,7 +159,7 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
             });
         }
         TokenCommand::New { name, ttl } => {
-            let made = client.new_token(&name, ttl).await?;
+            let made = client.new_token(&name, ttl).await.map_err(require_response)?;
             output.print_response(&made, || made.token.clone());
             output.note(&format!("this is the only time that token {} is shown", made.id));
         }

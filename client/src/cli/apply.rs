@@ -2,7 +2,7 @@
 
 use super::args::{ApplyArgs, Hazard, ImportArgs};
 use super::batch::{self, Change, Writer, print_applied, print_planned, warn_about_siblings};
-use super::error::CliError;
+use super::error::{CliError, require_response};
 use super::output::{Output, name};
 use super::plan::{self, Leased, Mode, Plan};
 use super::signals::ShutdownSignals;
@@ -136,16 +136,16 @@ impl Job<'_> {
         let written = if writer.has_bulk {
             let unchanged =
                 Unchanged { prefix: plan.prefix.clone(), since: previous.unwrap_or(plan.revision) };
-            writer.bulk(part, is_guarded.then_some(unchanged)).await?
+            writer.bulk(part, is_guarded.then_some(unchanged)).await
         } else if *is_guarded && previous.is_none() {
             if let Some(key) = self.first_changed_key(None).await? {
                 return Err(self.conflict(Some(key)));
             }
-            writer.transact(part, &plan.unleased).await?
+            writer.transact(part, &plan.unleased).await
         } else {
-            writer.small(part).await?
+            writer.small(part).await
         };
-        match written {
+        match written.map_err(require_response)? {
             Some(revision) => Ok(revision),
             None if *is_guarded && previous.is_none() => {
                 Err(self.conflict(self.first_changed_key(None).await.ok().flatten()))

@@ -1,6 +1,6 @@
 //! `balsa edit`: opens a value in the user's editor, and writes it back with compare-and-swap.
 
-use super::error::CliError;
+use super::error::{CliError, require_response};
 use super::output::Output;
 use super::terminal::{JsonStyle, compact, pretty};
 use super::{batch, value};
@@ -53,7 +53,7 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
         ))),
         Err(error) => {
             output.note(&format!("what you wrote is in {}", draft.keep().display()));
-            Err(error.into())
+            Err(require_response(error))
         }
     }
 }

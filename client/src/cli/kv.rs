@@ -1,7 +1,7 @@
 //! `balsa get`, `balsa put` and `balsa delete`.
 
 use super::args::{Condition, DeleteArgs, Format, GetArgs, PutArgs};
-use super::error::CliError;
+use super::error::{CliError, require_response};
 use super::lock;
 use super::output::Output;
 use super::{input, permitted, revisions, value};
@@ -151,7 +151,8 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
     if args.if_revision.is_some() && args.keys.len() > 1 {
         return Err(CliError::Usage("--if-revision is for a single key".to_owned()));
     }
-    for key in args.keys {
+    let mut keys = args.keys.into_iter().peekable();
+    while let Some(key) = keys.next() {
         let mut request = client.delete(key);
         if let Some(revision) = args.if_revision {
             request = request.if_revision(revision);
@@ -165,7 +166,10 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         if let Some(name) = &args.fence {
             request = request.fence(lock::fence(name)?);
         }
-        output.deleted(&request.await?);
+        match request.await {
+            Err(error) if keys.peek().is_some() => return Err(require_response(error)),
+            done => output.deleted(&done?),
+        }
     }
     Ok(())
 }

@@ -222,7 +222,15 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
             output.compacted(&client()?.compact(revision).await?);
         }
         Command::FeatureLevel { level } => {
-            let reached = client()?.raise_feature_level(level).await?;
+            let reached = client()?.raise_feature_level(level).await.inspect_err(|error| {
+                if error
+                    .cause()
+                    .problem()
+                    .is_some_and(|problem| problem.detail.contains("this node supports"))
+                {
+                    output.note("every member must support the level; `balsa status` shows their versions");
+                }
+            })?;
             output.print_response(&reached, || format!("the feature level is {}", reached.level));
         }
         Command::Lease { command } => leases::run(&client()?, output, command).await?,

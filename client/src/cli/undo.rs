@@ -225,7 +225,7 @@ impl Undo<'_> {
                 }
                 Some(Err(error)) => {
                     let is_known = error.outcome() == Outcome::NotApplied;
-                    return Err(self.stopped(&totals, is_known, self.explain(error.into())));
+                    return Err(self.stopped(&totals, is_known, self.explain(require_response(error))));
                 }
                 None => return Err(self.stopped(&totals, false, CliError::interrupted())),
             };

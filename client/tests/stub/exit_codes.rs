@@ -6,6 +6,10 @@ use std::process::Output;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
+const LEADERLESS: &str = r#"{"cluster":"c1","node":"1","slot":0,"version":"1","phase":"running","waiting_for":null,
+    "role":"follower","term":1,"leader":null,"leader_address":null,"leader_changes":0,"first_index":1,"last_index":1,
+    "commit_index":1,"caught_up":true,"store":{"applied_index":1,"revision":1,"digest":"0"},"members":[]}"#;
+
 /// Runs `balsa` against a stub server that follows `script`.
 async fn balsa(script: impl Into<Vec<Reply>>, arguments: &str) -> Output {
     let stub = Stub::start(script).await;
@@ -18,11 +22,6 @@ async fn balsa(script: impl Into<Vec<Reply>>, arguments: &str) -> Output {
 async fn exit_codes_report_the_outcome_of_a_write() {
     let rejected = Reply::problem(412, Code::PreconditionFailed, Some(Outcome::NotApplied));
     let no_leader = Reply::problem(503, Code::NoLeader, Some(Outcome::NotApplied));
-    let leaderless = Reply::ok(
-        r#"{"cluster":"c1","node":"1","slot":0,"version":"1","phase":"running","waiting_for":null,"role":"follower",
-        "term":1,"leader":null,"leader_address":null,"leader_changes":0,"first_index":1,"last_index":1,"commit_index":1,
-        "caught_up":true,"store":{"applied_index":1,"revision":1,"digest":"0"},"members":[]}"#,
-    );
     let mut cases = JoinSet::new();
     for (reply, arguments, code) in [
         (Reply::ok(r#"{"key":"a","revision":7}"#), "put a 1", 0),
@@ -33,11 +32,14 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         // Commands such as `lease grant` need the response's contents, so a truncated response counts as an unknown
         // outcome.
         (Reply::Half, "lease grant 10s", 3),
+        (Reply::Half, "token new web", 3),
+        (Reply::Half, "delete a", 0),
+        (Reply::Half, "delete a b", 3),
         (Reply::Half, r#"txn {"then":[]}"#, 3),
         (Reply::problem(404, Code::KeyNotFound, None), "get a", 1),
         (Reply::problem(410, Code::Compacted, None), "get a --revision 1", 1),
         (no_leader, "get a", 3),
-        (leaderless, "status", 1),
+        (Reply::ok(LEADERLESS), "status", 1),
         (Reply::problem(410, Code::Compacted, None), "watch a --from 1", 1),
         // The lock request gets no valid response, but revoking the lease guarantees that the lock is not held.
         (Reply::ok(r#"{"lease":3,"ttl_ms":10000,"deleted":0,"revision":7}"#), "lock l -- true", 1),
@@ -48,6 +50,16 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         });
     }
     cases.join_all().await;
+}
+
+#[tokio::test]
+async fn an_import_whose_first_response_is_lost_does_not_succeed() {
+    let file = format!("{}/two-batches.env", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(&file, (0..200).map(|key| format!("K{key}=1\n")).collect::<Vec<_>>().concat()).unwrap();
+    let empty = Reply::ok(r#"{"items":[],"revision":1,"more":false}"#);
+    let done = balsa([empty, Reply::ok(LEADERLESS), Reply::Half], &format!("import app/ {file}")).await;
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.code() == Some(3) && said.contains("more may have been changed"), "{done:?}");
 }
 
 #[tokio::test]
