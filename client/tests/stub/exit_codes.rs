@@ -57,7 +57,8 @@ async fn an_import_whose_first_response_is_lost_does_not_succeed() {
     let file = format!("{}/two-batches.env", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&file, (0..200).map(|key| format!("K{key}=1\n")).collect::<Vec<_>>().concat()).unwrap();
     let empty = Reply::ok(r#"{"items":[],"revision":1,"more":false}"#);
-    let done = balsa([empty, Reply::ok(LEADERLESS), Reply::Half], &format!("import app/ {file}")).await;
+    let script = [Reply::ok(LEADERLESS), empty, Reply::ok(LEADERLESS), Reply::Half];
+    let done = balsa(script, &format!("import app/ {file}")).await;
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.code() == Some(3) && said.contains("more may have been changed"), "{done:?}");
 }
