@@ -164,8 +164,8 @@ pub(super) fn is_rejection(cause: &Cause) -> bool {
     }
 }
 
-/// Converts the error of a write whose response the command needs, or that is not its last. "Applied, but the response
-/// was lost" normally exits with code 0; for such a command it becomes an unknown outcome.
+/// Reports a lost response as an unknown outcome, although the write was applied and would normally exit with code 0.
+/// Use this if the command needs the response body, or has more writes to send.
 pub(super) fn require_response(error: WriteError) -> CliError {
     match error {
         WriteError::Applied(cause) => WriteError::Unknown(cause).into(),
