@@ -17,7 +17,7 @@ const BATCH_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_millis(10);
 /// How long the next batch keeps filling after one that several renewals shared. A log entry costs as much as dozens of renewals,
 /// and this delay is negligible beside a lease's TTL.
-const PAUSE: Duration = Duration::from_millis(2);
+const PAUSE: Duration = Duration::from_millis(1);
 /// The most by which a batch's deadline may precede that of a renewal in it.
 const DEADLINE_SLACK: Duration = Duration::from_millis(20);
 

@@ -182,11 +182,16 @@ impl LeaseTable {
         }
     }
 
-    /// Removes a lease, and returns it.
+    /// Removes a lease, and returns it. Frees memory after a mass expiry.
     pub(crate) fn remove_lease(&self, number: u64) -> Option<Lease> {
         let mut leases = self.leases.write().unwrap_or_else(PoisonError::into_inner);
         leases.numbers.remove(&number);
-        leases.by_number.remove(&number)
+        let lease = leases.by_number.remove(&number);
+        let count = leases.by_number.len();
+        if leases.by_number.capacity() > 8 * count {
+            leases.by_number.shrink_to(2 * count);
+        }
+        lease
     }
 
     fn leases(&self) -> RwLockReadGuard<'_, LeaseMap> {
