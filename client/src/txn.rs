@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use std::future::IntoFuture;
 
 /// A transaction: if all conditions hold, the operations after [`Txn::then`] are run, else those after [`Txn::otherwise`].
-/// `.await` sends it.
+/// `.await` sends it. If it has conditions and its response is lost, the error is [`WriteError::Unknown`].
 ///
 /// ```no_run
 /// # async fn example(client: &balsa_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -140,7 +140,13 @@ impl IntoFuture for Txn {
                 return Err(WriteError::NotApplied(Cause::Invalid(why)));
             }
             let request = with_json(Method::POST, "/v1/txn".to_owned(), Retry::Deduplicated, &self.request)?;
-            self.client.write(&request).await
+            match self.client.write(&request).await {
+                // Only the body of the response says whether the conditions held.
+                Err(WriteError::Applied(cause)) if !self.request.conditions.is_empty() => {
+                    Err(WriteError::Unknown(cause))
+                }
+                result => result,
+            }
         })
     }
 }

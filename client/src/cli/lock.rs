@@ -115,15 +115,15 @@ async fn run_under(
     if !session.is_lost() {
         let failed = tokio::select! {
             closed = session.close() => {
-                let error = closed.err().filter(|error| error.cause().code() != Some(Code::LeaseNotFound));
-                error.map(|error| error.to_string())
+                let is_released = |error: &WriteError| {
+                    matches!(error, WriteError::Applied(_)) || error.cause().code() == Some(Code::LeaseNotFound)
+                };
+                closed.err().filter(|error| !is_released(error)).map(|error| error.to_string())
             }
             _ = signals.recv() => Some("interrupted".to_owned()),
         };
         if let Some(why) = failed {
-            output.to_stderr(&format!(
-                "balsa: the lock was not released and stays held until its TTL expires: {why}"
-            ));
+            output.to_stderr(&format!("balsa: the lock may stay held until its TTL expires: {why}"));
         } else if is_in_doubt {
             // The outcome of the lock request was unknown, but revoking the lease has released the lock if it was
             // granted.

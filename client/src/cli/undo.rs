@@ -9,7 +9,7 @@ use super::output::Output;
 use super::signals::ShutdownSignals;
 use super::tree::DELIMITER;
 use super::{hints, revisions};
-use crate::{Client, WriteError};
+use crate::{Client, ReadError, WriteError};
 use balsa_wire::history::{RevertAnswer, RevertRequest, RevisionTime};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
@@ -202,8 +202,11 @@ impl Undo<'_> {
         let (mut request, mut totals) = (self.request.clone(), Totals::default());
         request.dry_run = true;
         while !request.revisions.is_empty() {
-            let mut batch =
-                self.send(&request).await.map_err(|error| self.explain(require_response(error)))?;
+            let mut batch = self.send(&request).await.map_err(|error| match error {
+                WriteError::NotApplied(_) => self.explain(error.into()),
+                // A dry run writes nothing.
+                WriteError::Applied(cause) | WriteError::Unknown(cause) => ReadError { cause }.into(),
+            })?;
             totals.add(&mut batch);
             request.cursor = batch.cursor.take();
             if !visit(&mut batch) || request.cursor.is_none() {

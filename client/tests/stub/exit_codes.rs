@@ -15,7 +15,7 @@ async fn balsa(script: impl Into<Vec<Reply>>, arguments: &str) -> Output {
     let stub = Stub::start(script).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_balsa"));
     command.args(["--endpoints", stub.address(), "--timeout", "3s"]).args(arguments.split(' '));
-    command.kill_on_drop(true).output().await.unwrap()
+    command.env("BALSA_LOCK_TOKEN", "5").kill_on_drop(true).output().await.unwrap()
 }
 
 #[tokio::test]
@@ -35,6 +35,9 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         (Reply::Half, "token new web", 3),
         (Reply::Half, "delete a", 0),
         (Reply::Half, "delete a b", 3),
+        // A fenced write whose lock is lost also gets the status 200.
+        (Reply::Half, "put a 1 --fence l", 3),
+        (Reply::Half, "delete a --fence l", 3),
         (Reply::Half, r#"txn {"then":[]}"#, 3),
         (Reply::problem(404, Code::KeyNotFound, None), "get a", 1),
         (Reply::problem(410, Code::Compacted, None), "get a --revision 1", 1),
