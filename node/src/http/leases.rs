@@ -168,9 +168,9 @@ fn state(context: &RequestContext, lease: &LeaseInfo) -> LeaseState {
     }
 }
 
-/// The remaining time of a lease, as far as this node knows.
+/// The remaining time of a lease, as far as this node knows. Its status may be older than the last renewal.
 fn remaining_ms(context: &RequestContext, lease: &LeaseInfo) -> u64 {
-    lease.deadline_ms.saturating_sub(context.status().cluster_time_ms)
+    lease.deadline_ms.saturating_sub(context.status().cluster_time_ms).min(lease.ttl_ms)
 }
 
 /// The remaining time of a key's lease.
