@@ -1,4 +1,4 @@
-//! A cluster from `deploy/kind-up --operator` keeps its data through the loss of its resource, its quorum and its namespace.
+//! A cluster from `deploy/kind-up --operator` keeps its data and roles through the loss of its resource, its quorum and its namespace.
 
 use super::*;
 use crate::suites::k8s_backup::steps::{ensure_value, put, wait_for_backup};
@@ -20,8 +20,9 @@ pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<S
     namespace.kubectl(&["delete", RESOURCE]).await?;
     store.grant_access(namespace).await?;
     let url = store.bucket().url("orders/");
-    let spec = json!({
-        "security": {"closed": true},
+    let reader = |member| json!({"allow": [{"prefix": "shop/", "can": ["read"]}], "members": [member]});
+    let mut spec = json!({
+        "security": {"closed": true, "roles": {"shop": reader("former")}},
         "backup": {"to": url, "interval": "5s", "secret": "s3", "caConfigMap": "s3"},
         "restore": {"from": url},
     });
@@ -37,11 +38,15 @@ pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<S
     namespace.kubectl(&["wait", "pvc", "--all", "--for=jsonpath={.status.phase}=Bound"]).await?;
     deploy(namespace, &["recover", "--yes"]).await?;
     wait_until_ready(namespace).await?;
+    role(namespace, &["put", "manual", "--member", "ops"]).await?;
+    put(namespace, VALUE).await?; // A backup of this revision has the role.
     wait_for_backup(&release).await?;
     namespace.kubectl(&["wait", RESOURCE, "--for=jsonpath={.status.lastBackupTime}"]).await?;
     println!("{}", namespace.kubectl(&["get", "balsaclusters"]).await?);
 
     // The Secret arrives after the resource, as it may with a GitOps tool.
+    // The resource's role has changed since the backup.
+    spec["security"]["roles"]["shop"] = reader("current");
     namespace.recreate().await?;
     install_operator(namespace, namespace.lab().image(), 1).await?;
     apply(namespace, NAME, spec).await?;
@@ -49,5 +54,12 @@ pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<S
     store.grant_access(namespace).await?;
     wait_until_ready(namespace).await?;
     ensure_value(namespace, VALUE).await?;
-    Ok("the data survived the loss of the resource, the quorum and the namespace".into())
+    let roles = role(namespace, &["list"]).await?;
+    let is_right = roles.contains("manual") && roles.contains("current") && !roles.contains("former");
+    ensure(is_right, || format!("after the restore, the roles are: {roles}"))?;
+    Ok("the data and the roles survived the loss of the resource, the quorum and the namespace".into())
+}
+
+async fn role(namespace: &Namespace, arguments: &[&str]) -> Outcome<String> {
+    namespace.kubectl(&[&["exec", "balsa-0", "--", "/balsa", "role"], arguments].concat()).await
 }
