@@ -20,9 +20,8 @@ pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<S
     namespace.kubectl(&["delete", RESOURCE]).await?;
     store.grant_access(namespace).await?;
     let url = store.bucket().url("orders/");
-    let reader = |member| json!({"allow": [{"prefix": "shop/", "can": ["read"]}], "members": [member]});
     let mut spec = json!({
-        "security": {"closed": true, "roles": {"shop": reader("former")}},
+        "security": {"closed": true},
         "backup": {"to": url, "interval": "5s", "secret": "s3", "caConfigMap": "s3"},
         "restore": {"from": url},
     });
@@ -31,6 +30,11 @@ pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<S
     ensure_value(namespace, VALUE).await?;
     ensure(get(namespace, &node_state).await? == before, || "the nodes' own objects have changed".into())?;
 
+    let reader = |member| json!({"allow": [{"prefix": "shop/", "can": ["read"]}], "members": [member]});
+    spec["security"]["roles"] = json!({"shop": reader("former")});
+    apply(namespace, NAME, spec.clone()).await?;
+    wait_until_ready(namespace).await?;
+
     deploy(namespace, &["scale", "0"]).await?;
     namespace.kubectl(&["delete", "pvc", "data-balsa-1", "data-balsa-2"]).await?;
     patch(namespace, json!({"replicaCount": 3})).await?;
@@ -38,6 +42,7 @@ pub(super) async fn run(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<S
     namespace.kubectl(&["wait", "pvc", "--all", "--for=jsonpath={.status.phase}=Bound"]).await?;
     deploy(namespace, &["recover", "--yes"]).await?;
     wait_until_ready(namespace).await?;
+    ensure_contains(&role(namespace, &["list"]).await?, "former")?;
     role(namespace, &["put", "manual", "--member", "ops"]).await?;
     put(namespace, VALUE).await?; // A backup of this revision has the role.
     wait_for_backup(&release).await?;
