@@ -165,7 +165,7 @@ pub(super) async fn time_to_live(
             ..LeaseTimeToLiveResponse::default()
         });
     };
-    let left_ms = lease.deadline_ms.saturating_sub(call.context.status().cluster_time_ms).min(lease.ttl_ms);
+    let left_ms = call.context.remaining_ms(&lease);
     let keys = if request.keys {
         call.context.read_large(move || view.keys_of_lease(number, usize::MAX)).await?
     } else {

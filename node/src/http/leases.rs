@@ -162,15 +162,10 @@ fn state(context: &RequestContext, lease: &LeaseInfo) -> LeaseState {
     LeaseState {
         lease: lease.number,
         ttl_ms: lease.ttl_ms,
-        remaining_ms: remaining_ms(context, lease),
+        remaining_ms: context.remaining_ms(lease),
         keys: Vec::new(),
         more: false,
     }
-}
-
-/// The remaining time of a lease, as far as this node knows. Its status may be older than the last renewal.
-fn remaining_ms(context: &RequestContext, lease: &LeaseInfo) -> u64 {
-    lease.deadline_ms.saturating_sub(context.status().cluster_time_ms).min(lease.ttl_ms)
 }
 
 /// The remaining time of a key's lease.
@@ -178,7 +173,7 @@ pub(super) fn remaining_ms_of(context: &RequestContext, view: &View, lease: u64)
     if lease == 0 {
         return None;
     }
-    view.lease(lease).map(|lease| remaining_ms(context, &lease))
+    view.lease(lease).map(|lease| context.remaining_ms(&lease))
 }
 
 /// Parses a lease ID from a request path or query parameter.

@@ -171,6 +171,11 @@ impl RequestContext {
         self.service.handle.status()
     }
 
+    /// Returns the remaining time of a lease, as far as this node knows. The status may be older than the last renewal.
+    pub(crate) fn remaining_ms(&self, lease: &LeaseInfo) -> u64 {
+        lease.deadline_ms.saturating_sub(self.status().cluster_time_ms).min(lease.ttl_ms)
+    }
+
     /// Returns the limits on requests.
     pub(crate) fn limits(&self) -> &Limits {
         &self.service.limits
