@@ -116,17 +116,7 @@ async fn every_node_authorizes_the_original_caller_until_revocation() -> Outcome
     set_admin_token(&cluster, "DELETE", "/v1/tokens?name=web", &json!({})).await?;
     for node in 0..3 {
         for method in ["PUT", "GET"] {
-            let mut rejected = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
-            // A follower that has not applied the token's revocation yet forwards the write, which is then rejected
-            // when its log entry is applied.
-            if method == "PUT"
-                && rejected.status == 403
-                && rejected.text().contains("while this write was pending")
-            {
-                // After this linearizable read, the node has applied the token's revocation.
-                cluster.request_ok(node, Request::get("/v1/kv/a/1")).await?;
-                rejected = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
-            }
+            let rejected = request(&cluster, node, &web, method, "/v1/kv/a/1").await?;
             assert_eq!(rejected.status, 401, "{node} {method} {}", rejected.text());
         }
     }
@@ -140,6 +130,25 @@ async fn every_node_authorizes_the_original_caller_until_revocation() -> Outcome
         assert!(seen.contains("has expired") && !seen.contains("after"), "{seen}");
     }
     cluster.wait_until_digests_agree().await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_follower_that_has_not_applied_a_revocation_yet_calls_the_token_invalid() -> Outcome<()> {
+    let (cluster, _folder) = authenticated_cluster().await?;
+    let rules = json!({ "allow": [{ "prefix": "a/", "can": ["read", "write"] }], "members": ["web"] });
+    set_admin_token(&cluster, "PUT", "/v1/roles/shop", &rules).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let follower = (leader + 1) % 3;
+    // A follower learns of a commit just after the leader's response, so many of these requests arrive before that.
+    for method in ["PUT", "GET"].repeat(30) {
+        let web = token(&cluster, "web").await?;
+        assert_eq!(request(&cluster, follower, &web, "PUT", "/v1/kv/a/1").await?.status, 200);
+        let revoke = Request { method: "DELETE", ..Request::get("/v1/tokens?name=web") };
+        cluster.request_ok(leader, revoke).await?;
+        let problem: Value = request(&cluster, follower, &web, method, "/v1/kv/a/1").await?.json()?;
+        assert_eq!(problem["code"], "credentials_invalid", "{method}: {problem}");
+    }
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use super::state::Service;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, Scope};
 use balsa_store::command::{self, EtcdTxn, Forbidden, Operation, Permission, RequestId};
-use balsa_store::{Rights, View};
+use balsa_store::{Access, Rights, View};
 use balsa_tls::jwt::{TokenError, VerifiedToken};
 use balsa_tls::{HeldKey, jwt, token};
 use balsa_wire::secrets;
@@ -34,6 +34,8 @@ const LISTED_MAX: usize = 5;
 pub(crate) struct Caller {
     /// The authenticated identity, or `None` for an anonymous caller.
     principal: Option<Box<Principal>>,
+    /// Set if the caller has become anonymous, because its token was revoked or its password was replaced.
+    revocation: Option<Box<AccessError>>,
     rights: Arc<Rights>,
     /// The index of the last log entry that had changed roles or tokens when this caller was authorized. It is logged
     /// as [`command::Caller::judged_at`].
@@ -51,6 +53,8 @@ struct Principal {
     name: String,
     /// The ID of the access token or the password, or empty for other credentials.
     token: String,
+    /// Whether `token` identifies a password.
+    is_login: bool,
     /// When the caller's credentials expire.
     expires: Option<Instant>,
     /// The cluster key that makes this principal an administrator, and its label for the audit log.
@@ -65,6 +69,7 @@ impl Principal {
         Principal {
             name: name.to_owned(),
             token: String::new(),
+            is_login: false,
             expires,
             cluster_key: None,
             certificate: None,
@@ -75,6 +80,20 @@ impl Principal {
     fn root(key: HeldKey, label: String, expires: Option<Instant>) -> Principal {
         Principal { cluster_key: Some((key, label)), ..Principal::without_token("root", expires) }
     }
+
+    /// Returns the error that a new request would get, if the token or the password is no longer in `access`.
+    fn revocation(&self, access: &Access) -> Option<AccessError> {
+        if self.token.is_empty()
+            || access.tokens().contains_key(&self.token)
+            || access.is_current_password(&self.token, &self.name)
+        {
+            None
+        } else if self.is_login {
+            Some(AccessError::EndedLogin)
+        } else {
+            Some(AccessError::UnknownToken(self.token.clone()))
+        }
+    }
 }
 
 impl Caller {
@@ -83,6 +102,7 @@ impl Caller {
         static NOTHING: LazyLock<Arc<Rights>> = LazyLock::new(Arc::default);
         Caller {
             principal: None,
+            revocation: None,
             rights: Arc::clone(&NOTHING),
             authorized_at: 0,
             suspension: None,
@@ -130,6 +150,7 @@ impl Caller {
         };
         Ok(Caller {
             principal: principal.map(Box::new),
+            revocation: None,
             rights,
             authorized_at,
             suspension,
@@ -141,21 +162,26 @@ impl Caller {
     /// expired, or its password was replaced.
     pub(crate) fn reauthorized(&self, view: &View) -> Caller {
         let access = view.access();
-        let is_valid = |principal: &&Principal| {
-            principal.token.is_empty()
-                || access.tokens().contains_key(&principal.token)
-                || access.is_current_password(&principal.token, &principal.name)
+        let revocation = match &self.principal {
+            Some(principal) => principal.revocation(access).map(Box::new),
+            None => self.revocation.clone(),
         };
-        let principal = self.principal.as_deref().filter(is_valid).filter(|_| !self.has_expired());
+        let principal = self.principal.as_deref().filter(|_| revocation.is_none() && !self.has_expired());
         let rights = principal
             .map_or_else(|| Arc::clone(access.anonymous()), |principal| access.rights_of(&principal.name));
         Caller {
             principal: principal.cloned().map(Box::new),
+            revocation,
             rights,
             authorized_at: view.position().access,
             suspension: self.suspension,
             service_accounts: self.service_accounts.clone(),
         }
+    }
+
+    /// Returns the error for the caller's credentials, if [`Caller::reauthorized`] found them revoked.
+    pub(super) fn revocation(&self) -> Option<AccessError> {
+        self.revocation.as_deref().cloned()
     }
 
     /// Returns whether the caller's token has expired, or the cluster key that authenticated the caller was deleted.
@@ -264,6 +290,9 @@ impl Caller {
     }
 
     fn denied_to(&self, what: String, missing: Forbidden) -> AccessError {
+        if let Some(revocation) = self.revocation() {
+            return revocation;
+        }
         let missing = Box::new(missing);
         let error = match &self.principal {
             None => AccessError::Unauthenticated {
@@ -369,7 +398,8 @@ fn authenticate_token(
             return Err(AccessError::PlaintextPassword);
         }
         let (name, user) = login_token::verify(tls, view.access(), secret).ok_or(AccessError::EndedLogin)?;
-        return Ok(Some(Principal { token: user.password_id(), ..Principal::without_token(name, None) }));
+        let token = user.password_id();
+        return Ok(Some(Principal { token, is_login: true, ..Principal::without_token(name, None) }));
     }
     let id = secrets::id_of(secret);
     if id.is_none() && secret.starts_with(secrets::TOKEN_PREFIX) {
@@ -402,6 +432,7 @@ fn authenticate_token(
     Ok(Some(Principal {
         name: token.name.clone(),
         token: id.to_owned(),
+        is_login: false,
         expires,
         cluster_key: None,
         certificate: None,

@@ -141,7 +141,7 @@ impl RequestContext {
             match reply.result.ok_or(Error::UnexpectedReply)? {
                 CommandResult::Forbidden(missing) => {
                     if !Box::pin(self.reauthorize(command)).await? {
-                        return Err(self.forbidden(command, missing));
+                        return Err(Box::pin(self.forbidden(command, missing)).await);
                     }
                 }
                 // Other clients have filled the table of recorded replies, and this command is safe to apply twice.
@@ -206,12 +206,15 @@ impl RequestContext {
     }
 
     /// Explains why the store denied a command that this node had authorized.
-    fn forbidden(&self, command: &Command, missing: Forbidden) -> Error {
+    async fn forbidden(&self, command: &Command, missing: Forbidden) -> Error {
         let has_effects =
             matches!(command.operation, Some(Operation::RevokeLease(_) | Operation::ReleaseLock(_)));
         if self.caller.predates_roles() {
             // This node did not know yet that the cluster has roles, and may have ignored the credentials.
             ReadError::Unavailable(Unavailable::NoLeader).into()
+        } else if let Some(revocation) = self.caught_up_caller().await.ok().and_then(|it| it.revocation()) {
+            // Clients log in again or reload their token after this error, but not after a missing permission.
+            revocation.into()
         } else if has_effects && self.caller.lacks(&missing) {
             self.caller.denied(missing).into()
         } else {
