@@ -303,6 +303,10 @@ impl Session {
         };
         let rejected: Vec<i64> =
             self.watches.iter().filter(|(_, watch)| is_rejected(watch)).map(|(id, _)| *id).collect();
+        // A canceled watch ends for good, but a client that reconnects logs in again and resumes its watches.
+        if !rejected.is_empty() && self.watcher.caller().revocation().is_some() {
+            return Err(EtcdError::stopped());
+        }
         for id in rejected {
             self.cancel(id, 0, "etcdserver: permission denied");
         }

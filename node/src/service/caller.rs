@@ -180,7 +180,7 @@ impl Caller {
     }
 
     /// Returns the error for the caller's credentials, if [`Caller::reauthorized`] found them revoked.
-    pub(super) fn revocation(&self) -> Option<AccessError> {
+    pub(crate) fn revocation(&self) -> Option<AccessError> {
         self.revocation.as_deref().cloned()
     }
 

@@ -307,6 +307,8 @@ async fn an_idle_watch_ends_when_its_token_is_revoked() {
         assert!(stream.receives("before").await, "{line}: {}", stream.received);
         Loss::TokenRevoked.happen(&closed, &caller).await;
         assert!(!stream.receives("secret").await);
+        // etcd's clients resume their watches after this error, with a new token if they have a password.
+        assert!(line != ETCD_WATCH || stream.received.contains("server stopped"), "{}", stream.received);
     }
 }
 
