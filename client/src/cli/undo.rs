@@ -2,10 +2,11 @@
 //!
 //! A dry run comes first, so that an undo that lacks a permission, space or history fails before it writes.
 
-use super::args::UndoArgs;
+use super::args::{Hazard, UndoArgs};
 use super::batch::{print_applied, print_planned, warn_about_siblings};
 use super::error::{CliError, require_response};
 use super::output::Output;
+use super::plan::hazard_of_prefix;
 use super::signals::ShutdownSignals;
 use super::tree::DELIMITER;
 use super::{hints, revisions};
@@ -58,6 +59,10 @@ impl Totals {
 }
 
 pub(super) async fn run(client: &Client, output: &Output, args: UndoArgs) -> Result<(), CliError> {
+    // An empty prefix is the only way to restore the whole store to a time, so it is not an error.
+    if let Some((Hazard::EmptyPrefix, why)) = args.prefix.as_deref().and_then(hazard_of_prefix) {
+        output.note(&format!("warning: {}", output.escaped(&why)));
+    }
     let mut request = RevertRequest::default();
     (request.prefix, request.key) = (args.prefix.unwrap_or_default(), args.key);
     request.revisions = args.revision.iter().flat_map(|set| set.ranges().iter().cloned()).collect();

@@ -40,7 +40,9 @@ async fn going_back_says_what_it_reverts_and_which_zone_it_uses() -> Outcome<()>
     let (_, advice) = store.sh("! $balsa undo shop/ && ! $balsa undo shop/ --to 1", "").await?;
     assert_eq!(advice.matches("balsa undo --prefix 'shop/'").count(), 2, "{advice}");
     let (_, note) = store.sh("$balsa undo --prefix shop/ --to 1 --dry-run", "").await?;
-    assert!(note.contains("reverts 2 later writes"), "{note}");
+    assert!(note.contains("reverts 2 later writes") && !note.contains("prefix is empty"), "{note}");
+    let (_, note) = store.sh("$balsa undo --prefix '' --to 1 --dry-run", "").await?;
+    assert!(note.contains("warning: the prefix is empty, so it covers every key"), "{note}");
     // East of Greenwich, the same digits are a time before the history.
     let script = r#"time=$($balsa history --prefix shop/ | tail -1 | cut -f2); TZ=JST-9 $balsa undo shop/a --to "${time%$1}""#;
     assert!(store.sh(script, "Z").await?.1.contains("in the local zone"));
