@@ -264,7 +264,7 @@ codes! {
     /// Another client held the lock until the wait timed out.
     LockBusy = 409, "lock_busy", "The lock is held",
         "Retry later, or with a longer `wait`";
-    /// The request's entry in the lock's queue was released, its lease expired, or its wait timed out.
+    /// The request's entry in the lock's queue was released, its lease expired, its token was revoked, or its wait timed out.
     LockLost = 409, "lock_lost", "The request is no longer in the lock's queue",
         "Acquire the lock again; the lost request may have held it in the meantime";
     /// Another membership change is in progress.

@@ -293,9 +293,10 @@ fn describe_current(current_revision: u64) -> String {
 fn describe_lost(replayed: bool) -> &'static str {
     if replayed {
         "an earlier attempt of this request joined the lock's queue, but its entry is gone: it was released, its lease \
-         expired, or its wait timed out; it may have held the lock"
+         expired, its token was revoked, or its wait timed out; it may have held the lock"
     } else {
-        "the request is no longer in the lock's queue: its entry was released, its lease expired, or its wait timed out"
+        "the request is no longer in the lock's queue: its entry was released, its lease expired, its token was \
+         revoked, or its wait timed out"
     }
 }
 
