@@ -376,6 +376,9 @@ impl<T: Tickets> Engine<T> {
     }
 
     pub(super) fn heard_from(&mut self, id: NodeId) {
+        if !self.is_alive(id) {
+            self.members.progress_sent_ms = 0; // The last broadcast is out of date.
+        }
         self.members.heard_ms.insert(id, self.now_ms);
         self.awaiting_first_message.remove(&id);
     }
@@ -427,7 +430,7 @@ impl<T: Tickets> Engine<T> {
         // Followers before version 0.4 never request the commit index, and any single append may be lost.
         self.raft.announce_commit();
         let standing = |member: &directory::Member| self.observed_progress(NodeId(member.id));
-        let members: Vec<MemberProgress> = self.directory.members.iter().map(standing).collect();
+        let members: Vec<MemberProgress> = self.directory.members.iter().filter_map(standing).collect();
         for to in self.other_members() {
             if self.connected.contains(&to) {
                 let message = PeerMessage::Standing { members: members.clone() };
@@ -436,8 +439,12 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader, returns a member's replication progress and health.
-    fn observed_progress(&self, id: NodeId) -> MemberProgress {
+    /// As leader, returns a member's replication progress and health. Returns `None` for a connected member that has not had
+    /// time to respond to this leader.
+    fn observed_progress(&self, id: NodeId) -> Option<MemberProgress> {
+        if self.connected.contains(&id) && !self.is_alive(id) && !self.is_silent(id) {
+            return None;
+        }
         let matched = if id == self.config.id {
             self.raft.last_index()
         } else {
@@ -446,7 +453,7 @@ impl<T: Tickets> Engine<T> {
         let is_responsive = self.is_responsive(id);
         let impairment = self.impairment(id).filter(|_| is_responsive);
         let alive = is_responsive && !impairment.is_some_and(Impairment::is_disabling);
-        MemberProgress { id, matched, alive, impairment }
+        Some(MemberProgress { id, matched, alive, impairment })
     }
 
     /// Stores a broadcast of member progress if it comes from the current leader.
@@ -471,7 +478,7 @@ impl<T: Tickets> Engine<T> {
         let id = NodeId(member.id);
         let own = id == self.config.id;
         let standing = if self.raft.is_leader() {
-            Some(self.observed_progress(id))
+            self.observed_progress(id)
         } else {
             self.reported_progress(id).copied()
         };

@@ -392,6 +392,34 @@ fn new_leader_considers_no_member_silent() {
 }
 
 #[test]
+fn new_leader_reports_a_member_only_once_it_had_time_to_respond() {
+    for responds in [true, false] {
+        let mut node = Node::start(3);
+        node.now_ms = 60_000;
+        (2..=3).for_each(|id| node.give(Event::Connected(NodeId(id))));
+        node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
+        node.hears(2, Body::TimeoutNow { last_index: node.engine.raft().last_index() });
+        node.hears(2, Body::VoteReply { granted: true });
+        // The third member in this node's status, and in its last broadcast.
+        let third = |node: &Node| {
+            let broadcast = node.sent.iter().rev().find_map(|(_, message)| match message {
+                PeerMessage::Standing { members } => Some(members.get(2).map(|member| member.alive)),
+                _ => None,
+            });
+            (node.engine.status().members[2].active, broadcast.unwrap())
+        };
+        node.pass(100, &[2]);
+        assert_eq!(third(&node), (None, None));
+        if responds {
+            node.pass(100, &[2, 3]);
+        } else {
+            node.pass(1_500, &[2]);
+        }
+        assert_eq!(third(&node), (Some(responds), Some(responds)));
+    }
+}
+
+#[test]
 fn learner_that_dies_while_joining_blocks_nothing_and_frees_its_slot() {
     let mut node = Node::leading(3);
     node.ask(1, add(8, 3));
