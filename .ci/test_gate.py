@@ -83,6 +83,11 @@ class GateTest(unittest.TestCase):
         self.assertIn("2 not run", self.output)
         self.assertEqual(self.gate("--resume"), (0, "b c"))
 
+    def test_a_suite_receives_the_signals_that_the_gate_ignores(self):
+        self.define(**{name: f"! sh -c 'kill -{name} $$'" for name in ("HUP", "INT", "QUIT")})
+        done = self.shell("ulimit -c 0; trap '' HUP INT QUIT; .ci/gate")
+        self.assertEqual(done.returncode, 0, done.stdout)
+
     def test_no_run_starts_beside_the_suite_of_a_killed_one(self):
         self.define(a="until test -s target/gate/lock; do sleep 0.01; done; kill -9 $PPID; sleep 600")
         self.gate()

@@ -126,7 +126,9 @@ impl Store {
 
     /// Runs a bash script with the CLI in `$balsa`, and `argument` in `$1`.
     pub(super) async fn try_sh(&self, script: &str, argument: &str) -> Outcome<Output> {
-        let mut command = Command::new("bash");
+        // A script cannot reset the signals that the test runner ignores, as under `nohup` or in a background job.
+        let mut command = Command::new("env");
+        command.args(["--default-signal=HUP,INT,QUIT", "bash"]);
         command.args(["-eo", "pipefail", "-c", script, "bash", argument]).current_dir(self.directory.path());
         command
             .env("balsa", binary::cli()?)
