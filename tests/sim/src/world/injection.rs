@@ -91,9 +91,9 @@ impl World {
             {
                 return Ok(false);
             }
-            Fault::ScaleIn(slot) => return Ok(self.remove(slot)),
+            Fault::ScaleIn(slot) => return self.remove(slot),
             Fault::RemoveLeader => match self.leader() {
-                Some(slot) => return Ok(self.remove(slot)),
+                Some(slot) => return self.remove(slot),
                 None => return Ok(false),
             },
             Fault::Wipe(slot) => return self.wipe(slot),

@@ -52,16 +52,21 @@ impl World {
         true
     }
 
-    pub(super) fn remove(&mut self, slot: Slot) -> bool {
+    /// Starts to remove a member. Sometimes the member is stopped first, so that it learns of its removal when it returns.
+    pub(super) fn remove(&mut self, slot: Slot) -> Result<bool, Violation> {
         let id = self.nodes[slot].id;
         let membership = &self.oracle.membership.1;
         let gone = self.operator.destroyed.iter().any(|id| membership.is_voter(*id));
         let alone = membership.voters.len() <= 1 && membership.is_voter(id);
         if self.operator.task.is_some() || gone || alone || !membership.is_member(id) {
-            return false;
+            return Ok(false);
+        }
+        if self.random.chance(150) {
+            let time = self.random.between(2 * SECOND, 10 * SECOND);
+            self.take_down(slot, false, time)?;
         }
         self.begin_errand(OperatorTask::Remove { slot, id });
-        true
+        Ok(true)
     }
 
     /// Replaces a disk with a blank one that has a new identity.
