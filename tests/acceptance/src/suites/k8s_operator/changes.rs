@@ -53,7 +53,7 @@ pub(super) async fn run(namespace: &Namespace, quick: bool) -> Outcome<String> {
         })
         .await?;
         restarts(namespace, 0, async || {
-            helm(namespace, &["uninstall", "balsa-operator", "--wait"], "").await.map(drop)
+            uninstall(namespace, "balsa-operator", "deployment/balsa-operator").await
         })
         .await?;
         figures += &format!(", {} kills of two operators", with_crashing_operators(namespace).await?);

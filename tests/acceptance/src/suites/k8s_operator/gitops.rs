@@ -123,7 +123,7 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
 
     // A newer operator, and a resource that is deleted and applied again.
     install_operator(namespace, namespace.lab().old_image()?, 1).await?;
-    helm(namespace, &["uninstall", "shop", "--cascade=foreground", "--wait"], "").await?;
+    uninstall(namespace, "shop", RESOURCE).await?;
     application.sync(json!({}), "2m").await?;
     let pods = release.pods().await?;
     ensure(pods.iter().all(|pod| pod.image == namespace.lab().image()), || {

@@ -79,6 +79,13 @@ async fn helm(namespace: &Namespace, arguments: &[&str], input: &str) -> Outcome
         .await
 }
 
+/// Uninstalls a release, and waits until `object` and its Pods are gone. The `--wait` of Helm 4 sometimes ends too early.
+async fn uninstall(namespace: &Namespace, release: &str, object: &str) -> Outcome<()> {
+    helm(namespace, &["uninstall", release, "--cascade=foreground"], "").await?;
+    let wait = ["--namespace", namespace.name(), "wait", "--for=delete", object, "--timeout=5m"];
+    namespace.lab().call("kubectl", &wait, "", LIMIT).await.map(drop)
+}
+
 /// Applies a `BalsaCluster` whose Pods never pull an image.
 async fn apply(namespace: &Namespace, name: &str, mut spec: Value) -> Outcome<()> {
     spec["image"]["pullPolicy"] = json!("Never");

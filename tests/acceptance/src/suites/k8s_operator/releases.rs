@@ -64,7 +64,7 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     ensure_contains(&status().await?, "not in security.roles: shop.")?;
 
     // The steps of "Move a Helm release to the operator" in the manual.
-    helm(namespace, &["uninstall", "orders", "--cascade=foreground", "--wait"], "").await?;
+    uninstall(namespace, "orders", &format!("statefulset/{SET}")).await?;
     apply(namespace, SET, json!({"replicaCount": 1, "security": {"closed": true}})).await?;
     wait_for_cluster(namespace, SET, "Healthy", "").await?;
     ensure_contains(&balsa(&["get", "greeting"]).await?, "kept")?;
