@@ -113,6 +113,9 @@ pub struct Load<'a> {
     stop: String,
 }
 
+/// The load generator's share of a busy machine. Without a request, a member that starts on the same Kubernetes node takes
+/// nearly all the CPU time, and the generator reports its own waits as outages and timeouts of the cluster.
+const CPU_REQUEST: &str = "500m";
 /// How long the load generator's Pod may take to start.
 const START_LIMIT: Duration = Duration::from_secs(30);
 /// How long the load generator may take to read back all its writes when it stops.
@@ -151,7 +154,8 @@ impl Load<'_> {
                 "containers": [{
                     "name": "load",
                     "image": namespace.lab().image(),
-                    "imagePullPolicy": "IfNotPresent",
+                    "imagePullPolicy": "Never",
+                    "resources": { "requests": { "cpu": CPU_REQUEST } },
                     "command": ["/balsa"],
                     "args": arguments,
                     "volumeMounts": steady.has_name.then(|| json!([

@@ -167,6 +167,7 @@ fn pod(image: &Image) -> Value {
                 "name": STORE,
                 "image": image.name,
                 "imagePullPolicy": "Never",
+                "resources": {"requests": {"cpu": "100m"}},
                 "command": image.command,
                 "args": arguments,
                 "workingDir": "/tmp",
