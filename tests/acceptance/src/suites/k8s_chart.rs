@@ -215,7 +215,7 @@ async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
         .map(|field| format!("balsa.podSecurityContext.{field}=1000680000"))
         .join(",");
     install(&format!(
-        "balsa.enabled=true,balsa.replicaCount=1,balsa.image.repository={},{user}",
+        "balsa.enabled=true,balsa.replicaCount=1,balsa.image.repository={},balsa.image.pullPolicy=Never,{user}",
         lab.image()
     ))
     .await?;
@@ -252,7 +252,7 @@ async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
 async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
     let (lab, chart, release) = (namespace.lab(), chart(), Release::existing(namespace));
     for image in [lab.old_image()?, lab.image()] {
-        let values = format!("replicaCount=1,initialSize=1,image.repository={image}");
+        let values = format!("replicaCount=1,initialSize=1,image.repository={image},image.pullPolicy=Never");
         let template = ["template", NAME, text(&chart)?, "--namespace", namespace.name(), "--set", &values];
         let rendered = lab.call("helm", &template, "", LIMIT).await?;
         lab.call("kubectl", &["apply", "--filename", "-"], &rendered, LIMIT).await?;

@@ -26,6 +26,7 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     let lab = namespace.lab();
     let size = INITIAL_MEMBERS.to_string();
     let objects = deploy(namespace, &["render", "--size", &size, "--image", lab.image()]).await?;
+    let objects = objects.replace("imagePullPolicy: IfNotPresent", "imagePullPolicy: Never");
     let apply = ["--namespace", namespace.name(), "apply", "--filename", "-"];
     lab.call("kubectl", &apply, &objects, WAIT_TIMEOUT).await?;
     let release = Release::existing(namespace);

@@ -33,7 +33,7 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
 }
 
 async fn install(namespace: &Namespace, quick: bool) -> Outcome<String> {
-    let mut settings = vec!["security.closed=true", "image.pullPolicy=Never"];
+    let mut settings = vec!["security.closed=true"];
     if quick {
         settings.push("failoverTest.kills=1");
     }

@@ -35,7 +35,7 @@ async fn scrape(namespace: &Namespace) -> Outcome<String> {
     test_alerts().await?;
     // The alert and the panels about backups have data only if backups are enabled.
     namespace.create_claim("backups").await?;
-    let values = ["image.pullPolicy=Never", "backup.to=/backups", "backup.existingClaim=backups"];
+    let values = ["backup.to=/backups", "backup.existingClaim=backups"];
     let release = Release::install(namespace, &values).await?;
     release.wait_until_healthy(MEMBERS, WHOLE_LIMIT).await?;
     let load = Load::start(namespace, "load", &Steady::default()).await?;

@@ -111,6 +111,9 @@ impl Release<'_> {
         let images = [format!("image.repository={repository}"), format!("image.tag={tag}")];
         let mut arguments = vec![verb, NAME, chart, "--namespace", self.namespace.name()];
         arguments.extend(["--set", &images[0], "--set", &images[1]]);
+        if verb == "install" {
+            arguments.push("--set=image.pullPolicy=Never");
+        }
         for setting in settings {
             if !setting.starts_with("--") {
                 arguments.push("--set");

@@ -17,7 +17,6 @@ use steps::{
     LIMIT, MEMBERS, ensure_contains, ensure_value, ensure_waiting, lose_all_volumes, put, wait_for_backup,
 };
 
-const NO_PULL: &str = "image.pullPolicy=Never";
 const VALUE: &str = "kept in a backup";
 
 /// Runs the `k8s-backup` test, and returns its measurements. `quick` runs only the first part of the main scenario.
@@ -53,12 +52,12 @@ async fn from_open_cluster(namespace: &Namespace, store: &S3Store<'_>) -> Outcom
     let closed = "security.closed=true,initialSize=1";
     let steps = async {
         let from = format!("replicaCount=1,restore.from={url}");
-        Release::install(namespace, &[NO_PULL, closed, S3Store::VALUES, &from]).await?;
+        Release::install(namespace, &[closed, S3Store::VALUES, &from]).await?;
         release.wait_until_healthy(1, LIMIT).await?;
         ensure_value(namespace, VALUE).await?;
         remove().await?;
 
-        Release::install(namespace, &[NO_PULL, closed, "replicaCount=0"]).await?;
+        Release::install(namespace, &[closed, "replicaCount=0"]).await?;
         deploy_with(namespace, &["restore", &url, "--yes"], &store.variables()).await?;
         release.wait_until_healthy(1, LIMIT).await?;
         ensure_value(namespace, VALUE).await
@@ -74,7 +73,7 @@ async fn start_after_mistakes<'a>(
     url: &str,
 ) -> Outcome<Release<'a>> {
     let values = format!("backup.to={url},backup.interval=5s,restore.from={url}");
-    let release = Release::install(namespace, &[NO_PULL, S3Store::VALUES, &values]).await?;
+    let release = Release::install(namespace, &[S3Store::VALUES, &values]).await?;
     // kubectl can miss a deletion if the StatefulSet recreates the Pod at once, and would then wait forever.
     let delete_pods = ["delete", "pods", "--selector", NODE_PODS, "--wait=false"];
     ensure_contains(&ensure_waiting(&release, "AWS_ACCESS_KEY_ID").await?, "the Secret s3")?;
@@ -92,8 +91,7 @@ async fn start_after_mistakes<'a>(
 /// Enables backups to a volume in a running cluster, and restores one with the plugin. The backup key is missing at first.
 async fn on_volume(namespace: &Namespace) -> Outcome<String> {
     namespace.create_claim("backups").await?;
-    let release =
-        Release::install(namespace, &[NO_PULL, "replicaCount=1,backup.existingClaim=backups"]).await?;
+    let release = Release::install(namespace, &["replicaCount=1,backup.existingClaim=backups"]).await?;
     release.wait_until_healthy(1, LIMIT).await?;
     put(namespace, VALUE).await?;
     put(namespace, "a mistake at revision 2").await?;
