@@ -21,9 +21,10 @@ KEYS = 100
 TIMEOUT_SECONDS = 60
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
+def free_ports() -> tuple[int, int]:
+    """Returns two unused ports. Both are bound at once, because the kernel may assign a released port again."""
+    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
+        return first.getsockname()[1], second.getsockname()[1]
 
 
 def send(connection: http.client.HTTPConnection, method: str, path: str, body: str | None = None) -> http.client.HTTPResponse:
@@ -65,7 +66,8 @@ def load(port: int, puts: int, gets: int, watchers: int) -> None:
 def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0) -> int:
     """Returns the instructions of a node from its start to its end."""
     with tempfile.TemporaryDirectory() as directory:
-        counts, port, peers = Path(directory, "counts"), free_port(), f"127.0.0.1:{free_port()}"
+        port, peer_port = free_ports()
+        counts, peers = Path(directory, "counts"), f"127.0.0.1:{peer_port}"
         command = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}", node, "serve"]
         command += ["--data", f"{directory}/data", "--listen", f"127.0.0.1:{port}", "--peer-listen", peers, "--initial-peers", f"0={peers}"]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
