@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 spec:
   podSelector:
@@ -53,8 +53,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 spec:
   maxUnavailable: 1
@@ -77,8 +77,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
   annotations:
     example.com/role: backup
@@ -107,8 +107,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 type: Opaque
 ---
@@ -125,8 +125,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 ---
 # Source: balsa/templates/access.yaml
@@ -141,8 +141,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 ---
 # Source: balsa/templates/metrics.yaml
@@ -156,10 +156,10 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
     folder: storage
     grafana_dashboard: "1"
-    helm.sh/chart: balsa-0.4.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 data:
   balsa.json: |-
@@ -177,8 +177,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 rules:
   - apiGroups: [apps]
@@ -290,8 +290,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -334,8 +334,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
     balsa.kv/scrape: "true"
 spec:
@@ -369,8 +369,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: edge
   annotations:
     example.com/internal: "true"
@@ -399,8 +399,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     team: shop
   annotations:
     balsa.kv/initial-size: "5"
@@ -447,7 +447,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: balsa
-          image: balsa:0.4.0
+          image: balsa:0.5.0
           imagePullPolicy: IfNotPresent
           args: [serve]
           terminationMessagePolicy: FallbackToLogsOnError # `kubectl balsa status` shows it
@@ -683,7 +683,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: failover-test
-              image: balsa:0.4.0
+              image: balsa:0.5.0
               imagePullPolicy: IfNotPresent
               command: [/balsa-deploy]
               args:
@@ -733,8 +733,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     release: prometheus
     team: shop
 spec:
@@ -751,8 +751,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: balsa-0.4.0
+    app.kubernetes.io/version: 0.5.0
+    helm.sh/chart: balsa-0.5.0
     release: prometheus
     team: shop
 spec:
