@@ -1,6 +1,7 @@
 //! Configuration of the Raft core. Times are in ticks, whose length the driver chooses, and sizes are in bytes.
 
 use crate::types::NodeId;
+use bytes::Bytes;
 use thiserror::Error;
 
 /// The Raft configuration of one node.
@@ -37,6 +38,8 @@ pub struct Config {
     pub max_apply_bytes: usize,
     /// The maximum number of reads that can wait for quorum confirmation. Further reads are rejected.
     pub max_pending_reads: usize,
+    /// The payload of the no-op entry with which this node starts a term as leader.
+    pub term_stamp: Bytes,
     /// The seed for randomized election timeouts. The same seed and inputs always produce the same outputs.
     pub seed: u64,
 }
@@ -81,6 +84,7 @@ impl Config {
             max_uncommitted_bytes: 64 << 20,
             max_apply_bytes: 16 << 20,
             max_pending_reads: 1 << 16,
+            term_stamp: Bytes::new(),
             seed,
         }
     }

@@ -45,7 +45,7 @@
 //! ```
 //! `commit` can exceed `stable`, because a quorum can store an entry without this node. The driver receives an entry to
 //! apply only when it is both committed and stable. After a restart, the commit index equals the applied index until a
-//! leader advances it.
+//! leader or [`Raft::restore_commit`] advances it.
 //!
 //! **Snapshots.** [`Ready::snapshots_wanted`] lists followers that need entries which have been compacted. The driver
 //! streams a snapshot to each of them, in the term of that `Ready`, and reports the result with
@@ -55,10 +55,12 @@
 //! **Bootstrap.** Every initial member writes [`Raft::bootstrap_entry`] and a hard state of term 1 without a vote. A
 //! node that joins later starts from [`Restored::blank`] and is added as a learner.
 //!
+//! **Lost state.** A message that is impossible unless a disk has lost durable state is not processed, and is reported in
+//! [`Ready::anomalies`].
+//!
 //! # Panics
-//! The core panics, in release builds too, if it detects a safety violation: two leaders in one term, an overwritten
-//! committed entry, a term or applied index that moves backwards, or a broken module invariant. Continuing could lose
-//! data.
+//! The core panics, in release builds too, if it is about to violate safety itself: an overwritten committed entry, a term
+//! or applied index that moves backwards, or a broken module invariant. Continuing could lose data.
 
 // The modules of the basic Raft algorithm, in reading order. On a first reading, skip code marked "Extension" and calls
 // to `self.adaptive_timeout`, whose `ticks()` is the election timeout.
@@ -89,17 +91,19 @@ pub mod status;
 
 pub mod error;
 
-// Modules that extend basic Raft: pipelined disk writes and the adaptive election timeout.
+// Modules that extend basic Raft: pipelined disk writes, the adaptive election timeout, and defences against lost state.
 mod persist;
 
 mod adaptive_timeout;
+
+mod lost_state;
 
 pub use config::{Config, ConfigError};
 pub use error::{MembershipError, ProposeError, ReadError, RestoreError, TransferError};
 pub use membership::{Change, ChangeError, Membership};
 pub use message::{Body, Message};
 pub use node::{Raft, Restored};
-pub use ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, SnapshotMeta, StepDownReason};
+pub use ready::{Anomaly, Persist, PersistToken, ReadConfirmed, ReadId, Ready, SnapshotMeta, StepDownReason};
 pub use role::{SnapshotDecision, SnapshotOutcome};
 pub use status::{PeerState, PeerStatus, Role, Status};
-pub use types::{Entry, EntryKind, HardState, Index, NodeId, Term};
+pub use types::{Entry, EntryId, EntryKind, HardState, Index, NodeId, Term};

@@ -16,7 +16,7 @@
 use crate::membership::{DecodeError, Membership};
 use crate::ready::SnapshotMeta;
 use crate::types::{Entry, EntryKind, Index, NodeId, Term};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// A node's in-memory Raft log.
@@ -131,6 +131,12 @@ impl Log {
         false
     }
 
+    /// Returns the voters of the last committed membership and of all later ones.
+    pub(crate) fn possible_voters(&self) -> BTreeSet<NodeId> {
+        let voters = self.memberships.iter().flat_map(|(_, membership)| membership.all_voters());
+        voters.filter(|id| self.is_possible_voter(*id)).collect()
+    }
+
     fn newest_membership(&self) -> &(Index, Arc<Membership>) {
         let newest = self.memberships.back();
         newest.unwrap_or_else(|| panic!("the log at {:?} has lost its memberships", self.compacted))
@@ -147,6 +153,12 @@ impl Log {
     /// Returns whether the log has an entry with this index and term.
     pub(crate) fn matches(&self, index: Index, term: Term) -> bool {
         self.term_at(index) == Some(term)
+    }
+
+    /// Returns whether a different entry is known to be committed at `index`. A compacted entry's term is at most that of the
+    /// compaction point.
+    pub(crate) fn has_committed_other(&self, index: Index, term: Term) -> bool {
+        index <= self.commit && self.term_at(index).map_or(term > self.compacted.1, |own| own != term)
     }
 
     /// Returns the metadata for a snapshot taken at `index`.

@@ -10,13 +10,16 @@ use crate::adaptive_timeout::AdaptiveTimeout;
 use crate::config::Config;
 use crate::error::RestoreError;
 use crate::log::Log;
+use crate::lost_state::LeaderMatch;
 use crate::membership::Membership;
 use crate::message::{Body, Message};
 use crate::persist::{After, Completed, Pipeline, try_merge};
-use crate::ready::{Persist, PersistToken, ReadConfirmed, ReadId, Ready, SnapshotMeta, StepDownReason};
+use crate::ready::{
+    Anomaly, Persist, PersistToken, ReadConfirmed, ReadId, Ready, SnapshotMeta, StepDownReason,
+};
 use crate::role::RoleState;
 use crate::status::{PeerStatus, Role, Status};
-use crate::types::{Entry, EntryKind, HardState, Index, NodeId, Term};
+use crate::types::{Entry, EntryId, EntryKind, HardState, Index, NodeId, Term};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::collections::BTreeSet;
@@ -104,6 +107,12 @@ pub struct Raft {
     pub(crate) timeout: u32,
     /// Whether this node campaigns only as a last resort ([`Raft::set_last_resort`]).
     pub(crate) is_last_resort: bool,
+    /// Whether this node takes no part in the protocol ([`Raft::suspend`]).
+    pub(crate) is_suspended: bool,
+    /// The entry that a candidate's log must reach ([`Raft::set_vote_floor`]).
+    pub(crate) vote_floor: EntryId,
+    pub(crate) leader_match: LeaderMatch,
+    pub(crate) anomalies: Vec<Anomaly>,
     random: SplitMix64,
     /// The term and ReadIndex round number of the last heartbeat that this node replied to.
     pub(crate) last_heartbeat_reply: (Term, u64),
@@ -170,6 +179,10 @@ impl Raft {
             elapsed: 0,
             timeout: 0,
             is_last_resort: false,
+            is_suspended: false,
+            vote_floor: EntryId::default(),
+            leader_match: LeaderMatch::default(),
+            anomalies: Vec::new(),
             random: SplitMix64::seed_from_u64(seed),
             last_heartbeat_reply: (Term(0), 0),
             disconnected: BTreeSet::new(),
@@ -209,7 +222,7 @@ impl Raft {
     /// Processes a message from a peer. The network may drop, delay, reorder and duplicate messages.
     pub fn step(&mut self, message: Message) {
         let me = self.config.id;
-        if message.to == me && message.from != me && self.admit_term(&message) {
+        if message.to == me && message.from != me && self.screen(&message) && self.admit_term(&message) {
             self.step_in_term(message);
         }
         self.check();
@@ -336,6 +349,7 @@ impl Raft {
             entries_wanted: std::mem::take(&mut self.entries_wanted),
             membership_changed: std::mem::take(&mut self.membership_changed),
             stepped_down: self.stepped_down.take(),
+            anomalies: std::mem::take(&mut self.anomalies),
             ..Ready::default()
         };
         let now = (self.role(), self.hard_state.term, self.leader);
@@ -451,6 +465,11 @@ impl Raft {
         self.hard_state.term
     }
 
+    /// Returns this node's term and vote, which may not be durable yet.
+    pub fn hard_state(&self) -> HardState {
+        self.hard_state
+    }
+
     /// Returns the current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader
@@ -474,6 +493,11 @@ impl Raft {
     /// Returns the index of the last log entry, which may not be durable yet.
     pub fn last_index(&self) -> Index {
         self.log.last()
+    }
+
+    /// Returns the term and index of the last log entry, which may not be durable yet.
+    pub fn last_entry(&self) -> EntryId {
+        EntryId { term: self.log.last_term(), index: self.log.last() }
     }
 
     /// Returns the index of the first log entry, or `last_index + 1` if the log is empty.

@@ -35,6 +35,8 @@ pub struct Ready {
     pub stepped_down: Option<StepDownReason>,
     /// Whether the membership has changed, because an entry was appended or truncated or a snapshot was installed.
     pub membership_changed: bool,
+    /// The evidence of lost state that messages have brought.
+    pub anomalies: Vec<Anomaly>,
 }
 
 impl Ready {
@@ -50,7 +52,30 @@ impl Ready {
             && !self.role_changed
             && self.stepped_down.is_none()
             && !self.membership_changed
+            && self.anomalies.is_empty()
     }
+}
+
+/// Evidence that a disk has lost durable state, or that two processes share a node ID.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Anomaly {
+    /// This node lacks entries that it has acknowledged, and is now [suspended](crate::Raft::suspend).
+    LostEntries {
+        /// The term of the leader that got the acknowledgement.
+        term: Term,
+    },
+    /// This node and a peer disagree about a committed entry.
+    Contradiction {
+        /// The sender of the contradicting message.
+        peer: NodeId,
+        /// The term of the contradicting message.
+        term: Term,
+    },
+    /// A term had two leaders. This node has entered the next term, which deposes both.
+    TwoLeaders {
+        /// The term with two leaders.
+        term: Term,
+    },
 }
 
 /// The reason why a leader stepped down without having seen a higher term.

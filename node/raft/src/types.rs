@@ -55,10 +55,20 @@ print_as_number!(NodeId, "{:x}");
 print_as_number!(Term, "{}");
 print_as_number!(Index, "{}");
 
+/// The term and index of a log entry. Of two logs, the one whose last entry has the greater ID is more up-to-date (thesis
+/// 3.6.1).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct EntryId {
+    /// The term of the leader that appended the entry.
+    pub term: Term,
+    /// The entry's position in the log.
+    pub index: Index,
+}
+
 /// The type of a log entry. The Raft core does not interpret the payload of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
-    /// An empty entry that every new leader appends. Committing it also commits all entries of earlier terms (thesis
+    /// An entry without effect that every new leader appends. Committing it also commits all entries of earlier terms (thesis
     /// 3.6.2, 6.4).
     Noop,
     /// A command for the state machine, whose bytes are opaque to Raft.

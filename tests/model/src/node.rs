@@ -199,6 +199,7 @@ impl ModelNode {
         let mut sent = Vec::new();
         loop {
             let ready = self.raft.take_ready();
+            assert_eq!(ready.anomalies, [], "an anomaly with honest disks");
             if ready.is_empty() {
                 return sent;
             }

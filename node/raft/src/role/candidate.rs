@@ -51,7 +51,11 @@ impl Raft {
     /// its own vote does not count (thesis 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
         let defers = self.is_last_resort && self.elapsed / LAST_RESORT_TIMEOUTS < self.timeout;
-        self.log.is_possible_voter(self.config.id) && !self.is_disk_stalled() && !defers
+        self.log.is_possible_voter(self.config.id)
+            && !self.is_disk_stalled()
+            && !defers
+            && !self.is_suspended
+            && self.last_entry() >= self.vote_floor
     }
 
     /// Starts a pre-vote for the next term by sending requests to all other voters.
@@ -84,6 +88,7 @@ impl Raft {
         let term = self.hard_state.term.next();
         self.hard_state = HardState { term, vote: Some(self.config.id) };
         self.hard_state_unsent = true;
+        self.leader_match = Default::default();
         self.role = RoleState::Candidate(Candidacy::default());
         let (last_index, last_term) = (self.log.last(), self.log.last_term());
         for voter in self.other_voters() {

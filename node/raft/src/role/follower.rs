@@ -4,9 +4,9 @@ use crate::message::{Body, Message};
 use crate::node::Raft;
 use crate::persist::After;
 use crate::quorum::has_quorum;
-use crate::ready::SnapshotMeta;
+use crate::ready::{Anomaly, SnapshotMeta};
 use crate::role::RoleState;
-use crate::types::{Entry, HardState, Index, NodeId, Term};
+use crate::types::{Entry, EntryId, HardState, Index, NodeId, Term};
 
 /// A follower's decision on a snapshot that a leader has offered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +26,7 @@ impl Raft {
         if term > self.hard_state.term {
             self.hard_state = HardState { term, vote: None };
             self.hard_state_unsent = true;
+            self.leader_match = Default::default();
         }
         // Only a message from the leader or a granted vote resets the election timer; a higher term alone does not
         // (hazard 9). A former leader has no running timer, so it starts one.
@@ -70,7 +71,7 @@ impl Raft {
     /// not yet know that it was promoted to voter (hazard 17).
     pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last_index: Index, last_term: Term) {
         let open = term > self.hard_state.term || self.may_vote_for(from);
-        let mut granted = open && !self.is_leader_alive() && self.log.is_up_to_date(last_index, last_term);
+        let mut granted = open && !self.is_leader_alive() && self.is_electable(last_index, last_term);
         // Extension (early elections): when the leader's connections break, all followers start a pre-vote at once. To
         // avoid a split vote, the node with the lowest ID goes first among those with equal logs. The other nodes
         // abandon their pre-votes, but keep their election timers running.
@@ -96,7 +97,7 @@ impl Raft {
 
     /// Handles a vote request in the current term. The response is sent once the vote is durable.
     pub(crate) fn handle_vote(&mut self, from: NodeId, last_index: Index, last_term: Term) {
-        let granted = self.may_vote_for(from) && self.log.is_up_to_date(last_index, last_term);
+        let granted = self.may_vote_for(from) && self.is_electable(last_index, last_term);
         if granted {
             if self.hard_state.vote.is_none() {
                 self.hard_state.vote = Some(from);
@@ -106,6 +107,12 @@ impl Raft {
             self.reset_election_timer();
         }
         self.send(After::HardState, from, Body::VoteReply { granted });
+    }
+
+    /// Returns whether a candidate's log is at least as up-to-date as this node's log, and as its vote floor.
+    fn is_electable(&self, last_index: Index, last_term: Term) -> bool {
+        self.log.is_up_to_date(last_index, last_term)
+            && EntryId { term: last_term, index: last_index } >= self.vote_floor
     }
 
     /// Returns whether this node may vote for `candidate`: it votes at most once per term, and not if the term has a
@@ -129,8 +136,7 @@ impl Raft {
         if !is_well_formed(prev_index, prev_term, &entries, self.hard_state.term) {
             return;
         }
-        // Committed entries match every leader's log, so skip the part of the leader's append that this follower has
-        // already committed.
+        // Skip the part of the append that this follower has already committed, which `screen` has compared.
         let committed = self.log.commit();
         if prev_index < committed {
             let known = (committed.0 - prev_index.0).min(entries.len() as u64) as usize;
@@ -144,6 +150,7 @@ impl Raft {
         }
         let verified = Index(prev_index.0 + entries.len() as u64);
         self.append_unless_known(entries);
+        self.leader_match.verified = self.leader_match.verified.max(verified);
         // Entries after the index `verified` have not been compared with the leader's log, so they must not commit
         // (hazard 6).
         self.log.commit_to(commit.min(verified));
@@ -154,7 +161,9 @@ impl Raft {
     /// the commit index and has no new ReadIndex context gets no reply. The leader has just received an append
     /// acknowledgement, and the next regular heartbeat gets a reply.
     pub(crate) fn handle_heartbeat(&mut self, from: NodeId, commit: Index, context: u64) {
-        let commit_advanced = self.log.commit_to(commit);
+        self.leader_match.acknowledged = self.leader_match.acknowledged.max(commit);
+        // The leader's match index may come from an earlier process of this node, which had another log.
+        let commit_advanced = self.log.commit_to(commit.min(self.leader_match.verified));
         let reply_key = (self.hard_state.term, context);
         if !commit_advanced || self.last_heartbeat_reply != reply_key {
             self.last_heartbeat_reply = reply_key;
@@ -242,6 +251,13 @@ impl Raft {
 
     /// Decides whether to accept a snapshot offered by `from`, the leader of `term`.
     pub fn offer_snapshot(&mut self, from: NodeId, term: Term, meta: &SnapshotMeta) -> SnapshotDecision {
+        if self.is_suspended || self.depose_rival_leaders(from, term) {
+            return SnapshotDecision::Stale;
+        }
+        if self.log.has_committed_other(meta.index, meta.term) {
+            self.anomalies.push(Anomaly::Contradiction { peer: from, term });
+            return SnapshotDecision::Stale;
+        }
         if term < self.hard_state.term {
             self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
             return SnapshotDecision::Stale;

@@ -82,7 +82,7 @@ impl Raft {
             ticks_since_quorum_check: 0,
         }));
         self.update_peers(next, false);
-        self.append_as_leader(EntryKind::Noop, Bytes::new());
+        self.append_as_leader(EntryKind::Noop, self.config.term_stamp.clone());
     }
 
     /// Appends an entry in the current term, and returns its term and index.

@@ -197,6 +197,7 @@ impl Cluster {
         loop {
             let Some(raft) = self.node_mut(id).raft.as_mut() else { return };
             let ready = raft.take_ready();
+            assert_eq!(ready.anomalies, [], "an anomaly with honest disks");
             let done = ready.is_empty();
             self.carry_out(id, ready);
             if done {
