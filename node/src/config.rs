@@ -358,9 +358,13 @@ settings! {
     "Startup, shutdown and upgrade options" {
         /// Time that a node with an empty data directory waits before it bootstraps a new cluster, in milliseconds. If
         /// the node is a member that lost its disk, the other members contact it during this time (about once a
-        /// second), and it rejoins their cluster instead. 0 skips the wait; use it only for throwaway clusters
-        /// [default: 3000]
+        /// second), and it rejoins their cluster instead. A restarted single voter waits half as long, in case its disk is
+        /// from before others joined. 0 skips the wait; use it only for throwaway clusters [default: 3000]
         founding_wait_ms: u64 = 3_000, "BALSA_FOUNDING_WAIT_MS", "MS";
+        /// Time that a restarted member waits for all other voters before it takes part in Raft, in milliseconds. If its
+        /// disk has gone back in time, hearing from all of them prevents a loss of writes. 0 skips the wait
+        /// [default: 3000]
+        voter_wait_ms: u64 = 3_000, "BALSA_VOTER_WAIT_MS", "MS";
         /// Time that a leader waits for another member to take over leadership during shutdown, in milliseconds
         /// [default: 2000]
         handover_timeout_ms: u64 = 2_000, "BALSA_HANDOVER_TIMEOUT_MS", "MS";

@@ -71,7 +71,7 @@ enum Command {
     Export(ExportArgs),
     /// Move a node's data into a subdirectory, so that the node joins a cluster as a new member at its next start
     SetAside(RepairArgs),
-    /// Delete the old data kept by recover, set-aside and member removal. The node may be running
+    /// Delete the old data kept by recover, set-aside, member removal and divergence. The node may be running
     ClearAside(ClearArgs),
     /// Generate a cluster key and print it. Give the same key file to every node with --cluster-key
     NewKey,

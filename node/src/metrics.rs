@@ -122,6 +122,7 @@ single_series! {
     disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are nearly full, writes that need space are rejected.";
     storage_full: IntGauge = gauge "balsa_storage_full" "1 if this node knows that the cluster rejects writes that need space, otherwise 0.";
     store_damaged: IntGauge = gauge "balsa_store_damaged" "1 if this node's store has a damaged file, so that it serves no reads until it is repaired, otherwise 0.";
+    integrity_problems: IntGauge = gauge "balsa_integrity_problems" "Problems that this node has found with its data or identity, such as lost writes, diverged data or a copy of a member. Status describes them.";
     store_repairs: IntCounter = counter "balsa_store_repairs_total" "Times that this node's damaged store has become usable again, because the fault passed or the store was replaced.";
     flush_waits: IntGauge = gauge "balsa_flush_waits" "1 if a flush of the store is waiting for disk space, so that this node accepts no writes, otherwise 0.";
     revision: IntGauge = gauge "balsa_revision" "The store's revision.";

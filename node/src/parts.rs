@@ -118,6 +118,8 @@ impl Config {
             max_snapshots: SNAPSHOTS_MAX,
             alive_ms: 2 * self.election_timeout_ms,
             stalled_sync_ms: self.election_timeout_ms * u64::from(self.election_stretch_max) / 2,
+            voter_wait_ms: self.voter_wait_ms,
+            sole_voter_wait_ms: self.founding_wait_ms / 2,
             handover_ms: self.handover_timeout_ms,
         };
         BootConfig {

@@ -12,6 +12,8 @@
 //! - If it was removed while running, the removal was intentional. The node keeps running without being ready, and
 //!   joins as a new member only after a restart. In a StatefulSet that still includes its Pod, it rejoins immediately,
 //!   because nothing else would restart it.
+//!
+//! A node whose data a majority contradicts also sets that data aside, and rejoins.
 
 mod background;
 mod certificates;
@@ -21,6 +23,7 @@ mod disk_probe;
 mod engine_health;
 mod inbox;
 mod listeners;
+mod notices;
 mod removal;
 mod scrub;
 mod systemd;
@@ -34,7 +37,7 @@ use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReaso
 use crate::recent;
 use crate::repair::BootstrapRestore;
 use crate::scheduled_backups;
-use crate::shell::{self, Arrival, Wiring};
+use crate::shell::{self, Arrival, Departure, Wiring};
 use balsa_engine::Event;
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::request::Unavailable;
@@ -44,6 +47,7 @@ use balsa_raft::{Index, Term};
 use balsa_store::{StoreError, open_or_rebuild};
 use cluster_key::{ClusterKey, close_when_all_have_it};
 use listeners::{Listeners, Queues};
+use notices::Notices;
 use scrub::Scrub;
 use std::fmt::Display;
 use std::path::Path;
@@ -133,7 +137,7 @@ async fn serve_as_member(
         () = shutdown => Ok(MemberExit::Stopped),
         why = membership::wrong_cluster(member.cluster, member.slot, settings, handle) => Err(ServeError::Member(why)),
         why = membership::wait_until_abandoned(member.cluster, api) => Err(ServeError::Member(why)),
-        recorded = removal::returned(folder, &mut node.removed, handle, api) => recorded.map(|()| MemberExit::Returned),
+        recorded = removal::returned(config, folder, &mut node.removed, handle, api) => recorded.map(|()| MemberExit::Returned),
     };
     if !matches!(outcome, Ok(MemberExit::Returned)) {
         systemd::stopping();
@@ -147,6 +151,8 @@ struct LocalMember {
     folder: DiskDir,
     settings: MembershipSettings,
     member: Member,
+    /// Whether this process has created the member's log, so that it cannot have forgotten anything.
+    is_new: bool,
     /// The data directory's lock, held until shutdown is complete.
     _lock: DataDirLock,
 }
@@ -169,6 +175,7 @@ async fn lock_and_become_member(
     }
     let restore = BootstrapRestore::from_config(config, listeners.key.is_some());
     let settings = MembershipSettings { tls: listeners.tls(), restore, ..config.membership() };
+    let previous = identity::load(&folder).ok().flatten().filter(|identity| identity.begun);
     let waiting = WaitReason::default();
     let callers = listeners.inbound.callers();
     let mut waits = waiting.subscribe();
@@ -183,7 +190,8 @@ async fn lock_and_become_member(
         () = telling => unreachable!("it is held until the wait ends"),
     };
     let member = member.map_err(|error| ServeError::Member(error.to_string()))?;
-    Ok(LocalMember { folder, settings, member, _lock: lock })
+    let is_new = previous.is_none_or(|identity| identity.node != member.node);
+    Ok(LocalMember { folder, settings, member, is_new, _lock: lock })
 }
 
 async fn take_lock(folder: &Path) -> Result<DataDirLock, ServeError> {
@@ -222,9 +230,8 @@ async fn reject_all(requests: &mut mpsc::Receiver<Arrival>) {
 struct Node {
     engine: shell::Running,
     peers: Arc<PeerHub>,
-    /// Receives a message when this node is removed from the cluster: `true` if the node was offline during its
-    /// removal.
-    removed: mpsc::UnboundedReceiver<bool>,
+    /// Receives a message when this node stops being a member.
+    removed: mpsc::UnboundedReceiver<Departure>,
     /// The background tasks, which are aborted on drop.
     background: JoinSet<()>,
 }
@@ -240,7 +247,10 @@ async fn start(
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now_us = u64::try_from(since_1970.as_micros()).unwrap_or(u64::MAX);
     let incarnation = incarnation::next(folder, now_us).map_err(ServeError::Incarnation)?;
-    let boot_config = config.boot(member, incarnation);
+    let mut boot_config = config.boot(member, incarnation);
+    if local.is_new {
+        boot_config.engine.voter_wait_ms = 0;
+    }
     listeners.wait_for(config, "its log and store to open");
     listeners.engine_health.set_flushed(last_flush::read(folder));
     let booted = open(config, folder, &boot_config).await?;
@@ -312,6 +322,22 @@ async fn start(
     background.spawn(background::count(peers.clone(), listeners.inbound.clone(), metrics.clone()));
     background.spawn(disk_probe::run(folder.path.clone(), listeners.inputs.clone(), metrics.clone()));
     background.spawn(background::measure_space(folder.clone(), row_store, listeners.inputs.clone(), metrics));
+    let notices = Notices(listeners.inputs.clone());
+    background.spawn(notices::report_set_aside_data(folder.clone(), notices.clone()));
+    background.spawn(notices::check_removed_data(
+        folder.clone(),
+        member.clone(),
+        handle.clone(),
+        notices.clone(),
+    ));
+    background.spawn(notices::report_duplicates(listeners.inbound.clone(), handle.clone(), notices.clone()));
+    background.spawn(notices::report_other_cluster(
+        member.clone(),
+        settings.clone(),
+        handle.clone(),
+        notices.clone(),
+    ));
+    background.spawn(notices::finish_join(member.clone(), settings.clone(), handle.clone(), notices));
     if let Some(interval) = config.row_store().scrub_interval {
         let scrub = Scrub {
             folder: folder.clone(),

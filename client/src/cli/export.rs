@@ -28,7 +28,11 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
         CliError::Failed(format!("cannot read the backup with {}: {error}", binary.display()))
     };
     let mut signals = ShutdownSignals::listen()?;
-    let scratch = tempfile::tempdir().map_err(|error| failed(&error))?;
+    // The container image has no directory for temporary files, and must be able to export a member's set-aside data.
+    let data_directory = args.from.as_ref().map(Path::new).filter(|from| from.join("identity.json").exists());
+    let scratch = data_directory
+        .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
+        .map_err(|error| failed(&error))?;
     let mut command = tokio::process::Command::new(&binary);
     command.args(["export", "--scratch"]).arg(scratch.path());
     command

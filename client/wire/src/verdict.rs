@@ -18,6 +18,8 @@ use steps::{step_for_recovery, steps_for_unreachable, steps_to_enlarge, steps_to
 pub const LAG_MAX: u64 = 10_000;
 /// The code of the health finding which warns that one more voter failure would stop writes.
 pub const AT_RISK: &str = "BalsaQuorumAtRisk";
+/// The code of the health findings about lost, diverged or damaged data, and about a member's identity.
+pub const INTEGRITY: &str = "BalsaIntegrityProblem";
 /// A member counts as reachable if this node heard from it within this many milliseconds.
 const REACHED_MS: u64 = 3_000;
 
@@ -271,7 +273,10 @@ fn without_leader(
         if !low.is_empty() {
             return no_leader_for_lack_of_space(&low, place);
         }
-        let text = "An election takes about a second. Other nodes may already know a leader.";
+        let text = match &seen.waiting_for {
+            Some(what) => format!("It is waiting for {what}."),
+            None => "An election takes about a second. Other nodes may already know a leader.".to_owned(),
+        };
         return (Verdict::new(Tone::Bad, "This node knows no leader.", text), findings);
     }
     let silent: Vec<&Member> = voters(seen).filter(|member| !is_reached(member)).collect();

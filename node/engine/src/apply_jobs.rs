@@ -32,7 +32,7 @@ pub enum ApplyJob<T: Tickets> {
     Flushed(u64),
     /// Start a flush of the store that deletes unreachable data (garbage collection), if there is any such data.
     Sweep,
-    /// Renew the store's read view, so that data files replaced by compaction can be deleted.
+    /// Renew the store's read view, so that data files replaced by compaction can be deleted, and report its digests.
     RenewView,
     /// Flush all applied state for a backup or a repair, unless a flush is already running.
     FlushAll,
@@ -267,7 +267,10 @@ impl StoreWriter {
             }
             ApplyJob::RenewView => {
                 self.stage.store_mut().renew_view();
-                Ok(Outcome::default())
+                Ok(Outcome {
+                    event: Some(Event::Digests(self.stage.digests().clone())),
+                    ..Outcome::default()
+                })
             }
             ApplyJob::FlushAll => {
                 Ok(Outcome { flush: self.stage.store_mut().force_rotate(), ..Outcome::default() })

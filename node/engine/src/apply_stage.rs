@@ -5,6 +5,7 @@
 //! an installation can never race with applying entries.
 
 use super::event::{Committed, Origin, Replay, Tickets};
+use super::evidence::Digests;
 use super::message::{ForwardResult, PeerMessage};
 use super::request::WriteError;
 use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
@@ -43,6 +44,7 @@ pub struct Checkpoint {
 pub struct ApplyStage {
     store: Store,
     checkpoints: [Option<Checkpoint>; DIGEST_INTERVALS.len()],
+    digests: Digests,
     folder: DiskDir,
     headroom_bytes: u64,
     /// Committed entries that wait for the repair of the store. The Raft core limits the size of unapplied entries.
@@ -100,7 +102,15 @@ impl ApplyStage {
     /// Creates the apply stage for an open store in the data directory `folder`. Snapshots are received only while the
     /// disk has more than `headroom_bytes` free, so that they cannot use up the space that the log and flushes need.
     pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
-        ApplyStage { store, checkpoints: Default::default(), folder, headroom_bytes, deferred: Vec::new() }
+        let digests = current_digest(&store);
+        ApplyStage {
+            store,
+            checkpoints: Default::default(),
+            digests,
+            folder,
+            headroom_bytes,
+            deferred: Vec::new(),
+        }
     }
 
     /// Returns whether the disk has enough free space to receive more snapshot data.
@@ -117,6 +127,11 @@ impl ApplyStage {
     /// been reached since startup.
     pub fn checkpoints(&self) -> &[Option<Checkpoint>; DIGEST_INTERVALS.len()] {
         &self.checkpoints
+    }
+
+    /// Returns the recent state digests that members compare.
+    pub fn digests(&self) -> &Digests {
+        &self.digests
     }
 
     /// Returns the store.
@@ -270,12 +285,14 @@ impl ApplyStage {
     }
 
     fn maybe_note_digest(&mut self, index: Index) {
+        let digest = self.store.position().digest;
+        self.digests.add(index, digest);
         for (interval, checkpoint) in DIGEST_INTERVALS.iter().zip(&mut self.checkpoints) {
             if !index.0.is_multiple_of(*interval) {
                 // Longer digest intervals are multiples of this interval, so they cannot divide the log index either.
                 break;
             }
-            *checkpoint = Some(Checkpoint { index, digest: self.store.position().digest });
+            *checkpoint = Some(Checkpoint { index, digest });
         }
     }
 
@@ -294,6 +311,7 @@ impl ApplyStage {
         }
         self.record(INSTALLING, meta)?;
         self.store.install_snapshot(staged)?;
+        self.digests = current_digest(&self.store);
         Ok(true)
     }
 
@@ -301,6 +319,15 @@ impl ApplyStage {
         durable_file::write(&self.folder, name, &encode_meta(snapshot))
             .map_err(|error| InstallError::Io(name, error))
     }
+}
+
+/// Returns the digest of a store that has just been loaded or replaced.
+fn current_digest(store: &Store) -> Digests {
+    let mut digests = Digests::default();
+    if store.damage().is_none() && store.applied_index() > 0 {
+        digests.add(Index(store.applied_index()), store.position().digest);
+    }
+    digests
 }
 
 /// Applies an entry whose reply nobody waits for, unless the store has already applied it.

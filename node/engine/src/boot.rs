@@ -6,6 +6,7 @@
 
 use super::apply_stage::{ApplyStage, InstallingError, newest_installed};
 use super::clock::ClusterClock;
+use super::evidence::{Mark, MarkFile};
 use super::log_stage::LogStage;
 use super::snapshot_frame::{FrameError, to_meta};
 use super::{EngineConfig, log_start};
@@ -53,12 +54,23 @@ pub enum BootError {
     },
     /// The log is missing entries that the store has already applied.
     #[error(
-        "the store has applied index {store}, but the log ends at {log}: entries are missing{}",
+        "the store has applied index {store}, but the log ends at {log}: entries are missing{}. A single node keeps its \
+         data with `balsa-node recover --data DIR --yes`",
         DATA_LOSS_ADVICE
     )]
     LogMissing {
         /// The store's applied index.
         store: Index,
+        /// The log's last index.
+        log: Index,
+    },
+    /// The only voter's log ends before its mark, so no other voter can supply the missing writes.
+    #[error(
+        "the log has lost its newest entries: it ends at index {log}, before the position that the file log-mark records, and \
+         this node is the only voter. Restore a backup into another directory, or accept the loss: run `balsa-node recover \
+         --data DIR --yes` (on Kubernetes: `kubectl balsa recover --rolled-back --yes`) and start the node again"
+    )]
+    TailLost {
         /// The log's last index.
         log: Index,
     },
@@ -99,6 +111,13 @@ pub struct Booted {
     pub apply: ApplyStage,
     /// The cluster time recovered from the log and the store.
     pub clock: ClusterClock,
+    /// The log's mark, unless it is missing or torn.
+    pub mark: Option<Mark>,
+    /// The store's durable index, if the log has lost committed entries and the Raft core starts before that index. The driver
+    /// reports it to the engine as [`Event::Flushed`](crate::Event::Flushed).
+    pub store_ahead: Option<Index>,
+    /// The writer of later marks.
+    pub mark_file: MarkFile,
     /// The size of the torn write that a crash left at the end of the log, in bytes.
     pub torn_tail_bytes: u64,
 }
@@ -158,19 +177,41 @@ pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> 
     let Recovered { hard_state, start, entries, torn_tail_bytes } = recovered;
     let snapshot = to_meta(&start)?;
     let last = entries.last().map_or(snapshot.index, |entry| entry.index);
-    if applied > last {
+    let (mark_file, mark) = MarkFile::open(folder, identity(config));
+    // If the mark's history covers the store, the lost entries can safely come from a leader again. The store then skips them.
+    if applied > last && mark.as_ref().is_none_or(|mark| mark.history.last().index < applied) {
         return Err(BootError::LogMissing { store: applied, log: last });
     }
     let mut clock = ClusterClock::new(applied, store.time_ms());
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
         clock.logged(0, entry.index, command::stamp_of(&entry.data));
     }
-    let raft = Raft::new(config.raft.clone(), Restored { hard_state, snapshot, entries, applied })?;
+    // The seed differs for every process, and so tells apart two leaders that got the same term from restored disks.
+    let term_stamp = config.raft.seed.to_le_bytes().to_vec().into();
+    let raft_config = balsa_raft::Config { term_stamp, ..config.raft.clone() };
+    // After a loss, the log may end in entries that a leader has replaced, so the store does not show that they are committed.
+    let lacks_marked = |mark: &Mark| {
+        let committed = mark.history.last();
+        committed.index > snapshot.index
+            && !entries.iter().any(|entry| (entry.index, entry.term) == (committed.index, committed.term))
+    };
+    let store_ahead = mark.as_ref().is_some_and(lacks_marked).then_some(applied);
+    let applied = if store_ahead.is_some() { snapshot.index } else { applied };
+    let raft = Raft::new(raft_config, Restored { hard_state, snapshot, entries, applied })?;
+    // A recorded loss was reported by another member, for which the engine waits.
+    if raft.membership().all_voters().eq([raft.id()])
+        && mark.as_ref().is_some_and(|mark| !mark.has_lost_data && mark.proves_loss(&raft))
+    {
+        return Err(BootError::TailLost { log: last });
+    }
     Ok(Booted {
         raft,
         log: LogStage::new(log, archive, config.disk_headroom_bytes / 2),
         apply: ApplyStage::new(store, folder.clone(), config.disk_headroom_bytes),
         clock,
+        mark,
+        mark_file,
+        store_ahead,
         torn_tail_bytes,
     })
 }

@@ -1,6 +1,7 @@
 //! The engine's inputs ([`Event`]) and outputs ([`Effect`]). The engine does no I/O itself: its driver, either the
 //! production shell (tokio, threads and files) or the simulator, delivers the events and executes the effects.
 
+use super::evidence::{CommitHistory, Digests, Mark, NoticeKind};
 use super::message::PeerMessage;
 use super::request::{AdminError, AdminReply, AdminRequest, ReadError, WriteError};
 use super::snapshot_frame::Offer;
@@ -140,6 +141,12 @@ pub enum Event<T: Tickets> {
     },
     /// The scrub has found that a start could not read the log on disk.
     LogDamaged,
+    /// The store reports its recent digests, which it does periodically.
+    Digests(Digests),
+    /// The data directory keeps the data of an earlier member of this cluster, with this history.
+    SetAsideHistory(CommitHistory),
+    /// The driver has found a problem with these details, or `None` if the problem is over.
+    Notice(NoticeKind, Option<String>),
     /// The driver has measured disk usage.
     Space(Space),
     /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or still be
@@ -185,6 +192,10 @@ pub enum Effect<T: Tickets> {
         /// removed while offline.
         returned: bool,
     },
+    /// A majority contradicts this node's data. The driver must set the data aside, and rejoin under a new ID.
+    Diverged,
+    /// Write the mark in the background. A newer mark replaces one that is not written yet.
+    WriteMark(Mark),
     /// Flush all applied state, unless a flush is already running.
     Flush,
     /// Try to repair the damaged store from this node's own files, and report a success with [`Event::StoreResumed`].

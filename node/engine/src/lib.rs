@@ -29,9 +29,11 @@ pub mod boot;
 pub mod clock;
 pub mod directory;
 pub mod event;
+pub mod evidence;
 mod expiry;
 pub mod flush_stage;
 pub mod health;
+mod integrity;
 mod levels;
 pub mod log_stage;
 mod members;
@@ -56,8 +58,10 @@ pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets
 use crate::admin::{AdminRequests, CatchUpTarget};
 use crate::clock::ClusterClock;
 use crate::directory::Directory;
+use crate::evidence::Mark;
 use crate::expiry::Expiry;
 use crate::health::Health;
+use crate::integrity::Integrity;
 use crate::levels::Levels;
 use crate::members::Members;
 use crate::message::PeerMessage;
@@ -70,7 +74,7 @@ use crate::writes::Writes;
 use balsa_log::LogStart;
 use balsa_raft::message::Body;
 use balsa_raft::ready::{Persist, PersistToken, Ready, SnapshotMeta};
-use balsa_raft::{Entry, EntryKind, Index, NodeId, Raft, Term};
+use balsa_raft::{Entry, EntryId, EntryKind, Index, NodeId, Raft, Term};
 use balsa_store::LeaderHints;
 use balsa_store::command::{self, Compact, Operation};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -127,6 +131,10 @@ pub struct EngineConfig {
     pub stalled_sync_ms: u64,
     /// How long a leader that is shutting down waits for its leadership transfer, in ms.
     pub handover_ms: u64,
+    /// How long a starting node waits for reports from all other voters, in ms. 0 skips the roll call.
+    pub voter_wait_ms: u64,
+    /// How long a starting node whose log has no other voter waits for voters that it may have forgotten, in ms.
+    pub sole_voter_wait_ms: u64,
 }
 
 /// The route from this node to the current leader.
@@ -171,6 +179,7 @@ pub struct Engine<T: Tickets> {
     levels: Levels,
     storage: Storage,
     health: Health,
+    integrity: Integrity,
     repair: Repair,
     expiry: Expiry,
     /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest first.
@@ -190,7 +199,7 @@ pub struct Engine<T: Tickets> {
     /// The wall clock, which only labels revisions.
     unix_ms: Option<u64>,
     leader_changes: u64,
-    /// The term that was recovered from disk at startup.
+    /// The term in which this process began to take part in Raft.
     first_term: Term,
     /// The most recent known leader, with its term.
     last_leader: Option<(Term, NodeId)>,
@@ -207,8 +216,14 @@ struct Stopping {
 
 impl<T: Tickets> Engine<T> {
     /// Creates an engine around a restored Raft core. `clock` is the cluster time recovered from the log and the store,
-    /// and `hints` come from the store's applied state.
-    pub fn new(config: EngineConfig, raft: Raft, clock: ClusterClock, hints: LeaderHints) -> Engine<T> {
+    /// `hints` come from the store's applied state, and `mark` from the data directory.
+    pub fn new(
+        config: EngineConfig,
+        raft: Raft,
+        clock: ClusterClock,
+        hints: LeaderHints,
+        mark: Option<Mark>,
+    ) -> Engine<T> {
         let last_id = config.incarnation << 12;
         let (applied, first_term) = (raft.applied_index(), raft.term());
         let mut engine = Engine {
@@ -230,6 +245,7 @@ impl<T: Tickets> Engine<T> {
             levels: Levels::new(hints),
             storage: Storage::default(),
             health: Health::default(),
+            integrity: Integrity::default(),
             repair: Repair::default(),
             expiry: Expiry::default(),
             awaiting_persist: VecDeque::new(),
@@ -250,6 +266,7 @@ impl<T: Tickets> Engine<T> {
             status_changed: true,
         };
         engine.membership_changed();
+        engine.start_integrity(mark);
         engine
     }
 
@@ -274,10 +291,7 @@ impl<T: Tickets> Engine<T> {
                 self.awaiting_first_message.insert(peer);
                 self.introduce_to(peer);
                 self.raft.handle_connection_restored(peer);
-                if self.last_leader.is_none() && self.raft.term() == self.first_term {
-                    let connected = &self.connected;
-                    self.raft.maybe_start_first_election(|id| connected.contains(&id));
-                }
+                self.maybe_start_first_election();
             }
             Event::Disconnected(peer) => {
                 self.awaiting_first_message.remove(&peer);
@@ -305,6 +319,11 @@ impl<T: Tickets> Engine<T> {
                 self.handle_store_resumed(applied, durable, time_ms);
             }
             Event::LogDamaged => self.handle_log_damaged(),
+            Event::SetAsideHistory(history) => self.integrity.set_aside = Some(history),
+            Event::Digests(digests) => self.integrity.digests = digests,
+            Event::Notice(kind, detail) => {
+                self.set_notice(kind, detail);
+            }
             Event::Space(space) => self.handle_space(space),
             Event::DiskProbed { took_ms } => self.health.disk_probed(self.now_ms, took_ms),
             Event::Stop => self.handle_stop(),
@@ -321,9 +340,16 @@ impl<T: Tickets> Engine<T> {
         if !ready.is_empty() {
             self.carry_out(ready);
         }
+        self.advance_mark();
         self.maybe_settle_membership();
         self.maybe_hand_over();
         self.effects.drain(..).collect() // draining keeps the effect buffer's allocation for the next batch
+    }
+
+    fn maybe_start_first_election(&mut self) {
+        if self.last_leader.is_none() && self.raft.term() == self.first_term {
+            self.raft.maybe_start_first_election(|id| self.connected.contains(&id));
+        }
     }
 
     fn tick(&mut self) {
@@ -343,6 +369,7 @@ impl<T: Tickets> Engine<T> {
             self.expire_admins();
             self.expire_leaving();
             self.review_health();
+            self.review_integrity();
             self.broadcast_progress();
             self.note_committed();
             self.forget_snapshots_done();
@@ -358,6 +385,9 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
+        if self.is_from_fork(from, &message) {
+            return;
+        }
         self.heard_from(from);
         match message {
             PeerMessage::Raft(message) => {
@@ -375,7 +405,7 @@ impl<T: Tickets> Engine<T> {
                     _ => None,
                 };
                 if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
-                    self.heard_candidate(from);
+                    self.connect_back(from);
                 }
                 self.raft.step(message);
                 if self.raft.leader() == Some(from) && sender_term == self.raft.term() {
@@ -389,11 +419,13 @@ impl<T: Tickets> Engine<T> {
                 is_low_on_disk,
                 free_bytes,
                 report,
+                state,
             } => {
                 self.note_etcd_address(from, etcd_address);
                 self.handle_introduction(from, peer_address, build);
                 self.note_disk(from, is_low_on_disk, free_bytes);
                 self.note_report(from, report);
+                self.handle_state_report(from, state.map(|state| *state));
             }
             PeerMessage::Standing { members } => self.handle_progress(from, members),
             PeerMessage::Forward { id, command } => self.handle_forward(from, id, command),
@@ -564,6 +596,9 @@ impl<T: Tickets> Engine<T> {
         for to in ready.snapshots_wanted {
             self.begin_snapshot(to);
         }
+        for anomaly in ready.anomalies {
+            self.handle_anomaly(anomaly);
+        }
     }
 
     fn role_changed(&mut self) {
@@ -615,6 +650,9 @@ impl<T: Tickets> Engine<T> {
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
             self.clock.logged(self.now_ms, entry.index, command::stamp_of(&entry.data));
         }
+        if let Some(meta) = &snapshot {
+            self.integrity.history.add_snapshot(EntryId { term: meta.term, index: meta.index });
+        }
         let reset = snapshot.as_ref().map(log_start);
         self.effects.push(Effect::Log(LogJob::Persist { token, hard_state, reset, entries }));
         self.awaiting_persist.push_back((token, then_send));
@@ -626,6 +664,7 @@ impl<T: Tickets> Engine<T> {
             let origin = self.take_origin(&entry);
             self.membership_committed(&entry);
             self.clock.committed(entry.index);
+            self.integrity.history.add_entry(&entry);
             committed.push(Committed { entry, origin });
         }
         self.effects.push(Effect::Apply(committed));
@@ -681,7 +720,10 @@ impl<T: Tickets> Engine<T> {
                 None if self.is_removed() => Phase::Removed,
                 None => Phase::Running,
             },
-            waiting_for: self.removal().map(|removal| removal.advice().to_string()),
+            waiting_for: self
+                .removal()
+                .map(|removal| removal.advice().to_string())
+                .or_else(|| self.roll_call_wait()),
             role: self.role(),
             term: self.raft.term(),
             leader: self.raft.leader().filter(|_| !self.is_removed()),
@@ -696,6 +738,9 @@ impl<T: Tickets> Engine<T> {
             store_bytes: self.store_bytes(),
             members: self.directory.members.iter().map(|member| self.member_status(member)).collect(),
             leader_changes: self.leader_changes,
+            notices: self.notices(),
+            has_set_aside_a_fork: self.integrity.has_set_aside_a_fork,
+            is_store_outdated: self.is_store_outdated(),
         }
     }
 }

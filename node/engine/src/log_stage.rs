@@ -117,8 +117,12 @@ impl LogStage {
                 Ok(None)
             }
             LogJob::Abandon => match self.log.abandon_segments() {
-                // The scrub reports the damage again, so later writes need not wait for free space.
-                Ok(()) | Err(LogError::Full { .. }) => Ok(None),
+                Ok(()) => Ok(None),
+                // The scrub keeps reporting the damage, so later writes need not wait for free space.
+                Err(error @ LogError::Full { .. }) => {
+                    tracing::error!(%error, "the damaged log cannot be replaced until the disk has space for a new segment");
+                    Ok(None)
+                }
                 Err(error) => Err(error),
             },
             LogJob::Archive(job) => {

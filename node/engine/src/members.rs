@@ -68,7 +68,7 @@ pub(super) struct Members {
 struct Introduced {
     /// The peer address that the node reported.
     address: String,
-    /// The time until which the node is treated as an election candidate. Set when the node requests a vote.
+    /// The time until which the node is dialled, because it has requested a vote or needs this node's reports.
     candidate_until_ms: Option<u64>,
 }
 
@@ -84,8 +84,8 @@ struct Leaving {
 pub(super) struct Removal {
     /// The time at which to close all peer connections, or `None` if they are already closed.
     disconnect_at_ms: Option<u64>,
-    /// Whether the node was removed while it was offline; see [`Effect::Removed`].
-    returned: bool,
+    /// The action that the node is waiting for.
+    advice: &'static str,
     /// The client addresses of the remaining members, which clients should use instead of this removed node.
     ask: String,
 }
@@ -98,13 +98,7 @@ impl Removal {
 
     /// Describes the action that the removed node is waiting for, as a noun phrase for status output.
     pub(super) fn advice(&self) -> &'static str {
-        match self.returned {
-            true => "its data to be set aside: this node was removed from the cluster while it was away",
-            false => {
-                "a restart: this node was removed from the cluster. When started again, it sets its data aside and \
-                 joins under a new identity"
-            }
-        }
+        self.advice
     }
 }
 
@@ -193,12 +187,30 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    fn become_removed(&mut self, disconnect_at_ms: Option<u64>) {
+    /// Stops serving requests, because a majority contradicts this node's data. The node keeps sending its reports.
+    pub(super) fn leave_as_diverged(&mut self) {
+        tracing::error!(node = %self.config.id, "this node has diverged from a majority of the voters, and stops serving requests");
+        let advice = "its data to be set aside: a majority of the voters has other data";
+        self.members.removal =
+            Some(Removal { disconnect_at_ms: None, advice, ask: self.other_client_addresses() });
+        self.effects.push(Effect::Diverged);
+    }
+
+    fn other_client_addresses(&self) -> String {
         let others = self.directory.members.iter().filter(|member| member.id != self.config.id.0);
         let ask: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
+        if ask.is_empty() { "another member".to_string() } else { ask.join(", ") }
+    }
+
+    fn become_removed(&mut self, disconnect_at_ms: Option<u64>) {
         let returned = self.last_leader.is_none();
-        let ask = if ask.is_empty() { "another member".to_string() } else { ask.join(", ") };
-        let removal = Removal { disconnect_at_ms, returned, ask };
+        let advice = if returned {
+            "its data to be set aside: this node was removed from the cluster while it was away"
+        } else {
+            "a restart: this node was removed from the cluster. When started again, it sets its data aside and joins under \
+             a new identity"
+        };
+        let removal = Removal { disconnect_at_ms, advice, ask: self.other_client_addresses() };
         tracing::warn!(
             node = %self.config.id, term = %self.raft.term(), returned, ask = removal.ask,
             "this node was removed from the cluster"
@@ -301,9 +313,17 @@ impl<T: Tickets> Engine<T> {
         // free space for a full disk.
         let free_bytes = self.free_bytes(self.config.id).map_or(0, |free_bytes| free_bytes.max(1));
         let report = self.health.own_report().clone();
+        let state = Some(Box::new(self.state_report(peer)));
         let etcd_address = self.config.etcd_address.clone();
-        let message =
-            PeerMessage::Introduce { peer_address, etcd_address, build, is_low_on_disk, free_bytes, report };
+        let message = PeerMessage::Introduce {
+            peer_address,
+            etcd_address,
+            build,
+            is_low_on_disk,
+            free_bytes,
+            report,
+            state,
+        };
         self.effects.push(Effect::Send { to: peer, message });
     }
 
@@ -349,9 +369,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Handles a vote request from a node whose self-reported address is not in the membership, by connecting to that
-    /// node so that the vote can be sent.
-    pub(super) fn heard_candidate(&mut self, from: NodeId) {
+    /// Connects for a while to a node whose self-reported address is not in the membership, so that it can get a vote or a
+    /// report.
+    pub(super) fn connect_back(&mut self, from: NodeId) {
         let until_ms = self.now_ms + CANDIDATE_TTL_MS;
         let Some(introduced) = self.members.introduced.get_mut(&from) else { return };
         if introduced.candidate_until_ms.replace(until_ms).is_none() {

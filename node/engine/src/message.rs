@@ -7,6 +7,7 @@
 
 mod wire;
 
+use super::evidence::StateReport;
 use super::request::{AdminReply, AdminRequest, MemberSummary};
 use super::status::{ClusterId, EtcdAddress, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
@@ -79,6 +80,8 @@ pub enum PeerMessage {
         /// The sender's report of its own disk and connection faults. The sender resends its introduction message when
         /// the faults change. Older builds neither send nor read this field.
         report: SelfReport,
+        /// The state of the sender's log and store, which it resends every second. Older builds neither send nor read this field.
+        state: Option<Box<StateReport>>,
     },
     /// The leader's periodic broadcast of each member's progress and health.
     Standing {
@@ -211,23 +214,30 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
                 ForwardResult::Unknown => wire::ForwardOutcome::Unknown(true),
             }),
         }),
-        PeerMessage::Introduce { peer_address, etcd_address, build, is_low_on_disk, free_bytes, report } => {
-            wire::Kind::Introduce(wire::Introduce {
-                peer_address: peer_address.clone(),
-                etcd_address: match etcd_address {
-                    EtcdAddress::Unknown => None,
-                    EtcdAddress::Disabled => Some(String::new()),
-                    EtcdAddress::At(address) => Some(address.clone()),
-                },
-                version: build.version.clone(),
-                feature_level: build.feature_level,
-                is_low_on_disk: *is_low_on_disk,
-                free_bytes: *free_bytes,
-                disk: impairment_to_wire(report.disk),
-                disconnected: report.disconnected.iter().map(|id| id.0).collect(),
-                repair_index: report.repair_index.map(|index| index.0),
-            })
-        }
+        PeerMessage::Introduce {
+            peer_address,
+            etcd_address,
+            build,
+            is_low_on_disk,
+            free_bytes,
+            report,
+            state,
+        } => wire::Kind::Introduce(wire::Introduce {
+            peer_address: peer_address.clone(),
+            etcd_address: match etcd_address {
+                EtcdAddress::Unknown => None,
+                EtcdAddress::Disabled => Some(String::new()),
+                EtcdAddress::At(address) => Some(address.clone()),
+            },
+            version: build.version.clone(),
+            feature_level: build.feature_level,
+            is_low_on_disk: *is_low_on_disk,
+            free_bytes: *free_bytes,
+            disk: impairment_to_wire(report.disk),
+            disconnected: report.disconnected.iter().map(|id| id.0).collect(),
+            repair_index: report.repair_index.map(|index| index.0),
+            state: state.clone(),
+        }),
         PeerMessage::Standing { members } => wire::Kind::Standing(wire::Standing {
             members: members
                 .iter()
@@ -296,6 +306,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             is_low_on_disk: false,
             free_bytes: 0,
             report: SelfReport::default(),
+            state: None,
         },
         wire::Kind::Introduce(m) => PeerMessage::Introduce {
             peer_address: m.peer_address,
@@ -312,6 +323,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
                 disconnected: m.disconnected.into_iter().map(NodeId).collect(),
                 repair_index: m.repair_index.map(Index),
             },
+            state: m.state,
         },
         wire::Kind::Standing(m) => PeerMessage::Standing {
             members: (m.members.into_iter())

@@ -191,9 +191,18 @@ impl<T: Tickets> Engine<T> {
 
     /// Lets the Raft core decide whether to accept a snapshot that a peer offers.
     pub(super) fn handle_snapshot_offered(&mut self, from: NodeId, term: Term, offer: Offer) {
+        if self.differs_from(from) {
+            return self.effects.push(Effect::ReplyOffer { from, offer, decision: OfferDecision::Reject });
+        }
         self.leader_commit = self.leader_commit.max(offer.meta.index);
         let repairs = self.repair_index(self.config.id).is_some_and(|needed| offer.meta.index >= needed);
         let decision = match self.raft.offer_snapshot(from, term, &offer.meta) {
+            // The log has lost entries that the store still has, so only the log must move on.
+            SnapshotDecision::Wanted if offer.meta.index <= self.durable && !self.is_damaged() => {
+                self.raft.install_snapshot(offer.meta.clone());
+                self.applied = self.applied.max(offer.meta.index);
+                OfferDecision::Held
+            }
             SnapshotDecision::Wanted => OfferDecision::Accept,
             SnapshotDecision::Stale if offer.meta.index > self.raft.commit_index() => OfferDecision::Reject,
             // The log has the snapshot's entries, but a damaged store cannot apply them.

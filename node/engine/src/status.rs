@@ -1,5 +1,6 @@
 //! The status that the engine publishes for the listeners, metrics and tests. Only the engine writes it.
 
+use crate::evidence::Notice;
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::FIRST_LEVEL;
 use std::collections::BTreeSet;
@@ -148,6 +149,12 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// The number of leader changes that this node has seen since startup.
     pub leader_changes: u64,
+    /// The notices of this node and the other members, each with the slot of the node that has raised it.
+    pub notices: Vec<(u32, Notice)>,
+    /// Whether the store may lack old keys, after a restart or a loss of data, so that it must not serve stale reads.
+    pub is_store_outdated: bool,
+    /// Whether a member contradicts the history of [`Event::SetAsideHistory`](crate::Event::SetAsideHistory).
+    pub has_set_aside_a_fork: bool,
 }
 
 /// The status of a node that has not joined a cluster yet.
@@ -175,6 +182,9 @@ impl Default for Status {
             store_bytes: None,
             members: Vec::new(),
             leader_changes: 0,
+            notices: Vec::new(),
+            is_store_outdated: false,
+            has_set_aside_a_fork: false,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod archive;
 mod health;
+mod integrity;
 mod levels;
 mod membership;
 mod own;
@@ -67,6 +68,8 @@ fn config() -> EngineConfig {
         alive_ms: 1_000,
         stalled_sync_ms: 1_000,
         handover_ms: 1_000,
+        voter_wait_ms: 0,
+        sole_voter_wait_ms: 0,
     }
 }
 
@@ -106,7 +109,7 @@ fn follower() -> Engine<Numbers> {
     let mut core = Config::with_defaults(ME, 1);
     core.election_ticks = 1_000;
     let mut engine =
-        Engine::new(config(), Raft::new(core, restored).unwrap(), clock(), LeaderHints::default());
+        Engine::new(config(), Raft::new(core, restored).unwrap(), clock(), LeaderHints::default(), None);
     engine.finish();
     engine
 }
@@ -292,6 +295,7 @@ fn follower_connects_to_a_leader_missing_from_its_membership() {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         }),
     );
@@ -328,6 +332,7 @@ fn member_is_dialled_at_its_self_reported_address() {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         };
         engine.handle(1, Event::Message { from: LEADER, message });
@@ -366,6 +371,7 @@ fn voter_connects_to_a_candidate_missing_from_its_membership() {
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,
+        state: None,
         report: SelfReport::default(),
     };
     engine.handle(1, message(introduction));
@@ -403,6 +409,7 @@ fn a_node_introduces_itself_first_on_each_connection() {
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,
+        state: None,
         report: SelfReport::default(),
     };
     assert!(
@@ -474,8 +481,12 @@ impl Leading {
         };
         let raft = Raft::new(Config::with_defaults(ME, 1), restored).unwrap();
         let hints = LeaderHints::default();
-        let mut leading =
-            Leading { engine: Engine::new(config(), raft, clock(), hints), now_ms: 0, hints, stamp_ms: 0 };
+        let mut leading = Leading {
+            engine: Engine::new(config(), raft, clock(), hints, None),
+            now_ms: 0,
+            hints,
+            stamp_ms: 0,
+        };
         while !leading.engine.raft().is_leader() {
             leading.tick();
         }

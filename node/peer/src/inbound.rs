@@ -16,11 +16,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 /// The maximum number of sending nodes for which received frames are counted separately. Configured peers are counted
 /// even beyond this limit.
 const SENDERS_MAX: usize = 256;
+/// How long an older process must keep connecting beside a newer one to count as a duplicate. A single late connection, or a
+/// stream whose dead sender is not noticed yet, does not last that long.
+const DUPLICATE_TIME: Duration = Duration::from_secs(8);
 
 /// The state of the peer transport's receiving side. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +56,7 @@ struct Session {
     /// The sender's incarnation (count of process starts) and the stream's number. The stream with the greater pair is
     /// newer.
     age: (u64, u64),
+    source: IpAddr,
     superseded: bool,
     cancel: Arc<Notify>,
     delivering: Arc<tokio::sync::Mutex<()>>,
@@ -70,6 +75,22 @@ pub(super) struct Arrival {
 struct Sender {
     arrivals: watch::Sender<Arrival>,
     received: [Arc<ReceivedCounters>; 2],
+    overlap: Option<Overlap>,
+}
+
+/// A series of streams from a node's older process while its newer process was connected.
+#[derive(Clone, Copy, Debug)]
+struct Overlap {
+    first: Instant,
+    last: Instant,
+    /// The source addresses of the older and the newer process.
+    sources: (IpAddr, IpAddr),
+}
+
+impl Sender {
+    fn current_overlap(&self) -> Option<Overlap> {
+        self.overlap.filter(|overlap| overlap.last.elapsed() < DUPLICATE_TIME)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -132,6 +153,12 @@ impl Inbound {
         self.0.caller.subscribe()
     }
 
+    /// Returns the source addresses of the older and the newer process, if two processes use the ID `node`.
+    pub fn duplicate_of(&self, node: NodeId) -> Option<(IpAddr, IpAddr)> {
+        let overlap = self.lock().senders.get(&node)?.current_overlap()?;
+        (overlap.last - overlap.first >= DUPLICATE_TIME).then_some(overlap.sources)
+    }
+
     pub(super) fn note_caller(&self, address: &str) {
         self.0.caller.send_if_modified(|caller| {
             let is_new = caller.as_deref() != Some(address);
@@ -169,6 +196,11 @@ impl Inbound {
             let newer = if other == lane { session.age >= age } else { session.age.0 > age.0 };
             if newer {
                 let text = if session.age.0 > age.0 {
+                    let (sources, last) = ((from, session.source), Instant::now());
+                    if let Some(sender) = state.senders.get_mut(&hello.from) {
+                        let first = sender.current_overlap().map_or(last, |overlap| overlap.first);
+                        sender.overlap = Some(Overlap { first, last, sources });
+                    }
                     format!(
                         "a process that was started later uses the identity of {}: one data directory is probably a copy of the \
                          other. Stop one of the two processes",
@@ -193,8 +225,13 @@ impl Inbound {
         let older = state.sessions.get(&(hello.from, lane));
         let delivering = older.map(|session| session.delivering.clone()).unwrap_or_default();
         let cancel = Arc::new(Notify::new());
-        let session =
-            Session { age, superseded: false, cancel: cancel.clone(), delivering: delivering.clone() };
+        let session = Session {
+            age,
+            source: from,
+            superseded: false,
+            cancel: cancel.clone(),
+            delivering: delivering.clone(),
+        };
         state.sessions.insert((hello.from, lane), session);
         let received = match state.sender(hello.from) {
             Some(sender) => {

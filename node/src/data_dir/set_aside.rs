@@ -10,16 +10,25 @@
 //! start finishes the job. The remaining members hold every acknowledged write, so the old data is kept only for
 //! inspection. Older copies are deleted because a node that is repeatedly removed and added would otherwise fill its
 //! volume.
+//!
+//! The data of a diverged member may have the only copy of a write. It goes to `diverged-ID` instead, which only an operator
+//! deletes. A node that has such a directory does not set aside further diverged data.
 
 use super::identity::{self, Identity, IdentityError};
 use super::last_flush;
 use balsa_engine::apply_stage::INSTALLATION_RECORDS;
 use balsa_engine::boot;
-use balsa_log::DiskDir;
+use balsa_engine::evidence::{CommitHistory, MARK_FILE, MarkFile};
+use balsa_engine::status::ClusterId;
+use balsa_log::{DiskDir, LogIdentity};
 use balsa_raft::NodeId;
+use std::io;
+use std::path::PathBuf;
 
 /// Name prefix of a directory that holds a removed member's old data. The member's node ID follows the prefix.
 pub const PREFIX: &str = "removed-";
+/// Name prefix of the directory that holds a diverged member's data. The member's node ID follows the prefix.
+pub const DIVERGED_PREFIX: &str = "diverged-";
 /// Name of the store's subdirectory.
 const STATE: &str = "state";
 
@@ -27,7 +36,7 @@ const STATE: &str = "state";
 /// rejoins.
 pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
     move_data(folder, removed)?;
-    let (disk, kept) = (&folder.disk, kept_in(folder, removed.node));
+    let (disk, kept) = (&folder.disk, kept_in(folder, removed.node)?);
     let own = Identity {
         cluster: removed.cluster,
         members: removed.members.clone(),
@@ -49,19 +58,72 @@ pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Id
 }
 
 /// Returns the subdirectory that keeps the old data of the removed member `removed`.
-pub fn kept_in(folder: &DiskDir, removed: NodeId) -> DiskDir {
-    DiskDir { disk: folder.disk.clone(), path: folder.path.join(format!("{PREFIX}{:016x}", removed.0)) }
+pub fn kept_in(folder: &DiskDir, removed: NodeId) -> io::Result<DiskDir> {
+    let has_diverged = folder.disk.exists(&subdirectory(folder, DIVERGED_PREFIX, removed))?;
+    let prefix = if has_diverged { DIVERGED_PREFIX } else { PREFIX };
+    Ok(DiskDir { disk: folder.disk.clone(), path: subdirectory(folder, prefix, removed) })
+}
+
+/// Creates the directory to which [`set_aside`] then moves this node's diverged data. Fails if there is an earlier one, or
+/// if the disk lacks the `needed_bytes` with which the node starts again.
+pub fn reserve_for_diverged(folder: &DiskDir, needed_bytes: u64) -> io::Result<()> {
+    if folder.disk.free_bytes(&folder.path)? < needed_bytes {
+        return Err(io::Error::other(format!("the disk needs {needed_bytes} free bytes")));
+    }
+    let own = identity::load(folder).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+    let path = subdirectory(folder, DIVERGED_PREFIX, own.node);
+    match find_diverged(folder)? {
+        Some(earlier) if earlier != path => Err(io::Error::other(format!(
+            "{} holds earlier diverged data: export its keys, and delete it with `balsa-node clear-aside`",
+            earlier.display()
+        ))),
+        _ => folder.disk.create_dir_all(&path),
+    }
+}
+
+/// Returns the directory with diverged data, if there is one.
+pub fn find_diverged(folder: &DiskDir) -> io::Result<Option<PathBuf>> {
+    let names = folder.disk.list(&folder.path)?;
+    Ok(names.iter().find(|name| name.starts_with(DIVERGED_PREFIX)).map(|name| folder.path.join(name)))
+}
+
+/// Returns the ID and the history of the removed member of `cluster` whose data the directory keeps, if any.
+pub fn find_removed(folder: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
+    folder.disk.list(&folder.path).ok()?.iter().find_map(|name| {
+        let node = u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok()?;
+        let kept = DiskDir { disk: folder.disk.clone(), path: folder.path.join(name) };
+        let (_, mark) = MarkFile::open(&kept, LogIdentity { cluster: cluster.0, node });
+        Some((NodeId(node), mark?.history))
+    })
+}
+
+/// Protects the data of the removed member `node` from automatic deletion, because it has turned out to be diverged.
+pub fn keep_as_diverged(folder: &DiskDir, node: NodeId) -> Result<(), IdentityError> {
+    let kept = kept_in(folder, node)?;
+    if let Some(own) = identity::load(&kept)? {
+        identity::save(&kept, &Identity { removed: false, ..own })?;
+        folder.disk.rename(&kept.path, &subdirectory(folder, DIVERGED_PREFIX, node))?;
+    }
+    Ok(folder.disk.sync_dir(&folder.path)?)
+}
+
+fn subdirectory(folder: &DiskDir, prefix: &str, node: NodeId) -> PathBuf {
+    folder.path.join(format!("{prefix}{:016x}", node.0))
 }
 
 /// Moves the log, the store and any snapshot installation records of `removed` to its set-aside directory, and saves a
 /// copy of its identity there. Idempotent: files moved by an earlier attempt stay where they are.
 pub fn move_data(folder: &DiskDir, removed: &Identity) -> Result<(), IdentityError> {
     assert!(removed.removed, "the data of a member is set aside: {removed:?}");
-    let (disk, kept) = (&folder.disk, kept_in(folder, removed.node));
+    let (disk, kept) = (&folder.disk, kept_in(folder, removed.node)?);
     disk.create_dir_all(&kept.path)?;
-    identity::save(&kept, removed)?;
-    let records =
-        INSTALLATION_RECORDS.into_iter().chain([last_flush::FILE]).map(|name| folder.path.join(name));
+    // Diverged data is not outdated, so `recover` must accept it.
+    let is_outdated = kept.path == subdirectory(folder, PREFIX, removed.node);
+    identity::save(&kept, &Identity { removed: is_outdated, ..removed.clone() })?;
+    let records = INSTALLATION_RECORDS
+        .into_iter()
+        .chain([last_flush::FILE, MARK_FILE])
+        .map(|name| folder.path.join(name));
     for from in [boot::log_folder(folder).path, folder.path.join(STATE)].into_iter().chain(records) {
         if let (true, Some(file_name)) = (disk.exists(&from)?, from.file_name()) {
             disk.rename(&from, &kept.path.join(file_name))?;

@@ -44,7 +44,9 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let cluster = describe(&status, store);
     let standing = context.service.recent.load().standing(&status, recent::now_ms());
     let diagnostics = diagnostics(&status);
-    let (verdict, mut findings) = verdict::assess(&cluster, &standing, &diagnostics, &context.service.place);
+    let (mut verdict, mut findings) =
+        verdict::assess(&cluster, &standing, &diagnostics, &context.service.place);
+    balsa_status::notices::add_findings(&status, &context.service.place, &mut verdict, &mut findings);
     let backups = context.service.scheduled_backups.load().as_ref().map(|report| report.at(recent::now_ms()));
     findings.extend(backups.as_ref().and_then(BackupStatus::finding));
     let outlook = Outlook {
@@ -57,7 +59,9 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     };
     let history = HistoryStatus {
         oldest_time_ms: view.position().timeline.map(|times| times.first_ms),
-        needs_feature_level: (view.damage().is_none() && view.position().level() < STAMPS_LEVEL)
+        needs_feature_level: (view.damage().is_none()
+            && !status.is_store_outdated
+            && view.position().level() < STAMPS_LEVEL)
             .then_some(STAMPS_LEVEL),
     };
     Ok(Json(ClusterResponse {
@@ -108,6 +112,7 @@ fn security(context: &RequestContext, view: &View) -> Security {
         },
         anonymous: match anonymous.check(Permission::Anything, Scope::Any) {
             Err(_) => Anonymous::Nothing,
+            Ok(()) if context.service.lacks_initial_roles(view) => Anonymous::Nothing,
             Ok(()) if anonymous.is_admin() => Anonymous::Everything,
             Ok(()) => Anonymous::Some,
         },

@@ -9,8 +9,9 @@ use crate::http_call;
 use balsa_engine::status::ClusterId;
 use balsa_raft::NodeId;
 use balsa_wire::address::{host_and_port, of_endpoint};
-use balsa_wire::cluster::{AddMember, MembershipAnswer};
+use balsa_wire::cluster::{AddMember, ClusterAnswer, MembershipAnswer};
 use hyper::{Method, StatusCode};
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -88,6 +89,63 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
     }
 }
 
+/// The result of a repeated join request.
+pub enum JoinProgress {
+    /// The node has not heard from a leader, for this reason.
+    Blocked(String),
+    /// The cluster has removed the node.
+    Removed {
+        /// The member that said so.
+        by: NodeId,
+    },
+}
+
+/// Repeats the request that has added `member`, which updates its addresses.
+pub async fn repeat_join(member: &Member, settings: &MembershipSettings) -> JoinProgress {
+    let peers = settings.initial_peers.clone().into_iter().filter(|(slot, _)| *slot != member.slot).collect();
+    let peer = find_member(watch::channel(None).1, false, peers, Some(member.cluster), settings.tls.clone());
+    let url = match &settings.join {
+        Some(url) => url.clone(),
+        None => match timeout(RESPONSE_TIMEOUT, peer).await {
+            Ok(running) => running.client_address,
+            Err(_) => {
+                return JoinProgress::Blocked(
+                    "no member responds; start it with --join and a member's URL".to_owned(),
+                );
+            }
+        },
+    };
+    let by = match identify(&url, settings).await {
+        Ok((cluster, node)) if cluster == member.cluster => node,
+        Ok((cluster, _)) => {
+            return JoinProgress::Blocked(format!("{url} belongs to another cluster, {cluster}"));
+        }
+        Err(error) => return JoinProgress::Blocked(error.to_string()),
+    };
+    let own = Identity::without_bootstrap(Some(member.cluster), member.node, Some(member.slot));
+    match ask(&url, &own, settings).await {
+        Ok(_) => JoinProgress::Blocked(format!("the leader has not connected to {}", settings.peer_address)),
+        // Released builds have no error code for this rejection.
+        Err(JoinError::Status { status: StatusCode::CONFLICT, body, .. })
+            if body.contains(&format!("{} was removed", member.node)) =>
+        {
+            JoinProgress::Removed { by }
+        }
+        Err(error) => JoinProgress::Blocked(error.to_string()),
+    }
+}
+
+/// Returns the cluster and node IDs of the member at `url`.
+pub(super) async fn identify(
+    url: &str,
+    settings: &MembershipSettings,
+) -> Result<(ClusterId, NodeId), JoinError> {
+    let response: ClusterAnswer = call(url, Method::GET, "/v1/cluster", Vec::new(), settings).await?;
+    let (cluster, node) =
+        response.cluster.zip(response.node).ok_or_else(|| JoinError::NoMember(url.to_owned()))?;
+    Ok((ClusterId(parse_id(&cluster)?), NodeId(parse_id(&node)?)))
+}
+
 /// Returns whether this node's advertised `address` is a loopback address although the join `url` names another
 /// machine, which then cannot reach this node.
 fn is_unreachable_from(url: &str, address: &str) -> bool {
@@ -122,7 +180,7 @@ async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) 
 
 /// The reason why one attempt to join a cluster failed.
 #[derive(Debug, thiserror::Error)]
-enum JoinError {
+pub(super) enum JoinError {
     #[error("'{0}' is not a URL like http://host:3000")]
     InvalidUrl(String),
     #[error(transparent)]
@@ -135,45 +193,53 @@ enum JoinError {
     InvalidId(String),
     #[error("the cluster's answer does not list this node")]
     NotListed,
+    #[error("{0} is not a member of a cluster")]
+    NoMember(String),
 }
 
 /// Sends one request to add this node to the cluster at `url`.
 async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result<Member, JoinError> {
-    let address = of_endpoint(url.strip_prefix("https://").unwrap_or(url));
-    let address = address.ok_or_else(|| JoinError::InvalidUrl(url.to_owned()))?;
     let request = AddMember {
         id: own.node.to_string(),
         slot: own.slot,
         peer_address: settings.peer_address.clone(),
         client_address: settings.client_address.clone(),
     };
-    let json = encode(&request).to_vec();
-    let asked = http_call::call(
-        settings.tls.as_ref(),
-        Method::POST,
-        address,
-        "/v1/cluster/members",
-        json,
-        RESPONSE_TIMEOUT,
-    );
+    let response =
+        call(url, Method::POST, "/v1/cluster/members", encode(&request).to_vec(), settings).await?;
+    member_of(response, own.node)
+}
+
+/// Sends one request to the client API at `url`, and parses the response.
+async fn call<R: DeserializeOwned>(
+    url: &str,
+    method: Method,
+    path: &str,
+    json: Vec<u8>,
+    settings: &MembershipSettings,
+) -> Result<R, JoinError> {
+    let address = of_endpoint(url.strip_prefix("https://").unwrap_or(url));
+    let address = address.ok_or_else(|| JoinError::InvalidUrl(url.to_owned()))?;
+    let asked = http_call::call(settings.tls.as_ref(), method, address, path, json, RESPONSE_TIMEOUT);
     let (status, body) = asked.await?;
     if status != StatusCode::OK {
         let body = String::from_utf8_lossy(&body).into_owned();
         return Err(JoinError::Status { url: url.to_owned(), status, body });
     }
-    let response =
-        serde_json::from_slice(&body).map_err(|error| JoinError::Parse { url: url.to_owned(), error })?;
-    member_of(response, own.node)
+    serde_json::from_slice(&body).map_err(|error| JoinError::Parse { url: url.to_owned(), error })
+}
+
+fn parse_id(text: &str) -> Result<u64, JoinError> {
+    u64::from_str_radix(text, 16).map_err(|_| JoinError::InvalidId(text.to_owned()))
 }
 
 /// Builds this node's [`Member`] from the membership in a successful join response.
 fn member_of(response: MembershipAnswer, node: NodeId) -> Result<Member, JoinError> {
-    let id = |text: &str| u64::from_str_radix(text, 16).map_err(|_| JoinError::InvalidId(text.to_owned()));
-    let cluster = ClusterId(id(&response.cluster)?);
+    let cluster = ClusterId(parse_id(&response.cluster)?);
     let mut peers = Vec::new();
     let mut slot = None;
     for member in response.members {
-        match NodeId(id(&member.id)?) {
+        match NodeId(parse_id(&member.id)?) {
             own if own == node => slot = Some(member.slot),
             peer => peers.push((peer, member.peer_address)),
         }

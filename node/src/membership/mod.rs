@@ -22,6 +22,7 @@ pub use become_member::become_member;
 pub use bootstrap::RestoreIntent;
 pub(crate) use bootstrap_driver::{respond_as_member, tell_to_begin};
 pub use control::{Callers, ControlCall};
+pub use join::{JoinProgress, repeat_join};
 pub use member::{InitialRestore, Member, MemberError, MembershipSettings, RestoredState};
 pub use waiting::WaitReason;
-pub use wrong_cluster::wrong_cluster;
+pub use wrong_cluster::{contradicting_setting, wrong_cluster};

@@ -4,21 +4,19 @@
 //! addresses, and stops. Two checks in a row must agree, so a single address that was reassigned to another cluster's
 //! node is not enough while other peers respond.
 //!
-//! The checks end once the node has seen a leader. The only member of a cluster elects itself immediately, so it runs a
-//! fixed number of checks instead. It logs the error and keeps running, because no other node has its data.
+//! A node that has seen a leader keeps running, because its own cluster works. Status then names the
+//! [setting that contradicts its data](contradicting_setting).
 
 use super::bootstrap::ControlResponse;
 use super::control::hello;
+use super::join::identify;
 use super::member::MembershipSettings;
 use crate::shell::Handle;
-use balsa_engine::status::ClusterId;
+use balsa_engine::status::{ClusterId, Status};
 use std::time::Duration;
 
 /// Interval between checks of the peers' cluster IDs.
 const INTERVAL: Duration = Duration::from_secs(2);
-
-/// Number of times that the only member of a cluster checks its configured peers' cluster IDs.
-const SINGLE_MEMBER_CHECKS: u32 = 5;
 
 /// Resolves with an error message if this node's peers are members of a cluster other than `own`. Never resolves once
 /// the node has seen a leader.
@@ -29,11 +27,10 @@ pub async fn wrong_cluster(
     handle: &Handle,
 ) -> String {
     let mut seen_before = None;
-    for look in 1.. {
+    loop {
         tokio::time::sleep(INTERVAL).await;
         let status = handle.status();
-        let is_alone = status.members.len() == 1;
-        if status.leader_changes > 0 && (!is_alone || look > SINGLE_MEMBER_CHECKS) {
+        if status.leader_changes > 0 || status.members.len() == 1 {
             break;
         }
         let mut responses = Vec::new();
@@ -48,20 +45,46 @@ pub async fn wrong_cluster(
         if let Some(other) = seen
             && seen_before == Some(other)
         {
-            let why = format!(
+            return format!(
                 "this data directory belongs to cluster {own}, but its peers are members of cluster {other}: use another data \
                  directory, or correct the peers' addresses. If this data directory was recovered and the peers still have their \
                  old data, set theirs aside: `balsa-node set-aside`, or on Kubernetes `kubectl balsa recover`"
             );
-            if !is_alone {
-                return why;
-            }
-            tracing::error!("{why}");
-            break;
         }
         seen_before = seen;
     }
     std::future::pending().await
+}
+
+/// Describes how `join` or `initial_peers` leads to a cluster other than `own`. An address that does not respond says nothing,
+/// because members come and go while settings stay.
+pub async fn contradicting_setting(
+    own: ClusterId,
+    settings: &MembershipSettings,
+    status: &Status,
+) -> Option<String> {
+    let describe = |setting: &str, address: &str, other: ClusterId| {
+        format!(
+            "its data belongs to cluster {own}, but its setting {setting} names {address}, a member of cluster {other}"
+        )
+    };
+    let active = || status.members.iter().filter(|member| member.active == Some(true));
+    if let Some(url) = &settings.join
+        && !active().any(|member| url.ends_with(&format!("//{}", member.client_address)))
+        && let Ok((other, _)) = identify(url, settings).await
+        && other != own
+    {
+        return Some(describe("join", url, other));
+    }
+    for address in settings.initial_peers.values() {
+        if !active().any(|member| member.peer_address == *address)
+            && let Ok(ControlResponse::Member { cluster, .. }) = hello(address, settings.tls.as_ref()).await
+            && cluster != own.0
+        {
+            return Some(describe("initial_peers", address, ClusterId(cluster)));
+        }
+    }
+    None
 }
 
 /// Returns the peers' cluster ID if all responding peers belong to one cluster that differs from this node's (`own`).

@@ -23,8 +23,11 @@ pub fn clear_aside(path: &Path, confirmed: bool) -> Result<Vec<PathBuf>, RepairE
             "`{command}` has not finished here: finish it first with `balsa-node {command} --yes`"
         )));
     }
-    let is_aside =
-        |name: &&String| [set_aside::PREFIX, recover::PREFIX].iter().any(|prefix| name.starts_with(prefix));
+    let is_aside = |name: &&String| {
+        [set_aside::PREFIX, set_aside::DIVERGED_PREFIX, recover::PREFIX]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+    };
     let kept: Vec<PathBuf> = disk.list(path)?.iter().filter(is_aside).map(|name| path.join(name)).collect();
     if confirmed {
         for kept in &kept {

@@ -1,14 +1,16 @@
-//! The `export` command, which reads keys from a backup for `balsa export --from`.
+//! The `export` command, which reads keys from a backup or from set-aside data, for `balsa export --from`.
 
 use super::RepairError;
 use super::download::with_backup;
 use super::past::Past;
+use super::recover::replayed_store;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
+use crate::data_dir::{DataDirLock, identity};
 use crate::http::item::Item;
 use balsa_backup::ReadOptions;
-use balsa_store::Scan;
 use balsa_store::access::end_of_prefix;
+use balsa_store::{Scan, View};
 use bytes::Bytes;
 use std::io::{self, Write};
 use std::ops::Bound;
@@ -17,15 +19,27 @@ use std::path::Path;
 const PAGE_KEYS: usize = 1_000;
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Writes the keys with `prefix` from the backup that `argument` and `choice` select, as a stream of JSON items. Uses the
-/// data directory of `config` for temporary files. Returns a description of what was read.
+/// Writes the keys with `prefix` from the backup or data directory that `argument` and `choice` select, as a stream of JSON items.
+/// Uses the data directory of `config` for temporary files. Returns a description of what was read.
 pub fn export(
     config: &Config,
     argument: &Path,
     choice: ReadOptions<'_>,
     prefix: &str,
-    mut output: impl Write,
+    output: impl Write,
 ) -> Result<String, RepairError> {
+    if argument.join(identity::FILE).exists() {
+        if choice.covering.is_some() || choice.cluster.is_some() {
+            return Err(RepairError::Rejected(
+                "a data directory is exported as it is: leave out the revision, time and cluster".into(),
+            ));
+        }
+        let _lock = DataDirLock::try_take(argument)?;
+        let store = replayed_store(&Config { data: argument.to_owned(), ..config.clone() })?;
+        let view = store.reader().view();
+        write_items(&view, view.revision(), prefix, output)?;
+        return Ok(format!("using revision {} of {}", view.revision(), argument.display()));
+    }
     with_backup(config, argument, choice, false, |backup| {
         let past = Past::open(
             backup.path,
@@ -33,30 +47,34 @@ pub fn export(
             choice.covering,
             ScratchDir::create(&config.data)?,
         )?;
-        let (mut start, end) =
-            (Bound::Included(Bytes::from(prefix.to_owned())), end_of_prefix(prefix.as_bytes()));
-        loop {
-            let scan = Scan::new(
-                start.as_ref().map(|key| &key[..]),
-                end.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
-            );
-            let page = past.view.page_at(past.revision, scan, PAGE_KEYS, PAGE_BYTES)?;
-            for (key, value) in page.items {
-                if std::str::from_utf8(&key).is_err() {
-                    let key = key.escape_ascii();
-                    return Err(RepairError::Rejected(format!(
-                        "the key `{key}` is not UTF-8; use `balsa restore` for it"
-                    )));
-                }
-                serde_json::to_writer(&mut output, &Item::new(&key, &value)).map_err(io::Error::from)?;
-                writeln!(output)?;
-                start = Bound::Excluded(key);
-            }
-            if !page.more {
-                output.flush()?;
-                let name = backup.source.map_or_else(|| argument.display().to_string(), |source| source.url);
-                return Ok(format!("using {} of {name}", past.description));
-            }
-        }
+        write_items(&past.view, past.revision, prefix, output)?;
+        let name = backup.source.map_or_else(|| argument.display().to_string(), |source| source.url);
+        Ok(format!("using {} of {name}", past.description))
     })
+}
+
+fn write_items(view: &View, revision: u64, prefix: &str, mut output: impl Write) -> Result<(), RepairError> {
+    let (mut start, end) =
+        (Bound::Included(Bytes::from(prefix.to_owned())), end_of_prefix(prefix.as_bytes()));
+    loop {
+        let scan = Scan::new(
+            start.as_ref().map(|key| &key[..]),
+            end.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
+        );
+        let page = view.page_at(revision, scan, PAGE_KEYS, PAGE_BYTES)?;
+        for (key, value) in page.items {
+            if std::str::from_utf8(&key).is_err() {
+                let key = key.escape_ascii();
+                return Err(RepairError::Rejected(format!(
+                    "the key `{key}` is not UTF-8; use `balsa restore` for a backup, or `balsa-node recover` for a directory"
+                )));
+            }
+            serde_json::to_writer(&mut output, &Item::new(&key, &value)).map_err(io::Error::from)?;
+            writeln!(output)?;
+            start = Bound::Excluded(key);
+        }
+        if !page.more {
+            return Ok(output.flush()?);
+        }
+    }
 }

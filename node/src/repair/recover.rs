@@ -204,6 +204,22 @@ pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Re
     Err(RepairError::Rejected(format!("{RECOVERY} disappeared during the recovery")))
 }
 
+/// Returns the store of a stopped member or of set-aside data, with the whole log applied in memory. The caller must hold the
+/// directory's lock.
+pub(super) fn replayed_store(config: &Config) -> Result<Store, RepairError> {
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let names = identity::load(&folder)?
+        .and_then(|own| Some(LogIdentity { cluster: own.cluster?.0, node: own.node.0 }));
+    let names =
+        names.ok_or_else(|| RepairError::Nothing("this node was never a member of a cluster".into()))?;
+    let (recovered, mut store) = RecoveryJob(RepairDir { config, folder, file: RECOVERY }).open(names)?;
+    for entry in &recovered.entries {
+        replay_entry(&mut store, entry)?;
+    }
+    store.publish();
+    Ok(store)
+}
+
 struct RecoveryJob<'a>(RepairDir<'a>);
 
 impl RecoveryJob<'_> {

@@ -37,7 +37,7 @@ pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, Repair
     if own.is_joining() {
         return Ok(None);
     }
-    let kept = removal::kept_in(&folder, own.node);
+    let kept = removal::kept_in(&folder, own.node)?;
     if !confirmed {
         return Ok(Some(kept.path));
     }

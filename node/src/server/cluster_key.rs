@@ -113,13 +113,16 @@ impl ClusterKey {
     /// ignored.
     pub(super) async fn follow(mut self, folder: DiskDir, metrics: Arc<Metrics>) {
         let mut rejected = Vec::new(); // the last invalid key file, so that it is reported only once
+        let mut was_unreadable = false;
         loop {
             self.publish_ca().await;
             tokio::time::sleep(READ_INTERVAL).await;
             let read = match &self.source {
                 // If the key file is unreadable, for example while it is being replaced, the current cluster key stays
                 // in use.
-                Source::File(path) => fs::read(path).ok(),
+                Source::File(path) => {
+                    fs::read(path).map_err(|error| format!("{}: {error}", masked(&path.to_string_lossy())))
+                }
                 Source::Secret(api, secret) => {
                     let claim = KeyBootstrap {
                         copy: Some(&self.file),
@@ -127,11 +130,18 @@ impl ClusterKey {
                         is_first: false,
                         needs_key: true,
                     };
-                    api.cluster_key(secret, claim).await.ok().flatten()
+                    let file = api.cluster_key(secret, claim).await.map_err(|error| error.to_string());
+                    file.and_then(|file| file.ok_or_else(|| format!("the Secret {secret} has no key")))
                 }
                 Source::Copy => return,
             };
-            let is_usable = match read {
+            if let Err(why) = &read
+                && !was_unreadable
+            {
+                tracing::warn!(why, "the cluster key cannot be read; keeping the current one");
+            }
+            was_unreadable = read.is_err();
+            let is_usable = match read.ok() {
                 None => false,
                 Some(file) if file == self.file => true,
                 Some(file) if file == rejected => false,

@@ -1,25 +1,35 @@
-//! Handles this node's removal from the cluster.
+//! Handles this node's removal from the cluster, and its divergence from the other members.
 
 use super::ServeError;
+use crate::config::Config;
 use crate::data_dir::identity::{self, Identity, IdentityError};
+use crate::data_dir::set_aside;
 use crate::kubernetes;
-use crate::shell::Handle;
+use crate::shell::{Departure, Handle};
 use balsa_engine::status::Status;
 use balsa_log::DiskDir;
+use std::time::Duration;
 use tokio::sync::mpsc;
 
+/// The interval at which a diverged node tries to reserve the directory for its data.
+const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Waits for this node's removal, and records it in the identity file immediately. Resolves if the node should then
-/// rejoin as a new member: because it was removed while offline, or because the StatefulSet still includes its Pod.
+/// rejoin as a new member: because it was removed while offline, has diverged, or still has a Pod in the StatefulSet.
 pub(super) async fn returned(
+    config: &Config,
     folder: &DiskDir,
-    told: &mut mpsc::UnboundedReceiver<bool>,
+    told: &mut mpsc::UnboundedReceiver<Departure>,
     handle: &Handle,
     kubernetes_api: Option<&kubernetes::Api>,
 ) -> Result<(), ServeError> {
-    while let Some(returned) = told.recv().await {
+    while let Some(departure) = told.recv().await {
+        if departure == Departure::Diverged {
+            reserve_directory(config, folder).await;
+        }
         let status = handle.status();
         record_removal(folder, &status).map_err(|error| ServeError::Member(error.to_string()))?;
-        if returned {
+        if departure != Departure::Removed {
             return Ok(());
         }
         if let Some(api) = kubernetes_api {
@@ -28,6 +38,20 @@ pub(super) async fn returned(
         }
     }
     std::future::pending().await // the engine has stopped, and reports its error through `Fatal`
+}
+
+/// Waits until the diverged data has a directory. That may need an operator, who must first free space, or delete earlier
+/// diverged data.
+async fn reserve_directory(config: &Config, folder: &DiskDir) {
+    // A new log has an active, a prepared and a spare segment.
+    let needed_bytes = 3 * config.log_segment_bytes;
+    let mut is_logged = false;
+    while let Err(error) = set_aside::reserve_for_diverged(folder, needed_bytes) {
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::error!(%error, "cannot set the diverged data aside yet");
+        }
+        tokio::time::sleep(RESERVE_INTERVAL).await;
+    }
 }
 
 fn record_removal(folder: &DiskDir, status: &Status) -> Result<(), IdentityError> {

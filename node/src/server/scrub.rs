@@ -3,9 +3,11 @@
 //!
 //! The running node has their content in memory, so damage that is found in time costs nothing.
 
+use super::notices::Notices;
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::incarnation;
 use crate::shell::Arrival;
+use balsa_engine::evidence::NoticeKind;
 use balsa_engine::{Event, apply_stage};
 use balsa_log::{DiskDir, OpenError, Verifier};
 use std::time::Duration;
@@ -28,8 +30,10 @@ pub(super) struct Scrub {
 #[derive(PartialEq, Eq)]
 enum Found {
     Nothing,
-    DamagedLog,
-    /// The pass could not verify or repair every file.
+    DamagedLog(String),
+    /// Other files are damaged, and the pass could not repair them.
+    DamagedFiles(String),
+    /// The pass could not verify the log.
     Unknown,
 }
 
@@ -42,11 +46,18 @@ impl Scrub {
             let pass = tokio::task::spawn_blocking(move || (self.pass(), self));
             let Ok((found, scrub)) = pass.await else { return };
             self = scrub;
-            if found == Found::DamagedLog {
+            if let Found::DamagedLog(_) = found {
                 // Sending to the engine fails only during shutdown.
                 let _ = inputs.send(Arrival::Event(Event::LogDamaged)).await;
             }
             pause = if found == Found::Nothing { interval / 2 } else { RETRY_DELAY.min(interval / 2) };
+            // Only a clean pass shows that a repair has succeeded.
+            let damage = match found {
+                Found::DamagedLog(damage) | Found::DamagedFiles(damage) => Some(damage),
+                Found::Nothing => None,
+                Found::Unknown => continue,
+            };
+            Notices(inputs.clone()).set(NoticeKind::DamagedFiles, damage).await;
         }
     }
 
@@ -54,7 +65,7 @@ impl Scrub {
         // A directory without a store is probably the mount point of an unavailable volume, and must stay empty.
         if !self.folder.disk.exists(&self.folder.path.join("state")).unwrap_or(false) {
             tracing::error!(directory = %self.folder.path.display(), "the data directory is unreadable, so this node could not start again");
-            return Found::Unknown;
+            return Found::DamagedFiles("the data directory is unreadable".to_owned());
         }
         let small_files = self.repair_small_files();
         if let Err(error) = &small_files {
@@ -63,9 +74,9 @@ impl Scrub {
                 "a damaged file in the data directory cannot be repaired"
             );
         }
-        match self.verify_log() {
-            Found::Nothing if small_files.is_err() => Found::Unknown,
-            found => found,
+        match (self.verify_log(), small_files) {
+            (Found::Nothing, Err(error)) => Found::DamagedFiles(format!("{error:#}")),
+            (found, _) => found,
         }
     }
 
@@ -80,8 +91,8 @@ impl Scrub {
                 Err(error) => error.to_string(),
             };
             if previous.as_ref() == Some(&damage) {
-                tracing::error!(damage, "the log on disk is damaged, and its files are being replaced");
-                return Found::DamagedLog;
+                tracing::error!(damage, "the log on disk is damaged, and its files must be replaced");
+                return Found::DamagedLog(damage);
             }
             previous = Some(damage);
         }

@@ -96,6 +96,13 @@ impl Principal {
     }
 }
 
+impl Service {
+    /// Returns whether the store may not have the cluster's initial roles yet. Only built-in administrators are admitted then.
+    pub(crate) fn lacks_initial_roles(&self, view: &View) -> bool {
+        view.applied_index() < FIRST_ENTRIES && self.tls.as_ref().is_some_and(|tls| tls.peers().is_closed())
+    }
+}
+
 impl Caller {
     /// Returns a caller without an identity or permissions.
     pub(super) fn unauthenticated() -> Caller {
@@ -135,12 +142,10 @@ impl Caller {
             }
             _ => None,
         };
-        let is_closed = || service.tls.as_ref().is_some_and(|tls| tls.peers().is_closed());
         let is_builtin_admin = |principal: &Principal| ADMINISTRATORS.contains(&&principal.name[..]);
         if authorized_at == 0
-            && view.applied_index() < FIRST_ENTRIES
+            && service.lacks_initial_roles(&view)
             && !principal.as_ref().is_some_and(is_builtin_admin)
-            && is_closed()
         {
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }

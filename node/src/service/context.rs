@@ -369,6 +369,10 @@ impl RequestContext {
             // disk.
             let _ = self.confirm_read_by(soon.min(self.deadline())).await;
         }
+        if status.is_store_outdated && self.status().is_store_outdated {
+            // The store would deny that old keys exist.
+            self.confirm_read().await?;
+        }
         Ok(())
     }
 

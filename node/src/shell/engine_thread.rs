@@ -11,6 +11,7 @@ use super::event_loop::EventLoop;
 use super::flush_thread;
 use super::gauges;
 use super::log_thread::{self, LogLane};
+use super::mark_thread;
 use super::peer_send::send_all;
 use super::snapshot_streams::{StreamContext, StreamSettings, Streams};
 use super::{Fatal, Signal, ms, spawn};
@@ -18,6 +19,7 @@ use crate::metrics::{Metrics, WriteStage};
 use arc_swap::ArcSwap;
 use balsa_engine::apply_jobs::{ApplyJob, RENEWAL_INTERVAL_MS, SWEEP_INTERVAL_MS, StoreWriter};
 use balsa_engine::boot::Booted;
+use balsa_engine::evidence::Mark;
 use balsa_engine::flush_stage::FlushStage;
 use balsa_engine::message::PeerMessage;
 use balsa_engine::snapshot_frame::{Response, SnapshotFrame};
@@ -29,7 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc as thread_mpsc};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Maximum number of items that one iteration of the engine's loop takes from each input queue.
 const BATCH: usize = 1024;
@@ -58,9 +60,8 @@ pub struct Wiring {
     pub metrics: Arc<Metrics>,
     /// Signaled each time the store publishes a new state.
     pub published: Arc<Signal>,
-    /// A channel that gets at most one message, when this node is removed from the cluster: `true` if it was removed
-    /// while offline.
-    pub removed: mpsc::UnboundedSender<bool>,
+    /// A channel that gets at most one message, when this node stops being a member.
+    pub removed: mpsc::UnboundedSender<Departure>,
     /// The channel for errors that must stop the node.
     pub fatal: Fatal,
     /// Whether the cluster has just been bootstrapped.
@@ -73,6 +74,17 @@ pub struct Wiring {
     pub snapshots: StreamSettings,
     /// Called when a store flush starts.
     pub flushes: Arc<BeginFlush>,
+}
+
+/// The reason why a node must stop using its identity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Departure {
+    /// The node was removed from the cluster while it was running.
+    Removed,
+    /// The node was removed from the cluster while it was offline.
+    Returned,
+    /// A majority of the voters contradicts the node's data.
+    Diverged,
 }
 
 /// A handle to the running engine and its threads.
@@ -93,7 +105,7 @@ impl Running {
     }
 }
 
-/// Starts the engine on `event_loop`, and spawns the log, flush and apply threads.
+/// Starts the engine on `event_loop`, and spawns the log, mark, flush and apply threads.
 pub fn start(
     booted: Booted,
     config: EngineConfig,
@@ -113,8 +125,11 @@ pub fn start(
     let fatal = wiring.fatal.clone();
     let mut threads = Vec::new();
 
-    let Booted { raft, log, apply, clock, .. } = booted;
-    let mut engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints());
+    let Booted { raft, log, apply, clock, mark, mark_file, store_ahead, .. } = booted;
+    let mut engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints(), mark);
+    if let Some(index) = store_ahead {
+        engine.handle(0, Event::Flushed(index));
+    }
     if wiring.is_new_cluster {
         engine.start_at_highest_level();
     }
@@ -128,6 +143,12 @@ pub fn start(
     let (log_lane, persisting) = LogLane::new(writer);
     let (log_events, log_fatal) = (events.clone(), fatal.clone());
     threads.push(spawn("balsa-log", fatal.clone(), move || persisting.run(&log_events, &log_fatal))?);
+    let (marks, newest_mark) = watch::channel(Mark::default());
+    let runtime = wiring.runtime.clone();
+    threads.push(spawn("balsa-mark", fatal.clone(), move || {
+        mark_thread::run(mark_file, newest_mark, &runtime);
+        Ok(())
+    })?);
     let (apply_lane, apply_queue) = ApplyLane::new(Writer {
         store,
         flushes: flush_jobs,
@@ -154,6 +175,7 @@ pub fn start(
         engine,
         wiring,
         log_lane,
+        marks,
         lone: false,
         apply_lane,
         streams,
@@ -177,6 +199,7 @@ struct Driver {
     engine: Engine<Live>,
     wiring: Wiring,
     log_lane: LogLane,
+    marks: watch::Sender<Mark>,
     /// Whether the current iteration of the engine's loop has exactly one input, in which case a follower may write the
     /// log on the engine thread.
     lone: bool,
@@ -217,7 +240,8 @@ impl Driver {
             }
             for arrival in arrivals.drain(..).chain(requests.drain(..)) {
                 if let Arrival::Halt = arrival {
-                    return Ok(());
+                    self.engine.request_mark();
+                    return self.turn();
                 }
                 self.take(now, arrival)?;
             }
@@ -356,8 +380,10 @@ impl Driver {
             Effect::SetPeers(peers) => self.wiring.hub.set_peers(peers),
             Effect::SetRemoved(nodes) => self.wiring.hub.set_removed(nodes),
             Effect::Removed { returned } => {
-                let _ = self.wiring.removed.send(returned); // reporting this node's removal fails only during shutdown
+                self.depart(if returned { Departure::Returned } else { Departure::Removed })
             }
+            Effect::Diverged => self.depart(Departure::Diverged),
+            Effect::WriteMark(mark) => drop(self.marks.send_replace(mark)),
             Effect::Flush => self.apply_lane.send(ApplyJob::FlushAll),
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
@@ -382,6 +408,10 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    fn depart(&self, departure: Departure) {
+        let _ = self.wiring.removed.send(departure); // sending fails only during shutdown
     }
 
     /// Applies committed entries on this thread as far as they need no disk access, and queues the rest for the apply

@@ -28,6 +28,7 @@ mod flush_thread;
 mod gauges;
 mod handle;
 mod log_thread;
+mod mark_thread;
 mod peer_send;
 mod queue;
 mod signal;
@@ -36,7 +37,7 @@ mod write_stages;
 
 pub use apply_thread::{BeginFlush, Flushed};
 pub use arrival::{Arrival, BufferPermit, Live};
-pub use engine_thread::{Running, Wiring, start};
+pub use engine_thread::{Departure, Running, Wiring, start};
 pub use event_loop::{BLOCKING_THREADS_MAX, ClientTask, ClientTasks, EventLoop};
 pub use gauges::set_transport;
 pub use handle::Handle;

@@ -4,9 +4,11 @@
 //! cluster.
 
 pub mod error;
+pub mod notices;
 #[cfg(test)]
 mod tests;
 
+use balsa_engine::evidence::NoticeKind;
 use balsa_engine::health::Impairment;
 use balsa_engine::status::{MemberStatus, Phase, Role, Status};
 use balsa_wire::cluster::{self as wire, ClusterAnswer, Health, Member, MembershipKind, StoreState};
@@ -139,6 +141,7 @@ enum Topic {
     Silent(u32),
     Disabled(u32),
     Slow(u32),
+    Notice(u32, NoticeKind),
 }
 
 #[derive(Debug)]
@@ -158,7 +161,9 @@ impl FaultLog {
             let new = Episode { first_seen_ms: now_ms, last_seen_ms: now_ms, logged: None };
             let episode = self.episodes.entry(topic).or_insert(new);
             episode.last_seen_ms = now_ms;
-            if episode.logged.is_none() && now_ms >= episode.first_seen_ms + SETTLE_MS {
+            if episode.logged.is_none()
+                && (now_ms >= episode.first_seen_ms + SETTLE_MS || matches!(topic, Topic::Notice(..)))
+            {
                 episode.logged = Some(text.clone());
                 lines.push(Line::Warning(text));
             }
@@ -193,6 +198,9 @@ fn faults(status: &Status) -> Vec<(Topic, String)> {
             }
             None => {}
         }
+    }
+    for (slot, notice) in status.notices.iter().filter(|(_, notice)| notices::is_problem(notice)) {
+        found.push((Topic::Notice(*slot, notice.kind()), notices::sentence(*slot, notice)));
     }
     let voters = status.members.iter().filter(|member| member.voter);
     let (all, needed) = (voters.clone().count(), voters.clone().count() / 2 + 1);

@@ -157,6 +157,7 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
             build: BUILD.clone(),
             is_low_on_disk: false,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         },
         PeerMessage::Standing {

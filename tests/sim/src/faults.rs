@@ -61,10 +61,14 @@ pub enum Fault {
     UnreadableStores(u64, Micros),
     /// The scrub reports that a node's log is damaged, so that the node replaces the log's files.
     DamageLog(Slot),
+    /// After the given time, a node restarts with its disk as it is now.
+    RollBack(Slot, Micros),
+    /// After the given time, a node restarts without what it has written to its log since now. Its mark survives.
+    LoseTail(Slot, Micros),
 }
 
 /// The names of the kinds of faults in the coverage table, in the order of [`Fault`].
-pub const KINDS: [&str; 27] = [
+pub const KINDS: [&str; 29] = [
     "kill",
     "power_loss",
     "power_loss_of_all",
@@ -92,6 +96,8 @@ pub const KINDS: [&str; 27] = [
     "damage_store",
     "unreadable_stores",
     "damage_log",
+    "roll_back",
+    "lose_tail",
 ];
 
 impl Fault {
@@ -125,6 +131,8 @@ impl Fault {
             Fault::DamageStore(..) => 24,
             Fault::UnreadableStores(..) => 25,
             Fault::DamageLog(_) => 26,
+            Fault::RollBack(..) => 27,
+            Fault::LoseTail(..) => 28,
         }
     }
 }
@@ -198,7 +206,9 @@ impl FaultGenerator {
             23 => Fault::Wipe(slot),
             24 => Fault::DamageStore(slot, time),
             25 => Fault::UnreadableStores(self.random.draw() | self.random.draw(), time.min(20 * SECOND)),
-            _ => Fault::DamageLog(slot),
+            26 => Fault::DamageLog(slot),
+            27 => Fault::RollBack(slot, time),
+            _ => Fault::LoseTail(slot, time),
         }
     }
 

@@ -6,15 +6,16 @@ use super::{MILLI, Micros, SECOND};
 use balsa_engine::apply_jobs::{ApplyQueue, StoreWriter};
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::directory::{Directory, Member};
+use balsa_engine::evidence::MarkFile;
 use balsa_engine::flush_stage::FlushStage;
 use balsa_engine::log_stage::LogStage;
 use balsa_engine::snapshot_send::OutgoingSnapshot;
 use balsa_engine::status::ClusterId;
 use balsa_engine::storage::Space;
-use balsa_engine::{Engine, EngineConfig, LogJob, Tickets};
+use balsa_engine::{Engine, EngineConfig, Event, LogJob, Tickets};
 use balsa_log::{DiskDir, LogConfig, LogIdentity, SimDisk};
 use balsa_raft::membership::Membership;
-use balsa_raft::{Index, NodeId, Raft};
+use balsa_raft::{EntryId, Index, NodeId, Raft};
 use balsa_store::row_store::RowStore as _;
 use balsa_store::{MemoryRows, Reader, StoreConfig};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,6 +52,8 @@ pub struct Process {
     pub engine: Engine<Sim>,
     /// The log stage, which writes the Raft log to disk.
     pub log: LogStage,
+    /// The writer of the log's mark.
+    pub mark_file: MarkFile,
     /// Jobs waiting for the log, oldest first.
     pub log_queue: VecDeque<LogJob>,
     /// Jobs that the log is processing.
@@ -106,10 +109,20 @@ pub struct SimNode {
     pub feature_level: u32,
     /// A crash of this node that is deferred until a critical moment, such as a log write or a vote.
     pub pending_crash: Option<PendingCrash>,
+    /// Set until the node has recovered from a rollback of its disk: the last entry that it had before.
+    pub rolled_back_from: Option<EntryId>,
     /// Whether the node has recorded that it was removed from the cluster.
     pub knows_removal: bool,
     /// The membership that the node's last process used, and that membership's log index.
     pub last_membership: (Index, Arc<Membership>),
+}
+
+/// A snapshot of a node's volume.
+pub struct Image {
+    /// The node ID on the volume.
+    pub id: NodeId,
+    disk: SimDisk,
+    state: MemoryRows,
 }
 
 /// The lifecycle state of the node in a member slot.
@@ -193,6 +206,7 @@ impl SimNode {
             feature_level: balsa_store::FEATURE_LEVEL,
             pending_crash: None,
             knows_removal: false,
+            rolled_back_from: None,
             last_membership: (Index::ZERO, Arc::default()),
         }
     }
@@ -259,6 +273,9 @@ impl SimNode {
                 alive_ms: 600,
                 stalled_sync_ms: u64::from(raft.election_ticks * raft.election_stretch_max) * TICK_MS / 2,
                 handover_ms: 1_000,
+                sole_voter_wait_ms: 1_500,
+                // The guarantee for a rolled-back disk assumes that its node hears from every voter in time.
+                voter_wait_ms: if self.rolled_back_from.is_some() { u64::MAX } else { 3_000 },
             },
             raft,
             log: settings.log.clone(),
@@ -268,8 +285,16 @@ impl SimNode {
         let booted = boot::open(&folder(&self.disk), Arc::new(self.state.clone()), &config)?;
         let torn = booted.torn_tail_bytes;
         let reader = booted.apply.store().reader();
-        let mut engine =
-            Engine::new(config.engine, booted.raft, booted.clock, booted.apply.store().leader_hints());
+        let mut engine = Engine::new(
+            config.engine,
+            booted.raft,
+            booted.clock,
+            booted.apply.store().leader_hints(),
+            booted.mark,
+        );
+        if let Some(index) = booted.store_ahead {
+            engine.handle(0, Event::Flushed(index));
+        }
         if settings.starts_at_highest_level {
             engine.start_at_highest_level();
         }
@@ -277,6 +302,7 @@ impl SimNode {
             engine,
             flush: FlushStage::new(booted.log.store_full_flag()),
             log: booted.log,
+            mark_file: booted.mark_file,
             log_queue: VecDeque::new(),
             log_running: VecDeque::new(),
             writer: StoreWriter::new(booted.apply),
@@ -291,6 +317,18 @@ impl SimNode {
             membership_seen: Arc::default(),
         });
         Ok(torn)
+    }
+
+    /// Takes a crash-consistent copy of the disk.
+    pub fn image(&self) -> Image {
+        Image { id: self.id, disk: self.disk.fork(), state: self.state.fork() }
+    }
+
+    /// Replaces the disk of a stopped node with a copy.
+    pub fn restore(&mut self, Image { id, disk, state }: Image) {
+        (self.id, self.disk, self.state) = (id, disk, state);
+        self.lifecycle = Lifecycle::Running;
+        self.free_disk();
     }
 
     /// Frees space on the disk.

@@ -6,7 +6,7 @@ use std::fmt;
 
 /// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is counted where
 /// it occurs.
-pub const SITUATIONS: [&str; 71] = [
+pub const SITUATIONS: [&str; 77] = [
     "election won",
     "election won while joint",
     "joint phase",
@@ -68,6 +68,12 @@ pub const SITUATIONS: [&str; 71] = [
     "removed node set its disk aside",
     "removed node returned and was told",
     "disk wiped",
+    "disk rolled back",
+    "loss noticed",
+    "loss healed",
+    "all volumes restored",
+    "member cloned",
+    "diverged member left",
     "only a quorum healed",
     "read of the past",
     "watch event",

@@ -136,8 +136,8 @@ pub struct ExportArgs {
     /// Export the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago"
     #[arg(long, visible_alias = "at", value_name = "WHEN")]
     pub revision: Option<Moment>,
-    /// Read a backup instead of the cluster: a file, or a destination of scheduled backups. Needs the binary balsa-node, and
-    /// space for the backup in TMPDIR
+    /// Read a backup instead of the cluster: a file, a destination of scheduled backups, or the data that a member has set
+    /// aside. Needs the binary balsa-node, and space for the backup in TMPDIR
     #[arg(long, value_name = "BACKUP")]
     pub from: Option<PathBuf>,
     /// File with the keys that decrypt the backup [default: $BALSA_BACKUP_KEY]

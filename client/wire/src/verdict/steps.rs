@@ -53,7 +53,7 @@ pub(super) fn steps_for_unreachable(
         },
     };
     let Some(responding) = responding else {
-        let text = "Stale reads still work:";
+        let text = "Stale reads still work on a node that has its data:";
         steps.push(step(text, "balsa get KEY --stale".to_owned()));
         return steps;
     };

@@ -85,6 +85,7 @@ fn others() -> Vec<PeerMessage> {
             build: BUILD.clone(),
             is_low_on_disk: true,
             free_bytes: 0,
+            state: None,
             report: SelfReport {
                 repair_index: Some(Index(9)),
                 disk: Some(Impairment::DiskFull),

@@ -1,5 +1,6 @@
 //! The private protobuf encoding of peer messages. Never reuse a tag or change its meaning.
 
+use crate::evidence::StateReport;
 use balsa_store::command::Reply;
 use bytes::Bytes;
 
@@ -53,6 +54,8 @@ pub(crate) struct Introduce {
     pub etcd_address: Option<String>,
     #[prost(uint64, optional, tag = "9")]
     pub repair_index: Option<u64>,
+    #[prost(message, optional, boxed, tag = "10")]
+    pub state: Option<Box<StateReport>>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Standing {

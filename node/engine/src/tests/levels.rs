@@ -14,6 +14,7 @@ pub(super) fn introduces(node: &mut Node, id: u64, feature_level: u32) {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         },
     );

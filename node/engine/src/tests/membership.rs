@@ -56,7 +56,8 @@ impl Node {
         };
         let mut core = Config::with_defaults(ME, 1);
         core.election_ticks = election_ticks;
-        let engine = Engine::new(config, Raft::new(core, restored).unwrap(), clock(), LeaderHints::default());
+        let engine =
+            Engine::new(config, Raft::new(core, restored).unwrap(), clock(), LeaderHints::default(), None);
         let mut node = Node {
             engine,
             now_ms: 0,
@@ -590,6 +591,7 @@ fn followers_report_member_progress_and_builds() {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         },
     );
@@ -626,6 +628,7 @@ fn build_reported_before_joining_is_kept() {
             build,
             is_low_on_disk: false,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         },
     );

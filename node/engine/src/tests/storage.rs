@@ -42,6 +42,7 @@ fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
             build: BUILD.clone(),
             is_low_on_disk,
             free_bytes: 0,
+            state: None,
             report: SelfReport::default(),
         },
     );

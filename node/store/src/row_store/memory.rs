@@ -162,6 +162,14 @@ impl MemoryRows {
         Self::default()
     }
 
+    /// Returns an independent copy of the persisted rows, as a snapshot of the volume would.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        let durable = self.lock().durable.clone();
+        let images = Images { visible: durable.clone(), durable, ..Images::default() };
+        MemoryRows { images: Arc::new(Mutex::new(images)) }
+    }
+
     /// Discards all rows that were not persisted, as a power failure would. Also cancels any injected failure.
     pub fn crash(&self) {
         let mut images = self.lock();

@@ -20,6 +20,8 @@ struct Durable {
     last: u64,
     /// The highest index that the node's durable log has ever reached.
     furthest: u64,
+    /// The last index before the disk was rolled back, which a leader may still count.
+    lost_up_to: u64,
     /// The index and term up to which other nodes rely on this log, because the node acknowledged the entries or counted
     /// itself as their leader. Lowered when a leader truncates the log.
     promised: Option<(u64, Term)>,
@@ -71,6 +73,13 @@ impl Disks {
         (known.hard_state, known.last) = (hard_state, last);
         known.furthest = known.furthest.max(last);
         Ok(())
+    }
+
+    /// Releases a node from the promises that its rolled-back disk has forgotten. Its votes for other nodes still count.
+    pub fn rolled_back(&mut self, node: NodeId) {
+        let known = self.nodes.entry(node).or_default();
+        *known = Durable { furthest: known.furthest, lost_up_to: known.last, ..Durable::default() };
+        self.votes.retain(|(voter, _), candidate| *voter != node || *candidate != node);
     }
 
     /// Returns the highest index that a node's durable log has ever reached.
@@ -184,7 +193,9 @@ impl Disks {
                 "{leader} leads term {term} and commits {index}, an entry of an earlier term, by itself"
             );
         }
-        let holds = |voter: &NodeId| self.nodes.get(voter).is_some_and(|known| known.last >= index.0);
+        let holds = |voter: &NodeId| {
+            self.nodes.get(voter).is_some_and(|known| known.last.max(known.lost_up_to) >= index.0)
+        };
         if let Some(set) = missing_quorum(before, holds) {
             violated!("{leader} commits {index}, and no quorum of {set:?} has it on disk")
         }

@@ -14,7 +14,7 @@ impl World {
             let Some(process) = &node.process else { continue };
             let runs = |to: &Slot| *to != from && self.nodes[*to].process.is_some();
             let peers: Vec<Slot> = match &process.peers {
-                Some(peers) => peers.iter().filter_map(|peer| self.slot_of(*peer)).filter(runs).collect(),
+                Some(peers) => peers.iter().filter_map(|peer| self.route(from, *peer)).filter(runs).collect(),
                 // Until a node has learned the membership, it connects to all running nodes.
                 None => (0..self.nodes.len()).filter(runs).collect(),
             };

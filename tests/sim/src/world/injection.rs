@@ -1,5 +1,6 @@
 //! Injection and healing of faults.
 
+use super::rollbacks::Lost;
 use super::*;
 
 impl World {
@@ -84,6 +85,13 @@ impl World {
     pub(super) fn inject_fault(&mut self, fault: Fault) -> Result<bool, Violation> {
         let all = 0..self.nodes.len();
         match fault {
+            Fault::ScaleOut | Fault::ScaleIn(_) | Fault::RemoveLeader
+                if self.is_recovering_from_rollback() =>
+            {
+                return Ok(false);
+            }
+            Fault::RollBack(slot, time) => return self.plan_rollback(slot, time, Lost::Everything),
+            Fault::LoseTail(slot, time) => return self.plan_rollback(slot, time, Lost::AllButTheMark),
             Fault::ScaleOut => return Ok(self.scale_out()),
             // A removal could take away the last intact copy before the damage is found.
             Fault::ScaleIn(_) | Fault::RemoveLeader
@@ -247,6 +255,8 @@ impl World {
             | Fault::RemoveLeader
             | Fault::Wipe(_)
             | Fault::Rot(..)
+            | Fault::RollBack(..)
+            | Fault::LoseTail(..)
             | Fault::UnreadableStores(..)
             | Fault::DamageStore(..) => Ok(()), // membership changes and disk loss or corruption were injected above
         }?;

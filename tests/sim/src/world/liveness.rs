@@ -164,7 +164,7 @@ impl World {
         Ok(())
     }
 
-    fn is_running_member(&self, slot: Slot) -> bool {
+    pub(super) fn is_running_member(&self, slot: Slot) -> bool {
         self.nodes[slot].lifecycle == Lifecycle::Running
             && self.oracle.membership.1.is_member(self.nodes[slot].id)
     }

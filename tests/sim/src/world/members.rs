@@ -102,14 +102,15 @@ impl World {
         let id = self.nodes[slot].id;
         let running = self.nodes[slot].lifecycle == Lifecycle::Running;
         let paused = self.nodes.iter().any(|node| node.paused_until > self.now);
-        // The operator has one task at a time, so a corrupted disk that it will have to replace also makes it busy.
-        let busy = self.operator.task.is_some()
-            || self.now < self.operator.quiet_until
-            || !self.corrupted.is_empty();
-        if !running || paused || busy {
+        if !running || paused || self.is_operator_busy() {
             return false;
         }
         self.survive_without(&BTreeSet::from([id]))
+    }
+
+    /// Returns whether the operator has a task, or will have to replace a corrupted disk.
+    pub(super) fn is_operator_busy(&self) -> bool {
+        self.operator.task.is_some() || self.now < self.operator.quiet_until || !self.corrupted.is_empty()
     }
 
     /// Returns whether every voter set of the committed membership and of any newer one keeps a majority without the
@@ -121,7 +122,9 @@ impl World {
             None => (node.last_membership.0, &*node.last_membership.1),
         });
         let mut all = of_nodes.filter(|(at, _)| *at >= newest).map(|(_, membership)| membership);
-        self.survives(&self.oracle.membership.1, absent)
+        // A rolled-back node needs every voter.
+        !self.is_recovering_from_rollback()
+            && self.survives(&self.oracle.membership.1, absent)
             && all.all(|membership| self.survives(membership, absent))
     }
 

@@ -2,11 +2,13 @@
 
 mod connections;
 mod disks;
+mod forks;
 mod injection;
 mod liveness;
 mod members;
 mod nodes;
 mod requests;
+mod rollbacks;
 mod setup;
 mod stages;
 pub mod status_check;
@@ -195,6 +197,8 @@ pub struct World {
     absent: BTreeSet<Slot>,
     /// Whether the faults have ended.
     faults_ended: bool,
+    /// Whether the log may have forked, so that the oracle, which knows one history, no longer applies.
+    may_have_forked: bool,
     liveness: Liveness,
     oracle: Oracle,
     trace: Trace,
@@ -240,7 +244,8 @@ impl World {
         self.heal_rest()?;
         self.must_agree()?;
         self.must_recover_while_idle()?;
-        self.must_agree()
+        self.must_agree()?;
+        self.must_notice_a_fork()
     }
 
     fn begin_run(&mut self) -> Result<(), Violation> {
@@ -300,6 +305,7 @@ impl World {
             SimEvent::OperatorTask { round } => self.task(round),
             SimEvent::Retire { slot, id } => self.retire(slot, id),
             SimEvent::Timeout { client, ticket } => self.client_timeout(client, ticket),
+            SimEvent::Watcher { .. } if self.may_have_forked => Ok(()),
             SimEvent::Watcher { watcher } => self.watcher_turn(watcher),
             SimEvent::Review => self.review(),
             SimEvent::Fault => self.fault(),

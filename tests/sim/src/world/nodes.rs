@@ -30,7 +30,7 @@ impl World {
         }
         self.trace
             .line(self.now, format_args!("node {slot} starts as {id}, life {incarnation}, torn tail {torn}"));
-        if let Some(raft) = self.nodes[slot].raft() {
+        if let Some(raft) = self.nodes[slot].raft().filter(|_| !self.may_have_forked) {
             self.oracle.disks.starts(raft)?;
         }
         self.check_applied(slot)?;
@@ -115,7 +115,7 @@ impl World {
         let commit = raft.commit_index();
         let committed = commit > std::mem::replace(&mut process.commit_seen, commit);
         let before = std::mem::replace(&mut process.membership_seen, Arc::clone(raft.membership()));
-        if !raft.is_leader() {
+        if !raft.is_leader() || self.may_have_forked {
             return Ok(());
         }
         let term = raft.term();
@@ -197,7 +197,9 @@ impl World {
             Effect::Log(job) => self.log_begins(slot, job),
             Effect::Apply(committed) => {
                 let id = self.nodes[slot].id;
-                self.oracle.committed(id, committed.iter().map(|committed| &committed.entry))?;
+                if !self.may_have_forked {
+                    self.oracle.committed(id, committed.iter().map(|committed| &committed.entry))?;
+                }
                 self.apply(slot, committed.into())
             }
             Effect::ReplyWrite(ticket, response) => self.write_completed(ticket, response),
@@ -214,6 +216,15 @@ impl World {
                 Ok(())
             }
             Effect::Removed { returned } => self.removal_known(slot, returned),
+            Effect::Diverged => {
+                self.report.saw("diverged member left");
+                self.trace.line(self.now, format_args!("node {slot} has diverged"));
+                Ok(())
+            }
+            Effect::WriteMark(mark) => {
+                let _ = self.process(slot).mark_file.write(mark); // a node continues without its mark
+                Ok(())
+            }
             Effect::Flush => {
                 self.process(slot).apply_queue.push(ApplyJob::FlushAll);
                 Ok(())
@@ -268,6 +279,13 @@ impl World {
         self.nodes.iter().position(|node| node.id == id && id != NodeId(0))
     }
 
+    /// Returns the slot that `from` reaches when it dials a node. Of a node and its clone, that is the one on its side of the
+    /// network.
+    pub(super) fn route(&self, from: Slot, id: NodeId) -> Option<Slot> {
+        let is_reached = |slot: &Slot| self.nodes[*slot].id == id && self.network.is_open(from, *slot);
+        (0..self.nodes.len()).find(is_reached).or_else(|| self.slot_of(id))
+    }
+
     /// Reports an unsent message to its engine in a later turn, as in production, where the engine may learn first that the
     /// connection is gone. An immediate report could make the engine retry forever while no time passes.
     fn tell_not_sent(
@@ -289,7 +307,11 @@ impl World {
     }
 
     pub(super) fn send(&mut self, slot: Slot, to: NodeId, message: PeerMessage) -> Result<(), Violation> {
+        if let PeerMessage::Introduce { state: Some(report), .. } = &message {
+            self.check_notices(slot, report)?;
+        }
         if let PeerMessage::Raft(raft) = &message
+            && !self.may_have_forked
             && let Some(sender) = self.nodes[slot].raft()
         {
             let votes = self.oracle.disks.sends(sender, raft)?;
@@ -315,7 +337,7 @@ impl World {
         if matches!(message, PeerMessage::Forward { .. }) {
             self.report.saw("write forwarded");
         }
-        let Some(target) = self.slot_of(to) else { return Ok(()) };
+        let Some(target) = self.route(slot, to) else { return Ok(()) };
         match self.network.send(slot, target, &message, self.now) {
             Some(arrivals) => {
                 if arrivals.is_empty() {

@@ -55,6 +55,7 @@ impl World {
             level: FIRST_LEVEL,
             absent: BTreeSet::new(),
             faults_ended: false,
+            may_have_forked: false,
             liveness: Liveness::default(),
             oracle,
             trace: Trace::new(options.keep_lines),

@@ -7,7 +7,9 @@ impl World {
     pub(super) fn log_begins(&mut self, slot: Slot, job: LogJob) -> Result<(), Violation> {
         let id = self.nodes[slot].id;
         self.oracle.log_begins(id, &job);
-        if let (LogJob::Persist { entries, .. }, Some(raft)) = (&job, self.nodes[slot].raft()) {
+        if let (LogJob::Persist { entries, .. }, Some(raft)) = (&job, self.nodes[slot].raft())
+            && !self.may_have_forked
+        {
             let before = entries.first().and_then(|first| raft.term_at(Index(first.index.0 - 1)));
             let clock_ms = self.nodes[slot].clock_ms(self.now);
             self.oracle.logs.appends(id, clock_ms, before, entries)?;
@@ -295,7 +297,7 @@ impl World {
     pub(super) fn check_applied(&mut self, slot: Slot) -> Result<(), Violation> {
         let id = self.nodes[slot].id;
         let Some(process) = &self.nodes[slot].process else { return Ok(()) };
-        if process.writer.store().damage().is_some() {
+        if process.writer.store().damage().is_some() || self.may_have_forked {
             return Ok(());
         }
         let position = process.writer.store().position();

@@ -65,7 +65,7 @@ impl World {
         let is_chunk = matches!(frame, SnapshotFrame::Chunk { .. });
         let cut = std::mem::replace(&mut sending.cuts, cuts) != cuts;
         // A link that holds back messages delays the snapshot stream, and the sender waits as for any slow receiver.
-        let held_up = self.slot_of(to).map_or(0, |to| self.network.leaves(from, to, now) - now);
+        let held_up = self.route(from, to).map_or(0, |to| self.network.leaves(from, to, now) - now);
         let delay = held_up + self.random.between(MILLI, interval);
         let carried = !cut && self.carry_bulk(from, to, frame, delay);
         let Some(sending) = self.process(from).outgoing.get_mut(&to) else { return Ok(()) };
@@ -86,7 +86,7 @@ impl World {
     /// Sends a snapshot frame, and returns whether the link accepted it. A cut link or a dead receiver breaks the
     /// transfer.
     fn carry_bulk(&mut self, from: Slot, to: NodeId, mut frame: SnapshotFrame, delay: Micros) -> bool {
-        let Some(to) = self.slot_of(to) else { return false };
+        let Some(to) = self.route(from, to) else { return false };
         let probe = PeerMessage::ReadIndexReply { id: 0, index: None };
         if self.network.send(from, to, &probe, self.now).is_none_or(|copies| copies.is_empty()) {
             return false;

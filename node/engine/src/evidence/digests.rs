@@ -1,0 +1,47 @@
+//! Recent state digests, at indexes that members choose alike without coordination.
+//!
+//! A member keeps its digest at the last multiple of each power of two. After index 13, these are the indexes 8, 12 and 13.
+//! Two members that are `n` entries apart therefore usually share an index that is about `n` entries old, and idle members
+//! share their last one.
+
+use balsa_raft::Index;
+
+/// A store's digests at up to 64 indexes.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Digests {
+    /// Sorted by index.
+    #[prost(message, repeated, tag = "1")]
+    samples: Vec<Sample>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct Sample {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    /// The low half of the digest.
+    #[prost(fixed64, tag = "2")]
+    digest: u64,
+}
+
+impl Digests {
+    /// Records the digest after the entry at `index`.
+    pub fn add(&mut self, index: Index, digest: u128) {
+        while self.samples.pop_if(|last| last.index.trailing_zeros() <= index.0.trailing_zeros()).is_some() {}
+        self.samples.push(Sample { index: index.0, digest: digest as u64 });
+    }
+
+    /// Returns the indexes and their digests, newest first.
+    pub fn iter(&self) -> impl Iterator<Item = (Index, u64)> {
+        self.samples.iter().rev().map(|sample| (Index(sample.index), sample.digest))
+    }
+
+    /// Returns the digest at `index`, if it is kept.
+    pub fn at(&self, index: Index) -> Option<u64> {
+        self.iter().find(|(at, _)| *at == index).map(|(_, digest)| digest)
+    }
+
+    /// Returns the newest index that both members have kept.
+    pub fn newest_shared(&self, other: &Digests) -> Option<Index> {
+        self.iter().map(|(index, _)| index).find(|index| other.at(*index).is_some())
+    }
+}

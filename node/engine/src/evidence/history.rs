@@ -1,0 +1,135 @@
+//! The commit history: a summary of the committed log that survives compaction.
+//!
+//! Terms never decrease along a log, so the ranges of two members fit into one sequence unless the log has forked:
+//! ```text
+//! member A   term 2: 1..=60                     index 41 cannot be in both terms
+//! member B   term 2: 1..=40   term 3: 41..=90
+//! ```
+
+use balsa_raft::{Entry, EntryId, EntryKind, Index, Term};
+
+/// The number of terms that a history covers.
+pub(super) const TERMS_MAX: usize = 64;
+
+/// The indexes that a node knows to be committed in each recent term.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct CommitHistory {
+    /// Sorted by term and index. A snapshot leaves a gap.
+    #[prost(message, repeated, tag = "1")]
+    ranges: Vec<TermRange>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct TermRange {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    first: u64,
+    #[prost(uint64, tag = "3")]
+    last: u64,
+    /// The [`balsa_raft::Config::term_stamp`] of the term's leader, if it has one and this node has seen it.
+    #[prost(fixed64, optional, tag = "4")]
+    stamp: Option<u64>,
+}
+
+impl CommitHistory {
+    /// Returns the last entry that is known to be committed.
+    pub fn last(&self) -> EntryId {
+        let id = |range: &TermRange| EntryId { term: Term(range.term), index: Index(range.last) };
+        self.ranges.last().map(id).unwrap_or_default()
+    }
+
+    /// Records a committed entry.
+    pub fn add_entry(&mut self, entry: &Entry) {
+        let stamp = entry.data.first_chunk().filter(|_| entry.kind == EntryKind::Noop);
+        self.add(EntryId { term: entry.term, index: entry.index }, stamp.copied().map(u64::from_le_bytes));
+    }
+
+    /// Records the last entry of a snapshot.
+    pub fn add_snapshot(&mut self, last: EntryId) {
+        self.add(last, None);
+    }
+
+    /// Returns whether no single log can have both histories.
+    pub fn contradicts(&self, other: &CommitHistory) -> bool {
+        let mut ranges: Vec<&TermRange> = self.ranges.iter().chain(&other.ranges).collect();
+        ranges.sort_by_key(|range| range.term);
+        let mut end_of_earlier_terms = 0;
+        for term in ranges.chunk_by(|one, other| one.term == other.term) {
+            let (one, other) = (term[0], term[term.len() - 1]);
+            let has_two_leaders = one.stamp.zip(other.stamp).is_some_and(|(one, other)| one != other);
+            if has_two_leaders || one.first.min(other.first) <= end_of_earlier_terms {
+                return true;
+            }
+            end_of_earlier_terms = one.last.max(other.last);
+        }
+        false
+    }
+
+    fn add(&mut self, EntryId { term, index }: EntryId, stamp: Option<u64>) {
+        let last = self.last();
+        if index <= last.index || term < last.term {
+            return;
+        }
+        match self.ranges.last_mut() {
+            Some(range) if range.term == term.0 => range.last = index.0,
+            _ => self.ranges.push(TermRange { term: term.0, first: index.0, last: index.0, stamp }),
+        }
+        if self.ranges.len() > TERMS_MAX {
+            self.ranges.remove(0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use proptest::prelude::*;
+
+    /// Appends terms of the given lengths, each started by a leader with `stamp`.
+    fn extend(log: &mut Vec<Entry>, lengths: &[u64], stamp: u64) {
+        for length in lengths {
+            let term = log.last().map_or(Term(1), |entry| entry.term.next());
+            for nth in 0..*length {
+                let kind = if nth == 0 { EntryKind::Noop } else { EntryKind::Command };
+                let data = Bytes::copy_from_slice(&stamp.to_le_bytes());
+                log.push(Entry { index: Index(log.len() as u64 + 1), term, kind, data });
+            }
+        }
+    }
+
+    fn history<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> CommitHistory {
+        let mut history = CommitHistory::default();
+        entries.into_iter().for_each(|entry| history.add_entry(entry));
+        history
+    }
+
+    proptest! {
+        #[test]
+        fn parts_of_one_log_never_contradict_each_other(
+            lengths in prop::collection::vec(1..4u64, 1..3 * TERMS_MAX),
+            masks: [u64; 2],
+            end in 0..400usize,
+        ) {
+            let mut log = Vec::new();
+            extend(&mut log, &lengths, 7);
+            let part = |mask: u64| log.iter().filter(move |entry| mask >> (entry.index.0 % 64) & 1 == 1);
+            prop_assert!(!history(part(masks[0])).contradicts(&history(part(masks[1]).take(end))));
+        }
+
+        #[test]
+        fn a_log_that_continues_from_an_earlier_state_contradicts_the_original(
+            before in prop::collection::vec(1..4u64, 1..TERMS_MAX),
+            after in prop::collection::vec(1..4u64, 1..TERMS_MAX),
+            fork: prop::sample::Index,
+        ) {
+            let mut original = Vec::new();
+            extend(&mut original, &before, 7);
+            let mut restored = original[..fork.index(original.len())].to_vec();
+            extend(&mut restored, &after, 8);
+            prop_assert!(history(&original).contradicts(&history(&restored)));
+            prop_assert!(history(&restored).contradicts(&history(&original)));
+        }
+    }
+}

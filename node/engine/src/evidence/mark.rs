@@ -1,0 +1,167 @@
+//! The mark: a file outside the log that records how far the log was synced and committed.
+//!
+//! A mark holds only facts that stay true on an honest disk, whatever happens to the log later. It can therefore be written
+//! late or not at all, and a missing or torn mark proves nothing.
+//!
+//! The file has two blocks, which are written in turn so that a torn write leaves the previous mark. Each block is a CRC-32C
+//! of the rest, a length-delimited [`Block`], and zeros.
+
+use super::CommitHistory;
+use balsa_log::files::{BLOCK_BYTES, DiskFile};
+use balsa_log::{DiskDir, LogIdentity};
+use balsa_raft::Raft;
+use prost::Message;
+use std::io;
+
+/// The name of the mark's file in the data directory.
+pub const MARK_FILE: &str = "log-mark";
+const BLOCKS: u64 = 2;
+
+/// A state that the log has durably reached.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Mark {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(bool, tag = "2")]
+    has_voted: bool,
+    /// The index of the last entry, if that entry is of `term`. Only the leader of a later term can truncate it.
+    #[prost(uint64, optional, tag = "3")]
+    synced: Option<u64>,
+    /// The entries that the node knew to be committed.
+    #[prost(message, required, tag = "4")]
+    pub history: CommitHistory,
+    /// Whether the node had lost data, and had not healed yet.
+    #[prost(bool, tag = "5")]
+    pub has_lost_data: bool,
+}
+
+impl Mark {
+    /// Describes the current state of `raft`. The mark may be written once that state is durable.
+    pub fn of(raft: &Raft, history: CommitHistory, has_lost_data: bool) -> Mark {
+        let (state, last) = (raft.hard_state(), raft.last_entry());
+        let synced = (last.term == state.term).then_some(last.index.0);
+        Mark { term: state.term.0, has_voted: state.vote.is_some(), synced, history, has_lost_data }
+    }
+
+    /// Returns whether a node that starts as `raft` has lost a term, a vote or an entry.
+    pub fn proves_loss(&self, raft: &Raft) -> bool {
+        let now = Mark::of(raft, CommitHistory::default(), false);
+        let committed = self.history.last();
+        self.has_lost_data
+            || now.term < self.term
+            || now.term == self.term && (self.has_voted && !now.has_voted || now.synced < self.synced)
+            || committed.index >= raft.first_index() && raft.term_at(committed.index) != Some(committed.term)
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Block {
+    #[prost(fixed64, tag = "1")]
+    cluster: u64,
+    #[prost(fixed64, tag = "2")]
+    node: u64,
+    /// The number of marks that were written before this one.
+    #[prost(uint64, tag = "3")]
+    sequence: u64,
+    #[prost(message, required, tag = "4")]
+    mark: Mark,
+}
+
+/// The writer of the mark's file.
+pub struct MarkFile {
+    folder: DiskDir,
+    identity: LogIdentity,
+    file: Option<Box<dyn DiskFile>>,
+    next_sequence: u64,
+}
+
+impl MarkFile {
+    /// Returns the writer, and the newest readable mark of this identity.
+    pub fn open(folder: &DiskDir, identity: LogIdentity) -> (MarkFile, Option<Mark>) {
+        let file = folder.disk.open(&folder.path.join(MARK_FILE)).ok();
+        let newest = (0..BLOCKS)
+            .filter_map(|nth| read_block(file.as_deref()?, nth))
+            .filter(|block| (block.cluster, block.node) == (identity.cluster, identity.node))
+            .max_by_key(|block| block.sequence);
+        let next_sequence = newest.as_ref().map_or(0, |block| block.sequence + 1);
+        (MarkFile { folder: folder.clone(), identity, file, next_sequence }, newest.map(|block| block.mark))
+    }
+
+    /// Writes and syncs a mark. A failure may be retried, because every write replaces a whole block.
+    pub fn write(&mut self, mark: Mark) -> io::Result<()> {
+        let LogIdentity { cluster, node } = self.identity;
+        let mut bytes = [0; BLOCK_BYTES];
+        let (checksum, body) = bytes.split_at_mut(size_of::<u32>());
+        Block { cluster, node, sequence: self.next_sequence, mark }
+            .encode_length_delimited(&mut &mut *body)
+            .map_err(io::Error::other)?;
+        checksum.copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
+        let file = match &self.file {
+            Some(file) => file,
+            None => self.file.insert(create(&self.folder)?),
+        };
+        file.write_all_at(&bytes, self.next_sequence % BLOCKS * BLOCK_BYTES as u64)?;
+        file.sync_data()?;
+        self.next_sequence += 1;
+        Ok(())
+    }
+}
+
+fn create(DiskDir { disk, path: directory }: &DiskDir) -> io::Result<Box<dyn DiskFile>> {
+    let path = directory.join(MARK_FILE);
+    if disk.exists(&path)? {
+        disk.remove(&path)?;
+    }
+    let file = disk.create(&path)?;
+    file.allocate_zeroed(BLOCKS * BLOCK_BYTES as u64)?;
+    disk.sync_dir(directory)?;
+    Ok(file)
+}
+
+fn read_block(file: &dyn DiskFile, nth: u64) -> Option<Block> {
+    let mut bytes = [0; BLOCK_BYTES];
+    file.read_exact_at(&mut bytes, nth * BLOCK_BYTES as u64).ok()?;
+    let (checksum, body) = bytes.split_first_chunk()?;
+    if u32::from_le_bytes(*checksum) != crc32c::crc32c(body) {
+        return None;
+    }
+    Block::decode_length_delimited(body).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::history::TERMS_MAX;
+    use super::*;
+    use balsa_log::SimDisk;
+    use balsa_raft::{Entry, EntryKind, Index, Term};
+
+    const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 2 };
+
+    #[test]
+    fn a_torn_mark_leaves_the_previous_one_and_another_identity_has_none() {
+        let disk = SimDisk::new();
+        let folder = DiskDir { disk: disk.shared(), path: "/data".into() };
+        folder.disk.create_dir_all(&folder.path).unwrap();
+        let mut history = CommitHistory::default();
+        for number in u64::MAX - 2 * TERMS_MAX as u64..u64::MAX {
+            history.add_entry(&Entry {
+                index: Index(number),
+                term: Term(number),
+                kind: EntryKind::Noop,
+                data: vec![1; 8].into(),
+            });
+        }
+        let largest = |term| Mark { term, history: history.clone(), ..Mark::default() };
+        let read = |identity| MarkFile::open(&folder, identity).1;
+        for term in 1..=3 {
+            MarkFile::open(&folder, IDENTITY).0.write(largest(term)).unwrap();
+            assert_eq!(read(IDENTITY), Some(largest(term)));
+        }
+        assert_eq!(read(LogIdentity { node: 3, ..IDENTITY }), None);
+        assert_eq!(read(LogIdentity { cluster: 3, ..IDENTITY }), None);
+        disk.flip_bit(&folder.path.join(MARK_FILE), 40, 0);
+        assert_eq!(read(IDENTITY), Some(largest(2)));
+        disk.edit(&folder.path.join(MARK_FILE), b"short");
+        assert_eq!(read(IDENTITY), None);
+    }
+}

@@ -1,0 +1,37 @@
+//! Notices: problems that one node knows of, and that the status of every member shows.
+
+/// A problem with a node's data or identity. A node has at most one notice of each kind.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Notice {
+    /// The [`NoticeKind`].
+    #[prost(enumeration = "NoticeKind", tag = "1")]
+    pub kind: i32,
+    /// The details, whose meaning depends on the kind.
+    #[prost(string, tag = "2")]
+    pub detail: String,
+}
+
+/// The kinds of notices.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, prost::Enumeration)]
+pub enum NoticeKind {
+    /// A kind that only a newer build knows.
+    Unknown = 0,
+    /// The node has less than it had acknowledged. The detail says what it waits for.
+    LostData = 1,
+    /// The node has recently recovered from a loss.
+    Healed = 2,
+    /// The node's history or digest differs from that of the members in the detail.
+    Contradiction = 3,
+    /// The node keeps diverged data in the directory that the detail names.
+    SetAside = 4,
+    /// Two processes use the ID of the member in the detail.
+    DuplicateId = 5,
+    /// The node's settings describe another cluster, as the detail explains.
+    OtherCluster = 6,
+    /// The node was added to the cluster, but has received no data. The detail is the last obstacle.
+    UnfinishedJoin = 7,
+    /// The node could not start again, because of the damage in the detail.
+    DamagedFiles = 8,
+    /// A majority contradicts the node, which serves no requests until it has set its data aside.
+    Diverged = 9,
+}

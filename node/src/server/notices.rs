@@ -1,0 +1,120 @@
+//! Background checks of this node's identity and data directory, whose results reach every member's status as
+//! [notices](balsa_engine::evidence::Notice).
+
+use crate::data_dir::set_aside;
+use crate::membership::{self, JoinProgress, Member, MembershipSettings};
+use crate::shell::{Arrival, Handle};
+use balsa_engine::Event;
+use balsa_engine::evidence::NoticeKind;
+use balsa_log::DiskDir;
+use balsa_peer::Inbound;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+/// The interval between checks.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The interval to which the checks of the configured peers slow down.
+const PEER_INTERVAL_MAX: Duration = Duration::from_secs(16);
+
+/// Passes the results of checks to the engine.
+#[derive(Clone)]
+pub(super) struct Notices(pub(super) mpsc::Sender<Arrival>);
+
+impl Notices {
+    /// Raises a notice with these details, or clears it.
+    pub(super) async fn set(&self, kind: NoticeKind, detail: Option<String>) {
+        // Sending to the engine fails only during shutdown.
+        let _ = self.0.send(Arrival::Event(Event::Notice(kind, detail))).await;
+    }
+}
+
+/// Reports diverged data in the data directory, until the operator has deleted it.
+pub(super) async fn report_set_aside_data(folder: DiskDir, notices: Notices) {
+    loop {
+        let folder = folder.clone();
+        if let Ok(Ok(found)) = tokio::task::spawn_blocking(move || set_aside::find_diverged(&folder)).await {
+            let Some(path) = found else { return notices.set(NoticeKind::SetAside, None).await };
+            let path = std::path::absolute(&path).unwrap_or(path);
+            notices.set(NoticeKind::SetAside, Some(path.display().to_string())).await;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Has the engine compare a removed member's old data with the cluster, and keeps that data if it has diverged. The member could
+/// not compare it itself, because its peers no longer talked to it.
+pub(super) async fn check_removed_data(folder: DiskDir, member: Member, handle: Handle, notices: Notices) {
+    let Some((node, history)) = set_aside::find_removed(&folder, member.cluster) else { return };
+    let _ = notices.0.send(Arrival::Event(Event::SetAsideHistory(history))).await;
+    while !handle.status().has_set_aside_a_fork || set_aside::keep_as_diverged(&folder, node).is_err() {
+        sleep(INTERVAL).await;
+    }
+    report_set_aside_data(folder, notices).await;
+}
+
+/// Reports a member under whose ID two processes connect to this node.
+pub(super) async fn report_duplicates(inbound: Inbound, handle: Handle, notices: Notices) {
+    loop {
+        sleep(INTERVAL).await;
+        let detail = handle.status().members.iter().find_map(|member| {
+            let (older, newer) = inbound.duplicate_of(member.id)?;
+            Some(format!("slot {}, the older from {older} and the newer from {newer}", member.slot))
+        });
+        notices.set(NoticeKind::DuplicateId, detail).await;
+    }
+}
+
+/// Reports settings that lead to another cluster than this node's.
+pub(super) async fn report_other_cluster(
+    member: Member,
+    settings: MembershipSettings,
+    handle: Handle,
+    notices: Notices,
+) {
+    let mut interval = INTERVAL / 4;
+    sleep(interval).await;
+    let status = handle.status();
+    let is_alone = status.members.iter().map(|listed| listed.id).eq([member.node]);
+    if is_alone && (settings.join.is_some() || settings.initial_peers.len() > 1) {
+        tracing::warn!(
+            cluster = %member.cluster,
+            "this node is the only member of its cluster, although join or initial_peers names other nodes. These settings \
+             apply only to an empty data directory: to join another cluster, run `balsa-node set-aside` first"
+        );
+    }
+    loop {
+        let detail = membership::contradicting_setting(member.cluster, &settings, &handle.status()).await;
+        notices.set(NoticeKind::OtherCluster, detail).await;
+        interval = PEER_INTERVAL_MAX.min(2 * interval);
+        sleep(interval).await;
+    }
+}
+
+/// Repeats the join request while no leader reaches a node whose log does not list it yet. The node may have moved to another
+/// address, or have been removed again, and it knows no member that could tell it.
+pub(super) async fn finish_join(
+    member: Member,
+    settings: MembershipSettings,
+    handle: Handle,
+    notices: Notices,
+) {
+    loop {
+        sleep(INTERVAL).await;
+        let status = handle.status();
+        if status.members.iter().any(|listed| listed.id == member.node) {
+            return notices.set(NoticeKind::UnfinishedJoin, None).await;
+        }
+        if status.leader.is_some() {
+            notices.set(NoticeKind::UnfinishedJoin, None).await;
+            continue;
+        }
+        match membership::repeat_join(&member, &settings).await {
+            JoinProgress::Blocked(obstacle) => notices.set(NoticeKind::UnfinishedJoin, Some(obstacle)).await,
+            JoinProgress::Removed { by } => {
+                let _ = notices.0.send(Arrival::Event(Event::ToldRemoved { by })).await;
+                return;
+            }
+        }
+    }
+}

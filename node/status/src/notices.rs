@@ -1,0 +1,160 @@
+//! Converts the members' [notices](Notice) to health findings, with the commands that resolve them.
+
+use balsa_engine::evidence::{Notice, NoticeKind};
+use balsa_engine::status::Status;
+use balsa_wire::verdict::{AT_RISK, Finding, INTEGRITY, Place, Step, Tone, Verdict};
+use std::cmp::Reverse;
+use std::path::Path;
+
+/// Adds a finding for each notice, and replaces a verdict that is better than the worst of them.
+pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findings: &mut Vec<Finding>) {
+    let has =
+        |slot: u32, kind| status.notices.iter().any(|(of, notice)| *of == slot && notice.kind() == kind);
+    // Such a member runs, so the advice for an unreachable one would mislead.
+    let is_explained = |slot: &u32| has(*slot, NoticeKind::LostData) || has(*slot, NoticeKind::Diverged);
+    findings.retain(|finding| {
+        ![AT_RISK, "BalsaMemberDown"].contains(&finding.code.as_str())
+            || !finding.slots.iter().all(is_explained)
+    });
+    let is_decided = status.notices.iter().any(|(_, notice)| notice.kind() == NoticeKind::Diverged);
+    let shown =
+        status.notices.iter().filter(|(_, notice)| !is_decided || notice.kind() != NoticeKind::Contradiction);
+    let added = shown.clone().map(|(slot, notice)| Finding {
+        code: INTEGRITY.to_owned(),
+        tone: tone(notice),
+        slots: vec![*slot],
+        for_ms: None,
+        sentence: sentence(*slot, notice),
+        steps: steps(*slot, notice, place),
+    });
+    // A notice comes first among equally severe findings, because it is often their cause.
+    findings.splice(..0, added);
+    findings.sort_by_key(|finding| Reverse(finding.tone));
+    let worst = shown.max_by_key(|(_, notice)| tone(notice));
+    if let Some((slot, notice)) = worst.filter(|(_, notice)| tone(notice) > verdict.tone) {
+        let title = format!("Slot {slot} {}.", headline(notice));
+        *verdict = Verdict {
+            tone: tone(notice),
+            title,
+            text: "The cluster has a leader, but needs attention.".to_owned(),
+        };
+    }
+}
+
+/// Returns the number of unresolved problems that this node has found itself.
+pub fn count_own_problems(status: &Status) -> usize {
+    status.notices.iter().filter(|(slot, notice)| *slot == status.slot && is_problem(notice)).count()
+}
+
+pub(crate) fn is_problem(notice: &Notice) -> bool {
+    tone(notice) > Tone::Good
+}
+
+/// Describes a notice of the member in `slot`, and what happens next.
+pub(crate) fn sentence(slot: u32, notice: &Notice) -> String {
+    let detail = &notice.detail;
+    let explanation = match notice.kind() {
+        NoticeKind::LostData => format!("It is running, and recovers the data if another member has it. It is waiting for {detail}. If a voter is gone for good \
+             and there is a leader, remove that voter."),
+        NoticeKind::Healed => {
+            "If nobody has restored its disk, check whether the disk honours fsync.".to_owned()
+        }
+        NoticeKind::Contradiction => format!(
+            "Its committed data differs from that of {detail}. Start every voter, so that a majority can decide, and delete \
+             nothing: each side may have writes that the other lacks."
+        ),
+        NoticeKind::Diverged => {
+            "It sets its data aside and rejoins, once it has free space and any earlier diverged data is deleted.".to_owned()
+        }
+        NoticeKind::SetAside => format!("{detail} may hold acknowledged writes that the cluster lacks."),
+        NoticeKind::DuplicateId => format!(
+            "Both connect as {detail}. One data directory is a copy of the other: stop the copy, usually the process that \
+             started later, and do not start it again."
+        ),
+        NoticeKind::OtherCluster => format!(
+            "The two clusters do not share their writes: {detail}. If the setting is outdated, correct it."
+        ),
+        NoticeKind::UnfinishedJoin => format!("It keeps trying, but {detail}."),
+        NoticeKind::DamagedFiles => format!(
+            "Do not restart it before it has repaired them, which needs free disk space and a leader. The scrub found: {detail}."
+        ),
+        NoticeKind::Unknown => "See its log.".to_owned(),
+    };
+    format!("Slot {slot} {}. {explanation}", headline(notice))
+}
+
+fn headline(notice: &Notice) -> &'static str {
+    match notice.kind() {
+        NoticeKind::LostData => "has lost data that it had acknowledged",
+        NoticeKind::Healed => "lost data within the last hour, and has recovered it from the other members",
+        NoticeKind::Contradiction => "has found that the members have diverged",
+        NoticeKind::Diverged => "has diverged from the majority, and serves no requests",
+        NoticeKind::SetAside => "had diverged from the majority, and has set its old data aside",
+        NoticeKind::DuplicateId => "sees two processes with the identity of one member",
+        NoticeKind::OtherCluster => "is configured for another cluster",
+        NoticeKind::UnfinishedJoin => "has not finished joining the cluster",
+        NoticeKind::DamagedFiles => "has damaged files, and could not start again",
+        NoticeKind::Unknown => "has a problem that this version does not know",
+    }
+}
+
+fn tone(notice: &Notice) -> Tone {
+    match notice.kind() {
+        NoticeKind::Healed => Tone::Good,
+        NoticeKind::Contradiction => Tone::Bad,
+        _ => Tone::Warning,
+    }
+}
+
+fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
+    let step = |text: &str, run: String| Step { text: text.to_owned(), run };
+    let (exec, recover) = match place {
+        Place::Machines => (String::new(), "balsa-node recover --data DIR".to_owned()),
+        Place::Kubernetes { namespace, stateful_set } => (
+            format!("kubectl -n {namespace} exec {stateful_set}-{slot} -- /"),
+            format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover --rolled-back"),
+        ),
+    };
+    let is_on_machines = *place == Place::Machines;
+    match notice.kind() {
+        NoticeKind::LostData | NoticeKind::Contradiction => {
+            let stop = if is_on_machines { "stop all nodes and " } else { "" };
+            let text = format!(
+                "Only if this lasts although every voter that can return is running, {stop}see what can be recovered. This changes nothing yet:"
+            );
+            vec![step(&text, recover)]
+        }
+        NoticeKind::SetAside => {
+            let kept = Path::new(&notice.detail);
+            let machine =
+                if is_on_machines { format!(" on the machine of slot {slot}") } else { String::new() };
+            vec![
+                step(
+                    &format!("Export its keys{machine}:"),
+                    format!("{exec}balsa export '' --format items --from {} > diverged.jsonl", quoted(kept)),
+                ),
+                step(
+                    "Compare them with the cluster, and put back those that you need:",
+                    "balsa diff '' --file diverged.jsonl".to_owned(),
+                ),
+                step(
+                    "Then delete the old data:",
+                    format!(
+                        "{exec}balsa-node clear-aside --data {} --yes",
+                        quoted(kept.parent().unwrap_or(kept))
+                    ),
+                ),
+            ]
+        }
+        NoticeKind::OtherCluster if is_on_machines => vec![step(
+            "Otherwise, choose the cluster to keep. Stop each node of the other one, set its data aside, and start it again:",
+            "balsa-node set-aside --data DIR --yes".to_owned(),
+        )],
+        _ => Vec::new(),
+    }
+}
+
+fn quoted(path: &Path) -> String {
+    // Quoting fails only for a NUL byte, which no path has.
+    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
+}
