@@ -108,6 +108,10 @@ pub enum Command {
         /// data
         #[arg(long, value_delimiter = ',', value_name = "SLOTS")]
         give_up: Vec<u32>,
+        /// The volumes were restored from snapshots, or have lost writes. Create a new cluster even if they form a quorum, so
+        /// that no revision or fencing token is issued twice
+        #[arg(long)]
+        rolled_back: bool,
     },
 }
 
@@ -177,8 +181,9 @@ pub async fn run(args: Args) -> Outcome<()> {
             }
             restore::execute(&context, &plan, &source, timeout, &mut progress).await
         }
-        Command::Recover { yes, replicas, give_up } => {
-            let plan = recover::plan(&context.observe().await?, replicas, &give_up)?;
+        Command::Recover { yes, replicas, give_up, rolled_back } => {
+            let cause = if rolled_back { recover::Cause::Rollback } else { recover::Cause::QuorumLoss };
+            let plan = recover::plan(&context.observe().await?, replicas, &give_up, cause)?;
             println!("{plan}");
             if !yes {
                 return Ok(());

@@ -248,6 +248,7 @@ impl Context {
                     Ok(node) => {
                         (pod.view, pod.diagnostics, pod.backups) =
                             (Some(node.cluster), node.diagnostics, node.backups);
+                        pod.findings = node.findings;
                     }
                     Err(Failure(why)) => pod.request_error = Some(why),
                 }
@@ -301,6 +302,7 @@ impl Context {
             node: spec.and_then(|spec| spec.node_name.clone()),
             view: None,
             diagnostics: Diagnostics::default(),
+            findings: Vec::new(),
             backups: None,
             request_error: None,
         })

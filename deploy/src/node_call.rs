@@ -11,7 +11,7 @@ use balsa_wire::access::{RoleState, Roles, Security};
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, TransferLeadership};
 use balsa_wire::secrets;
-use balsa_wire::verdict::Diagnostics;
+use balsa_wire::verdict::{Diagnostics, Finding};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, Response, StatusCode};
@@ -61,6 +61,8 @@ pub(crate) struct NodeView {
     pub(crate) cluster: ClusterAnswer,
     #[serde(default)]
     pub(crate) diagnostics: Diagnostics,
+    #[serde(default)]
+    pub(crate) findings: Vec<Finding>,
     pub(crate) backups: Option<BackupStatus>,
 }
 

@@ -129,6 +129,8 @@ pub struct Pod {
     pub view: Option<ClusterAnswer>,
     /// The faults that the Balsa node has detected.
     pub diagnostics: Diagnostics,
+    /// The findings in the Balsa node's own status.
+    pub findings: Vec<Finding>,
     /// The Balsa node's view of scheduled backups, if they are enabled.
     pub backups: Option<BackupStatus>,
     /// The error from the status request to the Balsa node, if that request failed.

@@ -4,7 +4,7 @@
 //! 1. Stop all Pods by scaling to zero, which does not remove any members.
 //! 2. Inspect each volume with a read-only `balsa-node recover`, which reports the last entry of the member's log.
 //! 3. Abort if a volume cannot be inspected, because it might hold the most recent data, unless `--give-up` lists its
-//!    slot. If the volumes form a quorum, no data is lost and the Pods are simply restarted.
+//!    slot. If the volumes form a quorum, no data is lost and the Pods are simply restarted, unless they were rolled back.
 //! 4. Record the old cluster as abandoned in the bootstrap mark. From then on, no node starts on one of its volumes,
 //!    even if a lost volume reappears.
 //! 5. Convert the most recent volume into a single-member cluster with `balsa-node recover --yes`. On the other
@@ -32,9 +32,20 @@ use std::time::Duration;
 /// probably gone.
 const GIVEN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The reason for a recovery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// A majority of the volumes seems lost. If it is not, nothing is recovered.
+    QuorumLoss,
+    /// The volumes have gone back in time. They may form a quorum, but that cluster would issue its revisions again.
+    Rollback,
+}
+
 /// A validated recovery plan. Its `Display` output is the dry run that the user sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
+    /// The reason for the recovery.
+    pub cause: Cause,
     /// The ordinal and claim name of each bound volume.
     pub claims: Vec<(u32, String)>,
     /// The last log position of each running node that responded.
@@ -62,7 +73,10 @@ pub struct LogPosition {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "There is no leader. Recovery would:")?;
+        match self.cause {
+            Cause::QuorumLoss => writeln!(f, "There is no leader. Recovery would:")?,
+            Cause::Rollback => writeln!(f, "Recovery from rolled-back volumes would:")?,
+        }
         writeln!(f, "1. stop all Pods (this removes no members);")?;
         let looked_at = self.claims.iter().filter(|(ordinal, _)| !self.given_up.contains(ordinal));
         let claims: Vec<&str> = looked_at.map(|(_, claim)| claim.as_str()).collect();
@@ -90,6 +104,13 @@ impl fmt::Display for Plan {
             f,
             "4. set aside the data on the other volumes, and start {pods}, which join the new cluster."
         )?;
+        if self.cause == Cause::Rollback {
+            return write!(
+                f,
+                "The new cluster has only the writes on that volume. New revisions start above all earlier ones. To proceed, run \
+                 this command again with --yes."
+            );
+        }
         if self.scaled_to_zero {
             writeln!(
                 f,
@@ -106,15 +127,19 @@ impl fmt::Display for Plan {
 
 /// Plans a recovery. Fails if the cluster may still have a quorum, if scaling to zero would delete the volumes, or if
 /// no volume is left.
-pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32]) -> Outcome<Plan> {
+pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32], cause: Cause) -> Outcome<Plan> {
     let Some(set) = &observed.set else { return Err(Failure("there is no such StatefulSet".into())) };
-    if let Some(leader) = observed.leader() {
+    if cause == Cause::QuorumLoss
+        && let Some(leader) = observed.leader()
+    {
         return Err(Failure(format!(
             "slot {} is the leader: there is a quorum, and nothing to recover. `status` shows other problems",
             leader.slot
         )));
     }
-    if let Some(why) = possible_quorum(observed, set.replicas) {
+    if cause == Cause::QuorumLoss
+        && let Some(why) = possible_quorum(observed, set.replicas)
+    {
         return Err(Failure(why));
     }
     if set.deletes_volumes {
@@ -137,7 +162,7 @@ pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32]) -> Out
     let replicas = replicas.or((set.replicas > 0).then_some(set.replicas));
     let unreachable = observed.unreachable().map(|(pod, why)| (pod.ordinal, why.to_owned())).collect();
     let scaled_to_zero = set.replicas == 0;
-    Ok(Plan { claims, responding, given_up: given_up.to_vec(), unreachable, scaled_to_zero, replicas })
+    Ok(Plan { cause, claims, responding, given_up: given_up.to_vec(), unreachable, scaled_to_zero, replicas })
 }
 
 /// Returns an explanation if the cluster may still have a quorum although no node reports being the leader. Recovery
@@ -224,7 +249,7 @@ pub async fn execute(
         looks.push((*ordinal, look));
     }
     let mark = context.mark().await?;
-    let choice = choose(&looks, &mark)?;
+    let choice = choose(&looks, &mark, plan.cause)?;
     let Choice { survivor, cluster, needs_recovery, abandoned, aside, .. } = &choice;
     let claim_of = |wanted: u32| plan.claims.iter().find(|(ordinal, _)| *ordinal == wanted);
     match (*needs_recovery, claim_of(*survivor)) {
@@ -357,7 +382,7 @@ mod tests {
     fn recovery_requires_no_leader_and_a_volume() {
         use crate::sample::installation;
         let lost = installation(3, "0 1? 2?", None);
-        let found = plan(&lost, None, &[]).unwrap();
+        let found = plan(&lost, None, &[], Cause::QuorumLoss).unwrap();
         assert_eq!((found.claims.len(), found.replicas), (3, Some(3)));
         assert_eq!(found.responding, [LogPosition { slot: 0, term: 4, last_index: 100 }]);
         let text = found.to_string();
@@ -365,28 +390,40 @@ mod tests {
             text.contains("slot 0: term 4, last index 100") && text.contains("again with --yes"),
             "{text}"
         );
-        let why = plan(&installation(3, "0 1 2", Some(1)), None, &[]).unwrap_err().to_string();
+        let why =
+            plan(&installation(3, "0 1 2", Some(1)), None, &[], Cause::QuorumLoss).unwrap_err().to_string();
         assert!(why.contains("slot 1 is the leader"), "{why}");
         let mut scaled_to_zero = Observed { pods: Vec::new(), ..installation(3, "0 1 2", None) };
         scaled_to_zero.set.as_mut().unwrap().replicas = 0;
-        let found = plan(&scaled_to_zero, Some(5), &[]).unwrap();
+        let found = plan(&scaled_to_zero, Some(5), &[], Cause::QuorumLoss).unwrap();
         assert_eq!(found.replicas, Some(5));
         assert!(found.to_string().contains("start it with `scale`"), "{found}");
-        assert_eq!(plan(&scaled_to_zero, None, &[]).unwrap().replicas, None);
+        assert_eq!(plan(&scaled_to_zero, None, &[], Cause::QuorumLoss).unwrap().replicas, None);
         let mut deleting = lost.clone();
         deleting.set.as_mut().unwrap().deletes_volumes = true;
-        assert!(plan(&deleting, None, &[]).unwrap_err().to_string().contains("is Delete"));
-        let given_up = plan(&lost, None, &[2]).unwrap().to_string();
+        assert!(plan(&deleting, None, &[], Cause::QuorumLoss).unwrap_err().to_string().contains("is Delete"));
+        let given_up = plan(&lost, None, &[2], Cause::QuorumLoss).unwrap().to_string();
         assert!(given_up.contains("data-balsa-1;") && given_up.contains("slot 2 is excluded"), "{given_up}");
-        assert!(plan(&lost, None, &[7]).unwrap_err().to_string().contains("no volume of slot 7"));
-        assert!(plan(&lost, None, &[0, 1, 2]).unwrap_err().to_string().contains("restore a backup"));
-        assert!(plan(&Observed { claims: Vec::new(), ..lost }, None, &[]).is_err());
+        assert!(
+            plan(&lost, None, &[7], Cause::QuorumLoss)
+                .unwrap_err()
+                .to_string()
+                .contains("no volume of slot 7")
+        );
+        assert!(
+            plan(&lost, None, &[0, 1, 2], Cause::QuorumLoss)
+                .unwrap_err()
+                .to_string()
+                .contains("restore a backup")
+        );
+        assert!(plan(&Observed { claims: Vec::new(), ..lost }, None, &[], Cause::QuorumLoss).is_err());
     }
 
     #[test]
     fn rejects_recovery_while_a_quorum_may_exist() {
         use crate::sample::installation;
-        let rejected = |observed: &Observed| plan(observed, None, &[]).unwrap_err().to_string();
+        let rejected =
+            |observed: &Observed| plan(observed, None, &[], Cause::QuorumLoss).unwrap_err().to_string();
         let forbidden = |observed: &mut Observed| {
             for pod in &mut observed.pods {
                 (pod.view, pod.request_error) = (None, Some("pods/proxy is forbidden".into()));

@@ -8,7 +8,7 @@ mod backups;
 use crate::observed::{Claim, Observed, Pod, STUCK_POD_ADVICE, Set};
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
-use balsa_wire::verdict::{AT_RISK, Tone, Verdict};
+use balsa_wire::verdict::{AT_RISK, INTEGRITY, Tone, Verdict};
 use serde::Serialize;
 use std::fmt;
 
@@ -213,6 +213,16 @@ fn findings(observed: &Observed) -> Vec<Finding> {
                 format!("{name} has no volume of the storage class \"{class}\" yet."),
                 &next,
             );
+        }
+        for finding in pod.findings.iter().filter(|it| it.code == INTEGRITY && it.slots == [pod.ordinal]) {
+            let severity = match finding.tone {
+                Tone::Good => Severity::Note,
+                Tone::Warning => Severity::Warning,
+                Tone::Bad => Severity::Critical,
+            };
+            let steps: Vec<String> =
+                finding.steps.iter().map(|step| format!("{} `{}`.", step.text, step.run)).collect();
+            report(severity, finding.sentence.clone(), &steps.join(" "));
         }
         let waits =
             pod.view.as_ref().and_then(|view| view.waiting_for.as_ref().map(|waits| (view.phase, waits)));

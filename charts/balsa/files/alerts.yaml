@@ -66,6 +66,15 @@ groups:
           summary: Damage was found in the store of {{ $labels.instance }}
           description: The member gets a good copy from the leader automatically. Its log names the file. Check the disk.
           runbook: docs/runbook.md#balsastoredamaged
+      - alert: BalsaIntegrityProblem
+        expr: balsa_integrity_problems > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has found a problem with a member's data or identity"
+          description: Run `balsa status`, which names the problem and the next steps. Delete no data before that.
+          runbook: docs/runbook.md#balsaintegrityproblem
       - alert: BalsaFsyncSlow
         expr: histogram_quantile(0.99, sum by (namespace, job, instance, le) (rate(balsa_log_fsync_duration_seconds_bucket[5m]))) > 0.1
         for: 5m

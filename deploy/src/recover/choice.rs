@@ -1,5 +1,6 @@
 //! Selects the volume from which to recover a cluster that has lost its quorum. This module performs no I/O.
 
+use super::Cause;
 use crate::observed::BootstrapMark;
 use crate::{Failure, Outcome};
 use balsa_wire::repair::{RecoveryAnswer, RecoveryLook};
@@ -55,7 +56,11 @@ impl Volume<'_> {
 ///
 /// Fails if a volume could not be inspected, because it might hold the most recent data, or if the operator has to
 /// resolve a conflict.
-pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &BootstrapMark) -> Outcome<Choice> {
+pub(super) fn choose(
+    inspections: &[(u32, Outcome<RecoveryLook>)],
+    mark: &BootstrapMark,
+    cause: Cause,
+) -> Outcome<Choice> {
     let mut volumes = Vec::new();
     let mut uninspected = Vec::new();
     for (slot, inspection) in inspections {
@@ -116,6 +121,7 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
     if let (Some(active), Some(at)) =
         (mark.cluster.as_ref().filter(|active| *active != cluster), gave_up_at(cluster))
         && gave_up_at(active).is_none_or(|living_at| living_at > at)
+        && cause == Cause::QuorumLoss
     {
         return Err(aborted(
             &format!(
@@ -135,7 +141,10 @@ pub(super) fn choose(inspections: &[(u32, Outcome<RecoveryLook>)], mark: &Bootst
     let RecoveryAnswer { voters, outgoing, .. } = survivor.found;
     // Always finish an interrupted recovery, even if the surviving volumes form a quorum. The earlier checks ensure
     // that no volume has more recent data than the one that the recovery chose.
-    let is_quorum = !survivor.begun && is_majority(voters) && (outgoing.is_empty() || is_majority(outgoing));
+    let is_quorum = cause == Cause::QuorumLoss
+        && !survivor.begun
+        && is_majority(voters)
+        && (outgoing.is_empty() || is_majority(outgoing));
     let votes = |volume: &&Volume<'_>| {
         if is_quorum {
             voters.iter().chain(outgoing).any(|voter| volume.holds(voter))
@@ -241,18 +250,30 @@ mod tests {
     }
 
     fn error_of(inspections: &[Inspection], mark: &BootstrapMark) -> String {
-        choose(inspections, mark).unwrap_err().to_string()
+        choose(inspections, mark, Cause::QuorumLoss).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn rolled_back_volumes_always_become_a_new_cluster() {
+        let volumes = [member("a", 0, 0, (4, 7)), member("a", 1, 0, (4, 9)), member("a", 2, 0, (4, 8))];
+        assert!(!choose(&volumes, &mark("a", &[]), Cause::QuorumLoss).unwrap().needs_recovery);
+        // The second mark is left by an earlier restore of the same snapshots.
+        for mark in [mark("a", &[]), mark("b", &["a"])] {
+            let chosen = choose(&volumes, &mark, Cause::Rollback).unwrap();
+            assert_eq!((chosen.survivor, chosen.needs_recovery, chosen.aside), (1, true, vec![0, 2]));
+            assert!(chosen.abandoned.contains(&mark.cluster.unwrap()));
+        }
     }
 
     #[test]
     fn chooses_the_most_recent_volume() {
         let first = mark("a", &[]);
         let a = |slot, term, index| member("a", slot, 0, (term, index));
-        let chosen = choose(&[a(0, 3, 9), a(1, 4, 7)], &first).unwrap();
+        let chosen = choose(&[a(0, 3, 9), a(1, 4, 7)], &first, Cause::QuorumLoss).unwrap();
         assert_eq!((chosen.survivor, chosen.aside.clone(), chosen.needs_recovery), (1, vec![0], true));
         assert_eq!((chosen.cluster.as_str(), chosen.abandoned.clone()), ("a", vec!["a".to_owned()]));
         assert_eq!((chosen.replicas(None), chosen.replicas(Some(1)), chosen.replicas(Some(7))), (5, 2, 7));
-        let chosen = choose(&[nothing(0), a(1, 4, 8), a(2, 4, 8)], &first).unwrap();
+        let chosen = choose(&[nothing(0), a(1, 4, 8), a(2, 4, 8)], &first, Cause::QuorumLoss).unwrap();
         assert_eq!((chosen.survivor, chosen.aside), (1, vec![0, 2]));
         assert!(error_of(&[nothing(0)], &first).contains("no volume holds"));
         let why = error_of(&[a(0, 3, 9), (1, Err(Failure("its log is damaged".into())))], &first);
@@ -262,39 +283,39 @@ mod tests {
     #[test]
     fn a_later_generation_and_the_marked_cluster_come_before_terms() {
         let (old, new) = (member("a", 1, 0, (9, 5_000)), member("b", 0, 1, (6, 1_000_000_000_100)));
-        let chosen = choose(&[new, old], &BootstrapMark::default()).unwrap();
+        let chosen = choose(&[new, old], &BootstrapMark::default(), Cause::QuorumLoss).unwrap();
         assert_eq!((chosen.survivor, chosen.abandoned), (0, vec!["a".to_owned(), "b".to_owned()]));
         let (this, that) = (member("b", 0, 1, (6, 100)), member("c", 1, 1, (9, 200)));
-        assert_eq!(choose(&[this, that], &mark("b", &[])).unwrap().survivor, 0);
+        assert_eq!(choose(&[this, that], &mark("b", &[]), Cause::QuorumLoss).unwrap().survivor, 0);
         // Among volumes of one cluster, the Raft term takes precedence over the generation (recovery counter).
         let (this, that) = (member("b", 0, 62, (6, 100)), member("b", 1, 63, (5, 200)));
-        assert_eq!(choose(&[this, that], &mark("b", &[])).unwrap().survivor, 0);
+        assert_eq!(choose(&[this, that], &mark("b", &[]), Cause::QuorumLoss).unwrap().survivor, 0);
         // A volume of an abandoned cluster ranks last for recovery, regardless of its data.
         let (stray, is_active) = (member("a", 1, 1, (9, 5_000)), member("b", 0, 0, (1, 1)));
-        assert_eq!(choose(&[is_active, stray], &mark("b", &["a"])).unwrap().survivor, 0);
+        assert_eq!(choose(&[is_active, stray], &mark("b", &["a"]), Cause::QuorumLoss).unwrap().survivor, 0);
     }
 
     #[test]
     fn a_quorum_of_volumes_needs_no_recovery() {
         let a = |slot| member("a", slot, 0, (4, 8));
         let first = mark("a", &[]);
-        let whole = choose(&[a(0), a(1), a(4), nothing(3)], &first).unwrap();
+        let whole = choose(&[a(0), a(1), a(4), nothing(3)], &first, Cause::QuorumLoss).unwrap();
         assert_eq!((whole.needs_recovery, whole.aside.clone(), whole.abandoned.len()), (false, vec![3], 0));
         assert_eq!(
             (whole.replicas(None), whole.replicas(Some(1))),
             (5, 5),
             "the member at the highest slot needs its Pod"
         );
-        assert!(choose(&[a(0), a(1)], &first).unwrap().needs_recovery);
+        assert!(choose(&[a(0), a(1)], &first, Cause::QuorumLoss).unwrap().needs_recovery);
         // During joint consensus, both the incoming and the outgoing voters need a quorum.
         let mut joint = a(2);
         if let Ok(RecoveryLook::Member(response)) = &mut joint.1 {
             response.last_index = 9;
             response.outgoing = ["a1", "a2", "a9"].map(str::to_owned).into();
         }
-        assert!(!choose(&[a(0), a(1), joint.clone()], &first).unwrap().needs_recovery);
+        assert!(!choose(&[a(0), a(1), joint.clone()], &first, Cause::QuorumLoss).unwrap().needs_recovery);
         assert!(
-            choose(&[a(0), a(3), joint], &first).unwrap().needs_recovery,
+            choose(&[a(0), a(3), joint], &first, Cause::QuorumLoss).unwrap().needs_recovery,
             "only a2 of the outgoing voters"
         );
         // An uncommitted scale-down still needs the Pods of the members that it would remove.
@@ -304,7 +325,7 @@ mod tests {
             let response = RecoveryAnswer { voters, outgoing, ..response("a", slot, 0, (4, 8)) };
             (slot, Ok(RecoveryLook::Member(response)))
         });
-        let whole = choose(&scaled_in, &first).unwrap();
+        let whole = choose(&scaled_in, &first, Cause::QuorumLoss).unwrap();
         assert_eq!((whole.needs_recovery, whole.replicas(Some(3))), (false, 5));
     }
 
@@ -314,15 +335,20 @@ mod tests {
         // The first recovery attempt is interrupted before, during and after converting the chosen volume, and after
         // archiving the data of the other volumes.
         let given_up = mark("a", &["a"]);
-        assert!(choose(&[a(0), a(1)], &given_up).unwrap().needs_recovery);
-        let middle = choose(&[a(0), begun("a", 1, (4, 8))], &given_up).unwrap();
+        assert!(choose(&[a(0), a(1)], &given_up, Cause::QuorumLoss).unwrap().needs_recovery);
+        let middle = choose(&[a(0), begun("a", 1, (4, 8))], &given_up, Cause::QuorumLoss).unwrap();
         assert_eq!((middle.survivor, middle.needs_recovery, middle.aside.clone()), (1, true, vec![0]));
         assert_eq!((middle.successor.as_deref(), middle.replicas(None)), (Some("heir-of-a"), 5));
-        let behind = choose(&[a(0), a(1), alone("b", 2)], &given_up).unwrap();
+        let behind = choose(&[a(0), a(1), alone("b", 2)], &given_up, Cause::QuorumLoss).unwrap();
         assert_eq!((behind.survivor, behind.needs_recovery, behind.aside.clone()), (2, false, vec![0, 1]));
         assert_eq!(behind.replicas(None), 5, "as many as there were voters");
         assert_eq!((behind.cluster.as_str(), behind.abandoned), ("b", vec!["a".to_owned()]));
-        let end = choose(&[nothing(0), nothing(1), alone("b", 2), nothing(3)], &mark("b", &["a"])).unwrap();
+        let end = choose(
+            &[nothing(0), nothing(1), alone("b", 2), nothing(3)],
+            &mark("b", &["a"]),
+            Cause::QuorumLoss,
+        )
+        .unwrap();
         assert_eq!((end.needs_recovery, end.aside.clone(), end.replicas(None)), (false, vec![0, 1, 3], 4));
     }
 
@@ -330,22 +356,22 @@ mod tests {
     fn abandons_a_successor_whose_volume_is_missing() {
         let uninspected = BootstrapMark { successor: Some("b".into()), ..mark("a", &["a"]) };
         let a = |slot| member("a", slot, 0, (4, 8));
-        let again = choose(&[a(1)], &uninspected).unwrap();
+        let again = choose(&[a(1)], &uninspected, Cause::QuorumLoss).unwrap();
         assert_eq!((again.needs_recovery, again.abandoned), (true, vec!["a".to_owned(), "b".to_owned()]));
-        let quorum = choose(&[a(1), a(2), a(3)], &uninspected).unwrap();
+        let quorum = choose(&[a(1), a(2), a(3)], &uninspected, Cause::QuorumLoss).unwrap();
         assert_eq!((quorum.needs_recovery, quorum.abandoned), (false, vec!["b".to_owned()]));
-        let seen = choose(&[a(1), alone("b", 0)], &uninspected).unwrap();
+        let seen = choose(&[a(1), alone("b", 0)], &uninspected, Cause::QuorumLoss).unwrap();
         assert_eq!((seen.cluster.as_str(), seen.abandoned), ("b", vec!["a".to_owned()]));
         let mut begun = [a(1), begun("a", 0, (4, 8))];
         if let Ok(RecoveryLook::Begun(left)) = &mut begun[1].1 {
             left.new_cluster = Some("b".into());
         }
-        assert_eq!(choose(&begun, &uninspected).unwrap().abandoned, ["a"]);
+        assert_eq!(choose(&begun, &uninspected, Cause::QuorumLoss).unwrap().abandoned, ["a"]);
         // An interrupted recovery is finished even if a quorum is available again, unless a volume has more recent
         // data.
         let back = [a(0), a(1), a(2), a(3)];
         let [_, one, two, three] = back;
-        let ended = choose(&[begun[1].clone(), one, two, three], &uninspected).unwrap();
+        let ended = choose(&[begun[1].clone(), one, two, three], &uninspected, Cause::QuorumLoss).unwrap();
         assert_eq!((ended.needs_recovery, ended.survivor, ended.successor.as_deref()), (true, 0, Some("b")));
         assert_eq!(ended.aside, [1, 2, 3]);
     }
@@ -353,12 +379,15 @@ mod tests {
     #[test]
     fn prefers_the_marked_cluster_among_abandoned_ones() {
         let both = mark("a", &["a", "b"]);
-        let back = choose(&[member("a", 0, 0, (4, 8)), alone("b", 1)], &both).unwrap();
+        let back = choose(&[member("a", 0, 0, (4, 8)), alone("b", 1)], &both, Cause::QuorumLoss).unwrap();
         assert_eq!((back.survivor, back.needs_recovery), (0, true));
-        assert_eq!(choose(&[begun("a", 0, (4, 8)), alone("b", 1)], &both).unwrap().survivor, 0);
+        assert_eq!(
+            choose(&[begun("a", 0, (4, 8)), alone("b", 1)], &both, Cause::QuorumLoss).unwrap().survivor,
+            0
+        );
         // The stale volume of a removed member does not increase the replica count.
         let stale = [0, 1, 2, 7].map(|slot| member("a", slot, 0, (4, 8)));
-        assert_eq!(choose(&stale, &mark("a", &[])).unwrap().replicas(Some(3)), 3);
+        assert_eq!(choose(&stale, &mark("a", &[]), Cause::QuorumLoss).unwrap().replicas(Some(3)), 3);
     }
 
     #[test]
@@ -386,7 +415,7 @@ mod tests {
                 unfinished.contains("cluster b was in use after"),
                 "given up by an interrupted run: {unfinished}"
             );
-            let back = choose(&inspections, &mark("b", &[])).unwrap();
+            let back = choose(&inspections, &mark("b", &[]), Cause::QuorumLoss).unwrap();
             assert!(back.abandoned.contains(&"b".to_owned()), "{back:?}");
         }
     }

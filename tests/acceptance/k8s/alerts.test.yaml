@@ -381,3 +381,18 @@ tests:
               runbook: docs/runbook.md#balsastoredamaged
       - {eval_time: 60m, alertname: BalsaStoreDamaged, exp_alerts: *damaged}
       - {eval_time: 75m, alertname: BalsaStoreDamaged}
+
+  - name: an integrity problem is reported unless it heals within a minute
+    interval: 30s
+    input_series:
+      - {series: 'balsa_integrity_problems{namespace="n", job="j", instance="a"}', values: 0 0 1 0x6 1x10}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: BalsaIntegrityProblem}
+      - eval_time: 8m
+        alertname: BalsaIntegrityProblem
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, instance: a, severity: critical}
+            exp_annotations:
+              summary: a has found a problem with a member's data or identity
+              description: Run `balsa status`, which names the problem and the next steps. Delete no data before that.
+              runbook: docs/runbook.md#balsaintegrityproblem

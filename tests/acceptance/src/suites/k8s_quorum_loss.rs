@@ -83,6 +83,17 @@ async fn lose_and_recover(namespace: &Namespace, quick: bool) -> Outcome<String>
     release.wait_for_writes(WRITES, WAIT_TIMEOUT).await?; // The recovered cluster must keep accepting writes.
     load.finish().await?.ensure_no_failures()?;
     release.wait_until_digests_agree(WAIT_TIMEOUT).await?;
+
+    // The procedure for restored volumes, which form a quorum.
+    let before = release.cluster_view(&survivor).await?;
+    deploy(namespace, &["scale", "0"]).await?;
+    deploy(namespace, &["recover", "--rolled-back", "--yes"]).await?;
+    release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
+    let after = release.cluster_view(&survivor).await?;
+    ensure(
+        after.cluster != before.cluster && after.store.revision > before.store.revision + 1_000_000,
+        || format!("recover --rolled-back turned {before:?} into {after:?}"),
+    )?;
     Ok(format!(
         "reported by readiness and status after {:.1} s, {alerted}, recovered in {:.0} s",
         output.as_secs_f64(),
