@@ -11,7 +11,7 @@ use balsa_wire::verdict::{Finding, Outlook, Tone};
 use std::process::Stdio;
 use tokio::process::{Child, Command};
 
-async fn outlook(cluster: &Cluster, node: usize) -> Option<Outlook> {
+pub(crate) async fn outlook(cluster: &Cluster, node: usize) -> Option<Outlook> {
     cluster.request_ok(node, Request::get("/v1/cluster")).await.and_then(|response| response.json()).ok()
 }
 
@@ -26,7 +26,7 @@ async fn finding(cluster: &Cluster, node: usize, code: &str, command: &str) -> O
     .await
 }
 
-async fn wait_until_healthy(cluster: &Cluster, node: usize) -> Outcome<()> {
+pub(crate) async fn wait_until_healthy(cluster: &Cluster, node: usize) -> Outcome<()> {
     eventually("a healthy status", WAIT_TIMEOUT, async || {
         Ok(outlook(cluster, node).await.filter(|outlook| outlook.verdict.tone == Tone::Good).map(drop))
     })
@@ -34,7 +34,7 @@ async fn wait_until_healthy(cluster: &Cluster, node: usize) -> Outcome<()> {
 }
 
 /// Returns a shell that runs a suggested command, with its placeholders filled in, against a node.
-fn shell(cluster: &Cluster, node: usize, run: &str, values: &[(&str, &str)]) -> Outcome<Command> {
+pub(crate) fn shell(cluster: &Cluster, node: usize, run: &str, values: &[(&str, &str)]) -> Outcome<Command> {
     let run = values.iter().fold(run.to_owned(), |run, (placeholder, value)| run.replace(placeholder, value));
     let directories =
         [binary::node()?, binary::cli()?].map(|path| path.parent().unwrap().display().to_string());

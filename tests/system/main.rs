@@ -16,6 +16,7 @@ mod etcd_import;
 mod etcd_users;
 mod failover;
 mod hazards;
+mod integrity;
 mod kubernetes;
 mod membership;
 mod nemesis;

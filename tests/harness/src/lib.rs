@@ -35,6 +35,7 @@ pub mod leader_stop;
 pub mod membership;
 pub mod nemesis;
 pub mod proxy;
+pub mod volume;
 
 // Commands with expected output
 pub mod page;

@@ -5,6 +5,7 @@ mod by_members;
 mod by_network;
 mod by_process;
 mod by_snapshot;
+mod by_volume;
 
 pub use by_snapshot::SnapshotRestarts;
 
@@ -118,6 +119,9 @@ impl<'a> Injector<'a> {
             Kind::SyncStalls => self.stall_disk(round.hold, &mut random).await,
             Kind::PowerLossOne => self.lose_power(vec![one], round.hold, &mut random).await,
             Kind::PowerLossAll => self.lose_power(self.members.clone(), round.hold, &mut random).await,
+            Kind::RolledBackDisk => self.roll_back(one, round.hold).await,
+            Kind::LostTail => self.lose_tail(one, round.hold).await,
+            Kind::Clone => self.run_clone(one, round.hold).await,
             Kind::Transfers => self.transfer(round.hold).await,
             Kind::WipedDisk => self.wipe(one).await,
             Kind::MembershipWalk => self.walk().await,

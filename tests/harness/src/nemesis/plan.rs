@@ -87,6 +87,12 @@ kinds! {
     Transfers = "transfers";
     /// One node loses its disk, and comes back with an empty one.
     WipedDisk = "wiped-disk";
+    /// One node restarts with an earlier copy of its disk.
+    RolledBackDisk = "rolled-back-disk";
+    /// All nodes are killed while one lags, and another one loses its newest data but keeps the log's mark.
+    LostTail = "lost-tail";
+    /// A copy of one node runs beside it for a while.
+    Clone = "clone";
     /// The cluster grows from three nodes to five and shrinks again, or the reverse.
     MembershipWalk = "membership-walk";
     /// One node's wall clock is wrong, also across a restart.
@@ -101,7 +107,7 @@ impl Kind {
 
     /// Returns whether a majority of nodes stays connected during this fault, so that writes must continue.
     pub fn leaves_a_majority(self) -> bool {
-        !matches!(self, Kind::KillAll | Kind::PowerLossAll | Kind::DisksFull)
+        !matches!(self, Kind::KillAll | Kind::PowerLossAll | Kind::DisksFull | Kind::LostTail)
     }
 }
 

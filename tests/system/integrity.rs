@@ -1,0 +1,307 @@
+//! Tests of disks that go back in time, of diverged members, and of nodes that are not who their settings say.
+
+use crate::advice::{outlook, shell, wait_until_healthy};
+use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
+use balsa_harness::failure::Outcome;
+use balsa_harness::http::Request;
+use balsa_harness::keys::KeyFiles;
+use balsa_harness::volume::MARK;
+use balsa_wire::verdict::{Finding, INTEGRITY, Tone};
+use rustix::process::Signal;
+use serde_json::Value;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+const SETTINGS: [&str; 4] = ["--log-segment-bytes", "9MiB", "--voter-wait-ms", "500"];
+const KEYS: u64 = 30;
+
+async fn put_keys(cluster: &Cluster, node: usize, prefix: &str) -> Outcome<()> {
+    for number in 0..KEYS {
+        cluster.request_ok(node, Request::put(&format!("/v1/kv/{prefix}/{number}"), "{\"value\":1}")).await?;
+    }
+    Ok(())
+}
+
+async fn count(cluster: &Cluster, node: usize, prefix: &str) -> Outcome<u64> {
+    let path = format!("/v1/kv?prefix={prefix}/&count_only=true");
+    Ok(cluster.request_ok(node, Request::get(&path)).await?.json::<Value>()?["count"].as_u64().unwrap())
+}
+
+/// Waits until a node's status has an integrity finding that contains `text`.
+async fn finding(cluster: &Cluster, node: usize, text: &str) -> Outcome<Finding> {
+    let found = eventually(text, Duration::from_secs(60), async || {
+        let Some(outlook) = outlook(cluster, node).await else { return Ok(None) };
+        let found =
+            outlook.findings.into_iter().find(|it| it.code == INTEGRITY && it.sentence.contains(text));
+        assert!(found.iter().all(|finding| finding.tone <= outlook.verdict.tone));
+        Ok(found)
+    });
+    cluster.explain(found.await)
+}
+
+/// Stops a node with SIGTERM, which brings its mark up to date.
+async fn stop(cluster: &mut Cluster, node: usize) -> Outcome<()> {
+    cluster.process(node).signal(Signal::TERM)?;
+    cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await.map(drop)
+}
+
+fn zero_the_end_of_the_log(cluster: &mut Cluster, node: usize) {
+    const LOST: usize = 64 << 10;
+    let path = cluster.process(node).spec().data.join("log/0000000000000001.log");
+    let end = std::fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[0; LOST], (end - LOST) as u64).unwrap();
+}
+
+/// Makes nodes 0 and 1 continue without the keys `prefix/` that node 2 has. Node 2 stays stopped.
+async fn fork(cluster: &mut Cluster, prefix: &str) -> Outcome<()> {
+    let older = [cluster.snapshot_volume(0).await?, cluster.snapshot_volume(1).await?];
+    cluster.wait_for_voters(2, 3).await?;
+    put_keys(cluster, 2, prefix).await?;
+    assert_eq!(count(cluster, 2, prefix).await?, KEYS);
+    stop(cluster, 2).await?;
+    cluster.kill_all()?;
+    for (node, snapshot) in older.iter().enumerate() {
+        cluster.restore_volume(node, snapshot)?;
+        cluster.restart(node)?;
+    }
+    cluster.wait_until_ready(0).await?;
+    put_keys(cluster, 0, "after").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_survive_a_lost_log_tail_although_the_intact_member_starts_last() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    cluster.kill(2)?;
+    cluster.wait_for_leader(&[0, 1]).await?;
+    put_keys(&cluster, 0, "new").await?;
+    cluster.request_ok(1, Request::get("/v1/backup")).await?; // Flushes the store, which is then ahead of the log.
+    stop(&mut cluster, 1).await?;
+    cluster.kill(0)?;
+    zero_the_end_of_the_log(&mut cluster, 1);
+    cluster.restart(1)?;
+    cluster.restart(2)?;
+    assert_eq!(finding(&cluster, 2, "waiting for a report from slot 0.").await?.slots, [1]);
+    assert!(!cluster.request(2, Request::put("/a", "{\"value\":1}")).await.unwrap().is_success());
+
+    cluster.restart(0)?;
+    cluster.wait_until_all_are_ready().await?;
+    for node in 0..3 {
+        assert_eq!(count(&cluster, node, "new").await?, KEYS);
+    }
+    wait_until_healthy(&cluster, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolled_back_member_is_named_and_catches_up_without_a_write() -> Outcome<()> {
+    for size in [2, 3] {
+        let mut cluster = Cluster::start(size, &SETTINGS).await?;
+        let snapshot = cluster.snapshot_volume(1).await?;
+        cluster.wait_for_voters(0, size).await?;
+        put_keys(&cluster, 1, "new").await?;
+        count(&cluster, 1, "new").await?;
+        cluster.restart_gracefully(1).await?;
+        cluster.kill(1)?;
+        cluster.restore_volume(1, &snapshot)?;
+        cluster.restart(1)?;
+        let healed = finding(&cluster, 0, "has recovered it").await?;
+        assert_eq!((healed.slots, healed.tone), (vec![1], Tone::Good));
+        assert_eq!(count(&cluster, 1, "new").await?, KEYS);
+        wait_until_healthy(&cluster, 0).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_with_a_lost_log_tail_stops_with_advice_that_works() -> Outcome<()> {
+    let mut cluster = Cluster::start(1, &SETTINGS).await?;
+    put_keys(&cluster, 0, "old").await?;
+    put_keys(&cluster, 0, "new").await?;
+    stop(&mut cluster, 0).await?;
+    zero_the_end_of_the_log(&mut cluster, 0);
+    for _ in 0..2 {
+        cluster.restart(0)?;
+        assert!(!cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?.success());
+        assert!(cluster.process(0).log_tail(2).contains("`balsa-node recover --data DIR --yes`"));
+    }
+    cluster.repair(0, "recover", &["--yes"]).await?;
+    cluster.restart(0)?;
+    wait_until_healthy(&cluster, 0).await?;
+    assert_eq!(count(&cluster, 0, "old").await?, KEYS);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_data_is_set_aside_once_and_its_keys_can_be_exported() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    fork(&mut cluster, "first").await?;
+    cluster.restart(2)?;
+    let steps = finding(&cluster, 0, "set its old data aside").await?.steps;
+    cluster.wait_for_voters(0, 3).await?;
+    cluster.wait_until_digests_agree().await?;
+    assert_eq!((count(&cluster, 2, "first").await?, count(&cluster, 2, "after").await?), (0, KEYS));
+
+    fork(&mut cluster, "second").await?;
+    cluster.restart(2)?;
+    finding(&cluster, 0, "serves no requests").await?;
+    let stale = cluster.request(2, Request::get("/v1/kv/second/0?consistency=stale")).await.unwrap();
+    assert!(!stale.is_success());
+
+    let directory = tempfile::tempdir().unwrap();
+    let mut outputs = Vec::new();
+    for step in &steps {
+        outputs.push(shell(&cluster, 0, &step.run, &[])?.current_dir(&directory).output().await.unwrap());
+    }
+    assert!(outputs[0].status.success() && outputs[2].status.success(), "{outputs:?}");
+    let differences = String::from_utf8_lossy(&outputs[1].stdout);
+    assert!(differences.contains("first/29") && !differences.contains("second/"), "{outputs:?}");
+
+    cluster.wait_for_voters(0, 3).await?;
+    cluster.wait_until_ready(2).await?;
+    assert!(cluster.repair(2, "clear-aside", &["--yes"]).await?.contains("diverged-"));
+    wait_until_healthy(&cluster, 0).await
+}
+
+/// Follows the procedure in `docs/operating/volume-snapshots.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn recovering_restored_volumes_issues_no_fencing_token_twice() -> Outcome<()> {
+    async fn token(cluster: &Cluster) -> Outcome<u64> {
+        let output =
+            shell(cluster, 2, "balsa lock job -- printenv BALSA_LOCK_TOKEN", &[])?.output().await.unwrap();
+        Ok(String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or_else(|_| panic!("{output:?}")))
+    }
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    put_keys(&cluster, 2, "old").await?;
+    count(&cluster, 2, "old").await?;
+    let mut snapshots = Vec::new();
+    for node in 0..3 {
+        snapshots.push(cluster.snapshot_volume(node).await?);
+    }
+    for _ in 0..2 {
+        cluster.wait_for_voters(2, 3).await?;
+        put_keys(&cluster, 2, "later").await?;
+        let before = token(&cluster).await?;
+        cluster.kill_all()?;
+        for (node, snapshot) in snapshots.iter().enumerate() {
+            cluster.restore_volume(node, snapshot)?;
+            cluster.repair(node, if node == 2 { "recover" } else { "set-aside" }, &["--yes"]).await?;
+            cluster.restart(node)?;
+        }
+        cluster.wait_for_voters(2, 3).await?;
+        assert!(token(&cluster).await? > before);
+        assert_eq!(count(&cluster, 0, "old").await?, KEYS);
+    }
+    wait_until_healthy(&cluster, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_restarts_alone_never_denies_old_keys_or_roles() -> Outcome<()> {
+    let keys = KeyFiles::new()?;
+    let mut cluster =
+        Cluster::start(3, &["--cluster-key", keys.key().to_str().unwrap(), "--request-timeout-ms", "2000"])
+            .await?;
+    put_keys(&cluster, 0, "old").await?;
+    count(&cluster, 0, "old").await?;
+    stop(&mut cluster, 0).await?;
+    cluster.kill_all()?;
+    for expected in [200, 503] {
+        cluster.restart(0)?;
+        cluster.wait_for_phase(0, balsa_wire::cluster::Phase::Running).await?;
+        let stale = cluster.request(0, Request::get("/v1/kv/old/29?consistency=stale")).await.unwrap();
+        assert_eq!(stale.status, expected, "{}", stale.text());
+        let status: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
+        assert_eq!(status["security"]["anonymous"], "nothing");
+        cluster.kill(0)?;
+        std::fs::write(cluster.process(0).spec().data.join(MARK), "torn").unwrap();
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_that_name_another_cluster_are_reported_with_advice_that_works() -> Outcome<()> {
+    let (mut own, other) = (Cluster::start(1, &SETTINGS).await?, Cluster::start(1, &SETTINGS).await?);
+    let peers = format!("{},1={}", own.argument(0, "--initial-peers")?, other.argument(0, "--peer-listen")?);
+    own.process(0).set_argument("--initial-peers", &peers);
+    own.restart_gracefully(0).await?;
+    assert_eq!(finding(&own, 0, "its setting initial_peers names").await?.tone, Tone::Warning);
+
+    let arguments = &mut own.process(0).spec_mut().arguments;
+    let at = arguments.iter().position(|argument| argument == "--slot").unwrap();
+    arguments.splice(at..at + 4, ["--join".to_owned(), format!("http://{}", other.address(0))]);
+    own.restart_gracefully(0).await?;
+    let advice = finding(&own, 0, "its setting join names").await?.steps.remove(0);
+    stop(&mut own, 0).await?;
+    let data = own.argument(0, "--data")?;
+    assert!(shell(&own, 0, &advice.run, &[("DIR", &data)])?.output().await.unwrap().status.success());
+    own.restart(0)?;
+    other.wait_for_voters(0, 2).await?;
+    wait_until_healthy(&own, 0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_with_a_wrong_address_finishes_once_the_address_is_corrected() -> Outcome<()> {
+    let mut cluster = Cluster::start(1, &SETTINGS).await?;
+    for is_removed_meanwhile in [false, true] {
+        cluster.process(0).signal(Signal::STOP)?;
+        let node = cluster.join(0)?;
+        cluster.kill(node)?;
+        cluster.process(0).signal(Signal::CONT)?;
+        cluster.process(node).spec_mut().arguments.extend(["--peer-advertise".to_owned(), free_address()?]);
+        cluster.restart(node)?;
+        finding(&cluster, node, "has not finished joining").await?;
+        let id = cluster.identity(node).await?;
+        cluster.kill(node)?;
+        if is_removed_meanwhile {
+            cluster.remove(0, &id).await?;
+        }
+        let address = cluster.argument(node, "--peer-listen")?;
+        cluster.process(node).set_argument("--peer-advertise", &address);
+        cluster.restart(node)?;
+        cluster.wait_for_voters(0, node + 1).await?;
+    }
+    wait_until_healthy(&cluster, 0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clone_is_reported_until_it_stops() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    let snapshot = cluster.snapshot_volume(2).await?;
+    let mut clone = cluster.start_clone(2, &snapshot)?;
+    finding(&cluster, 0, "Both connect as slot 2").await?;
+    put_keys(&cluster, 0, "new").await?;
+    clone.kill()?;
+    wait_until_healthy(&cluster, 0).await?;
+    assert_eq!(count(&cluster, 2, "new").await?, KEYS);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_node_that_has_forgotten_all_other_members_heals() -> Outcome<()> {
+    let mut cluster = Cluster::start(1, &["--voter-wait-ms", "20000"]).await?;
+    let snapshot = cluster.snapshot_volume(0).await?;
+    for voters in [2, 3] {
+        cluster.join(0)?;
+        cluster.wait_for_voters(0, voters).await?;
+    }
+    cluster.transfer_leadership_to(2, 0).await?;
+    put_keys(&cluster, 2, "new").await?;
+    cluster.kill(0)?;
+    cluster.restore_volume(0, &snapshot)?;
+    cluster.process(0).spec_mut().arguments.push("--founding-wait-ms=40000".to_owned());
+    cluster.restart(0)?;
+    cluster.wait_until_ready(0).await?;
+    assert_eq!(count(&cluster, 0, "new").await?, KEYS);
+    wait_until_healthy(&cluster, 0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_data_is_kept_if_its_member_was_removed_meanwhile() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    let id = cluster.identity(2).await?;
+    fork(&mut cluster, "only").await?;
+    cluster.wait_until_ready(1).await?;
+    cluster.remove(0, &id).await?;
+    cluster.restart(2)?;
+    assert!(finding(&cluster, 0, "set its old data aside").await?.sentence.contains("/diverged-"));
+    Ok(())
+}
