@@ -123,7 +123,7 @@ async fn a_disk_of_another_cluster_stops_the_node() -> Outcome<()> {
     alone.process(0).set_argument("--initial-peers", &initial);
     alone.restart(0)?;
     eventually("a message about it", WAIT_TIMEOUT, async || {
-        Ok(alone.log_tail().contains("but its peers are members of").then_some(()))
+        Ok(alone.process(0).log().contains("its setting initial_peers names").then_some(()))
     })
     .await?;
     alone.request_ok(0, Request::get("/a")).await.map(|_| ())

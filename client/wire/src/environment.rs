@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 82] = [
+const KNOWN: [&str; 83] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
@@ -81,6 +81,7 @@ const KNOWN: [&str; 82] = [
     "TLS",
     "TLS_DEFAULT",
     "VALUE_BYTES_MAX",
+    "VOTER_WAIT_MS",
     "WATCHERS_MAX",
     "WATCH_PROGRESS_MS",
     "WRITES_IN_FLIGHT_MAX",

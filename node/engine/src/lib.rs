@@ -388,7 +388,12 @@ impl<T: Tickets> Engine<T> {
         if self.is_from_fork(from, &message) {
             return;
         }
-        self.heard_from(from);
+        // Periodic reports are too rare to show liveness: a member that sends nothing else would come and go.
+        let is_periodic =
+            matches!(&message, PeerMessage::Introduce { report, .. } if self.report_of(from) == Some(report));
+        if !is_periodic || self.awaiting_first_message.contains(&from) {
+            self.heard_from(from);
+        }
         match message {
             PeerMessage::Raft(message) => {
                 if message.from != from || message.to != self.config.id {

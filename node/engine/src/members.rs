@@ -471,7 +471,10 @@ impl<T: Tickets> Engine<T> {
             self.raft.peer_status(id).map(|peer| peer.matched).unwrap_or_default()
         };
         let is_responsive = self.is_responsive(id);
-        let impairment = self.impairment(id).filter(|_| is_responsive);
+        // A member that cannot store a new term answers no Raft message, but its reports still name the cause.
+        let is_explained =
+            |fault| matches!(fault, Impairment::DiskFull | Impairment::DiskStalled) && self.is_reporting(id);
+        let impairment = self.impairment(id).filter(|fault| is_responsive || is_explained(*fault));
         let alive = is_responsive && !impairment.is_some_and(Impairment::is_disabling);
         Some(MemberProgress { id, matched, alive, impairment })
     }

@@ -409,7 +409,7 @@ fn a_node_introduces_itself_first_on_each_connection() {
         build: BUILD.clone(),
         is_low_on_disk: false,
         free_bytes: 0,
-        state: None,
+        state: Some(Box::new(engine.state_report(OTHER))),
         report: SelfReport::default(),
     };
     assert!(

@@ -368,10 +368,11 @@ impl Cluster {
 
     /// Sends SIGKILL to all nodes at once, and then waits for them to exit.
     pub fn kill_all(&mut self) -> Outcome<()> {
-        for node in &self.nodes {
-            node.process.signal(Signal::KILL)?;
+        let running = self.running();
+        for node in &running {
+            self.nodes[*node].process.signal(Signal::KILL)?;
         }
-        (0..self.nodes.len()).try_for_each(|node| self.kill(node))
+        running.into_iter().try_for_each(|node| self.kill(node))
     }
 
     /// Starts a node that was killed or has ended.

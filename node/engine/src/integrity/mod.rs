@@ -227,6 +227,11 @@ impl<T: Tickets> Engine<T> {
         notices
     }
 
+    /// Returns whether a peer's periodic reports are arriving.
+    pub(super) fn is_reporting(&self, id: NodeId) -> bool {
+        self.integrity.peers.get(&id).is_some_and(|peer| self.now_ms < peer.heard_ms + 3 * REPORT_INTERVAL_MS)
+    }
+
     fn own_notices(&self) -> impl Iterator<Item = Notice> {
         self.integrity
             .notices

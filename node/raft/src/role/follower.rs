@@ -162,7 +162,11 @@ impl Raft {
     /// acknowledgement, and the next regular heartbeat gets a reply.
     pub(crate) fn handle_heartbeat(&mut self, from: NodeId, commit: Index, context: u64) {
         self.leader_match.acknowledged = self.leader_match.acknowledged.max(commit);
-        // The leader's match index may come from an earlier process of this node, which had another log.
+        // The leader's match index may come from an earlier process of this node, which had another log. An entry of the
+        // current term comes from this leader, and so does everything before it.
+        if self.log.matches(commit, self.hard_state.term) {
+            self.leader_match.verified = self.leader_match.verified.max(commit);
+        }
         let commit_advanced = self.log.commit_to(commit.min(self.leader_match.verified));
         let reply_key = (self.hard_state.term, context);
         if !commit_advanced || self.last_heartbeat_reply != reply_key {
