@@ -32,6 +32,8 @@ const SETTINGS: [&str; 3] = ["--overlay-bytes=131072", "--value-bytes-max=16384"
 /// The number of writes of [`FILLER_BYTES`] that fill the overlay (memtable) six times.
 const FILLER_WRITES: usize = 50;
 const FILLER_BYTES: usize = 16_000;
+/// The feature level that users with passwords need.
+const USERS_LEVEL: u32 = 6;
 
 /// The security configuration of the cluster that is upgraded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +44,7 @@ pub(super) enum Security {
     Enabled,
 }
 
-/// Upgrades and rolls back once for each method of stopping the nodes.
+/// Upgrades, rolls back and upgrades again, once for each method of stopping the nodes.
 pub(super) async fn there_and_back(
     programs: &Path,
     ways: &[StopMethod],
@@ -69,7 +71,7 @@ pub(super) async fn there_and_back(
 
     let plan = Plan { writes_per_second: 50, reads_per_second: 50, clients: 4, ..Plan::new(addresses) };
     let report = failover::under_load(&plan, async || {
-        let went = go(&mut cluster, &[&new, &old], ways, security).await;
+        let went = go(&mut cluster, &[&new, &old, &new], ways, security).await;
         went.map_err(|Failure(why)| failover::Failure(why))
     });
     let report = report.await.context("run the load");
@@ -83,12 +85,17 @@ pub(super) async fn there_and_back(
         format!("the released balsa saw errors: {}", String::from_utf8_lossy(&output))
     }));
     cluster.explain(agreed)?;
-    let idle = restart_while_idle(&mut cluster, &[&new, &old]).await;
+    let idle = restart_while_idle(&mut cluster, &[&old, &new]).await;
     cluster.explain(idle)?;
+    for node in 0..NODES {
+        let log = cluster.process(node).log();
+        let alarm = log.lines().find(|line| line.contains("has lost data") || line.contains("data differs"));
+        ensure(alarm.is_none(), || format!("node {node} raised a false alarm: {alarm:?}"))?;
+    }
     Ok(format!(
-        "{} times to this build and back{}, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms",
+        "{} times to this build, back and forth again{}, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms",
         ways.len(),
-        if security == Security::Enabled { " at feature level 3" } else { "" },
+        if security == Security::Enabled { " with authentication" } else { "" },
         report.writes.ok,
         report.gap_longest.as_millis()
     ))
@@ -145,7 +152,11 @@ async fn go(
                 fill_overlay(cluster, node).await?;
                 if security == Security::Enabled {
                     write_through_etcd_api(cluster, node).await?;
-                    if node == 0 && **build == binary::node()? {
+                    let members = cluster.status(node).await?.members;
+                    if node == 0
+                        && **build == binary::node()?
+                        && members.iter().any(|it| it.feature_level < Some(USERS_LEVEL))
+                    {
                         ensure_users_are_rejected(cluster).await?;
                     }
                 }
