@@ -6,8 +6,13 @@
 use crate::boot_clock::BootInstant;
 use crate::client::Client;
 use crate::error::{Cause, ReadError};
+use crate::transport::{Request, Retry, parse, plain, text};
 use crate::watch::{Watch, WatchError, WatchEvent};
+use balsa_wire::header;
+use balsa_wire::history::HistoryPage;
 use balsa_wire::kv::Item;
+use balsa_wire::percent::encode_segment;
+use reqwest::Method;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +20,8 @@ use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::task::JoinSet;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The timeout of the request that confirms a mirror. Changes wait meanwhile.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A copy of some keys that follows their changes. During an outage, it keeps its last state. Clones share one background task,
 /// which ends with the last of them.
@@ -150,8 +157,15 @@ impl Source {
     /// Applies the events of a watch until the keys must be read again.
     async fn follow(&self, state: &Sender<State>, mut watch: Watch) {
         let mut pending = VecDeque::new();
+        // A revision, and the time as of which the mirror is current once it has reached that revision.
+        let mut target = None;
         loop {
             match watch.next().await {
+                // This proves nothing about the present, because it may have waited in a buffer. The response to a request does.
+                Ok(WatchEvent::Progress { revision }) if target.is_none() => {
+                    let asked_at = BootInstant::now();
+                    target = self.last_change(revision, watch.cluster()).await.zip(Some(asked_at));
+                }
                 Ok(WatchEvent::Progress { .. }) => {}
                 // Several keys that are not UTF-8 may have the same name here.
                 Ok(WatchEvent::Put { item: Item { key, .. }, .. } | WatchEvent::Delete { key, .. })
@@ -169,7 +183,9 @@ impl Source {
             let Some(complete) = watch.delivered_revision() else { continue };
             state.send_if_modified(|state| {
                 state.error = None;
-                state.confirmed_at = watch.confirmed_at().unwrap_or(state.confirmed_at);
+                if let Some((_, asked_at)) = target.take_if(|(revision, _)| *revision <= complete) {
+                    state.confirmed_at = asked_at;
+                }
                 let count = pending.partition_point(|change| change.revision() <= complete);
                 pending
                     .drain(..count)
@@ -177,6 +193,32 @@ impl Source {
                 count > 0
             });
         }
+    }
+
+    /// Returns a revision after which the keys have not changed, if that cluster responds.
+    async fn last_change(&self, since: u64, cluster: Option<&str>) -> Option<u64> {
+        let name = encode_segment(&self.prefix);
+        let (keys, range) = match self.is_one_key {
+            true => (format!("key={name}"), format!("start={name}&end={name}%00")),
+            false => (format!("prefix={name}"), format!("prefix={name}")),
+        };
+        // Older nodes have no history.
+        for target in [
+            format!("/v1/history?{keys}&since={since}&limit=1"),
+            format!("/v1/kv?{range}&keys_only=true&limit=1"),
+        ] {
+            let request = Request { is_urgent: true, ..plain(Method::GET, target, Retry::Idempotent) };
+            let Ok(response) = self.client.transport().call(&request, CONFIRM_TIMEOUT).await else {
+                continue;
+            };
+            return match parse::<HistoryPage>(&response) {
+                _ if text(&response.headers, header::CLUSTER) != cluster => None,
+                Ok(page) if !page.revisions.is_empty() => Some(page.revisions[0].revision),
+                Ok(HistoryPage { next: None, compacted: None, .. }) => Some(since),
+                _ => text(&response.headers, header::REVISION)?.parse().ok(),
+            };
+        }
+        None
     }
 
     fn apply(&self, snapshot: &mut Snapshot, change: WatchEvent) {

@@ -43,6 +43,8 @@ const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const UPLOAD_BYTES_PER_SECOND: usize = 512 << 10;
 /// The timeout for probing an address that was learned from a leader hint.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit on ordinary calls in flight. Each needs a socket, and a burst must leave some for renewals and streams.
+const CALLS_MAX: usize = 256;
 
 /// An HTTP request that is sent unchanged on every attempt.
 #[derive(Clone, Debug)]
@@ -89,6 +91,7 @@ pub(crate) type CallFailure = (Outcome, Cause);
 #[derive(Debug)]
 pub(crate) struct Transport {
     connections: Connections,
+    calls: tokio::sync::Semaphore,
     token: Token,
     // A std `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
     endpoints: Mutex<Endpoints>,
@@ -133,6 +136,7 @@ impl Transport {
         let connect_timeouts = ConnectTimeouts { initial: CONNECT_TIMEOUT_INITIAL.min(max), max };
         Ok(Transport {
             connections: Connections::new(&scheme, connect_timeouts)?,
+            calls: tokio::sync::Semaphore::new(CALLS_MAX),
             token,
             endpoints: Mutex::new(endpoints),
             exactly_once,
@@ -153,6 +157,13 @@ impl Transport {
             return self.call_hedged(request, timeout).await;
         }
         let deadline = Instant::now() + timeout;
+        let _turn = if request.is_urgent || !request.server_wait.is_zero() {
+            None
+        } else {
+            // A write that is sent at the last moment would end with an unknown outcome.
+            let turn = tokio::time::timeout(timeout - timeout / 10, self.calls.acquire()).await;
+            Some(turn.map_err(|_| (Outcome::NotApplied, Cause::Deadline))?)
+        };
         let mut progress = self.prepare(request, deadline).await?;
         self.resume(&mut progress, request, deadline).await
     }
@@ -679,125 +690,4 @@ pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
-
-    /// Resumes a write whose first attempt ended as `before`, against a server that never responds. `left` is the time
-    /// until the deadline, and `key_left` the time until the idempotency key expires. Returns the write's outcome and
-    /// the number of requests that the server received.
-    async fn resume_after(before: Attempt, left: Duration, key_left: Duration) -> (Outcome, usize) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let asked = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&asked);
-        tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                counted.fetch_add(1, Ordering::SeqCst);
-                let _ = stream.read_u8().await;
-            }
-        });
-        let endpoints = Endpoints::new(vec![address], 0);
-        let transport = Transport::new(
-            endpoints,
-            Scheme::Http,
-            Token::None,
-            Duration::from_secs(20),
-            ExactlyOnce::IdempotencyKey,
-        );
-        let transport = Arc::new(transport.unwrap());
-        let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Deduplicated);
-        let mut retry_state = transport.retry_state(true);
-        assert!(matches!(retry_state.next_step(before, 0), Step::Retry { .. }));
-        let write_id = WriteId::Key("k".to_owned(), BootInstant::now().after(key_left));
-        let deadline = Instant::now() + left;
-        let failed = transport.resume(&mut CallState { retry_state, write_id }, &request, deadline).await;
-        (failed.unwrap_err().0, asked.load(Ordering::SeqCst))
-    }
-
-    /// Makes one attempt to delete `target` at `endpoint`.
-    async fn delete(endpoint: &str, target: &str) -> Attempt {
-        let endpoints = Endpoints::new(vec![endpoint.to_owned()], 0);
-        let limit = Duration::from_secs(10);
-        let transport = Transport::new(endpoints, Scheme::Http, Token::None, limit, ExactlyOnce::Session);
-        let request = plain(Method::DELETE, target.to_owned(), Retry::Unsafe);
-        Arc::new(transport.unwrap()).attempt(endpoint, &request, &WriteId::None, limit, limit).await.0
-    }
-
-    #[tokio::test]
-    async fn a_target_that_a_url_cannot_hold_is_rejected_without_being_sent() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = listener.local_addr().unwrap().to_string();
-        let long = format!("/v1/kv/{}", "a".repeat(URL_BYTES_MAX));
-        for target in ["/v1/locks/..?token=1", "/v1/tokens/.", "/v1/cluster/members/../promote", &long] {
-            let attempt = delete(&endpoint, target).await;
-            assert!(matches!(attempt, Attempt::Foreign { cause: Cause::Invalid(_), .. }), "{attempt:?}");
-        }
-        assert!(listener.into_std().unwrap().accept().is_err());
-    }
-
-    #[tokio::test]
-    async fn a_malformed_host_fails_only_its_endpoint() {
-        let attempt = delete("127.0.0.256:1", "/v1/kv/a").await;
-        assert!(matches!(attempt, Attempt::NotSent(_)), "{attempt:?}");
-    }
-
-    #[tokio::test]
-    async fn a_redirect_is_not_followed_and_leaves_a_write_in_doubt() {
-        for location in ["/elsewhere", "http://127.0.0.256/"] {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let endpoint = listener.local_addr().unwrap().to_string();
-            let serve = async {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                stream.read_u8().await.unwrap();
-                let head = format!(
-                    "HTTP/1.1 307 \r\nlocation: {location}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
-                );
-                stream.write_all(head.as_bytes()).await.unwrap();
-                stream
-            };
-            let (attempt, _stream) = tokio::join!(delete(&endpoint, "/v1/kv/a"), serve);
-            let step = RetryState::new(false, 1).next_step(attempt, 0);
-            assert!(matches!(step, Step::Fail { outcome: Outcome::Unknown, .. }), "{location}: {step:?}");
-            assert!(listener.into_std().unwrap().accept().is_err());
-        }
-    }
-
-    #[tokio::test]
-    async fn only_the_session_that_has_expired_is_forgotten() {
-        let endpoints = Endpoints::new(vec!["127.0.0.1:1".to_owned()], 0);
-        let transport = Transport::new(
-            endpoints,
-            Scheme::Http,
-            Token::None,
-            Duration::from_secs(1),
-            ExactlyOnce::Session,
-        )
-        .unwrap();
-        let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Deduplicated);
-        *transport.session.lock().await = Some(Session::new(6));
-        transport.forget_session(&request, 5).await;
-        assert!(transport.session.lock().await.is_some(), "another write has already opened the next one");
-        transport.forget_session(&request, 6).await;
-        assert!(transport.session.lock().await.is_none());
-    }
-
-    #[tokio::test]
-    async fn a_doubtful_write_is_not_repeated_once_the_cluster_may_have_forgotten_it() {
-        let long = Duration::from_secs(20);
-        let doubt = Attempt::Broken(Cause::Deadline);
-        assert_eq!(resume_after(doubt, long, Duration::ZERO).await, (Outcome::Unknown, 0));
-        // Once the idempotency key has expired, no retry follows the first attempt that may have been applied.
-        let none = Attempt::NotSent(Cause::Deadline);
-        assert_eq!(resume_after(none, long, Duration::ZERO).await, (Outcome::Unknown, 1));
-    }
-
-    #[tokio::test]
-    async fn a_write_that_was_rejected_stays_so_if_there_is_no_time_for_another_attempt() {
-        let (short, long) = (CONNECT_TIMEOUT_INITIAL / 2, Duration::from_secs(60));
-        let rejected = Attempt::NotSent(Cause::Deadline);
-        assert_eq!(resume_after(rejected, short, long).await, (Outcome::NotApplied, 0));
-    }
-}
+mod tests;

@@ -4,7 +4,6 @@
 //! has already delivered some events of the next revision, it skips that many. This works because all nodes send the
 //! events of a revision in the same order.
 
-use crate::boot_clock::BootInstant;
 use crate::client::Client;
 use crate::error::Cause;
 use crate::sse::{Event as Received, Parser};
@@ -105,7 +104,6 @@ pub struct Watch {
     delivered: usize,
     /// The number of consecutive watch connections that delivered no new event, which determines the reconnect backoff.
     idle_connections: u32,
-    confirmed_at: Option<BootInstant>,
 }
 
 #[derive(Debug)]
@@ -116,8 +114,6 @@ struct Connection {
     /// The number of watch events to skip on this connection, because an earlier connection already delivered them.
     duplicates: usize,
     has_progress: bool,
-    /// The store's revision when the connection was opened.
-    opened_at_revision: Option<u64>,
     /// The time at which the watch's connection last received data.
     last_received: Instant,
 }
@@ -164,7 +160,6 @@ impl Watch {
             last: None,
             delivered: 0,
             idle_connections: 0,
-            confirmed_at: None,
         }
     }
 
@@ -210,9 +205,9 @@ impl Watch {
         self.last.filter(|_| self.ready.is_empty())
     }
 
-    /// Returns when a quorum last confirmed that the received events were complete.
-    pub(crate) fn confirmed_at(&self) -> Option<BootInstant> {
-        self.confirmed_at
+    /// Returns the ID of the cluster whose revisions the watch follows.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
     }
 
     /// Waits for the next event. This method is cancel-safe, and can be called again after [`WatchError::Failed`].
@@ -267,17 +262,8 @@ impl Watch {
             return Err(WatchError::OtherCluster(cluster.to_owned()));
         }
         let (parser, duplicates, last_received) = (Parser::default(), self.delivered, Instant::now());
-        let opened_at_revision =
-            text(response.headers(), header::REVISION).and_then(|text| text.parse().ok());
-        self.connection = Some(Connection {
-            response,
-            endpoint,
-            parser,
-            duplicates,
-            has_progress: false,
-            opened_at_revision,
-            last_received,
-        });
+        self.connection =
+            Some(Connection { response, endpoint, parser, duplicates, has_progress: false, last_received });
         Ok(())
     }
 
@@ -330,10 +316,6 @@ impl Watch {
             _ => return Ok(()), // ignore unknown event types, which newer nodes may send
         };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
-        if !is_change && (connection.has_progress || connection.opened_at_revision == Some(event.revision()))
-        {
-            self.confirmed_at = Some(BootInstant::now());
-        }
         // A watch connection's first progress event only reports its starting revision, so it does not reset the
         // reconnect backoff.
         if is_change || std::mem::replace(&mut connection.has_progress, true) {

@@ -199,3 +199,22 @@ async fn lock_waiters_do_not_delay_shutdown() -> Outcome<()> {
     assert_eq!(told.map(|response| response.status).ok(), Some(504));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_burst_of_calls_uses_a_bounded_number_of_connections() -> Outcome<()> {
+    let mut cluster = Cluster::start(1, &[]).await?;
+    let client = Client::connect(&format!("http://{}", cluster.address(0))).context("make a client")?;
+    let mut puts = tokio::task::JoinSet::new();
+    for number in 0..900 {
+        let client = client.clone();
+        puts.spawn(async move { client.put(&format!("burst/{number}"), &number).await });
+    }
+    for result in puts.join_all().await {
+        result.context("put")?;
+    }
+    // The client keeps its idle connections.
+    let pid = cluster.process(0).pid().unwrap();
+    let open = std::fs::read_dir(format!("/proc/{pid}/fd")).context("list the node's files")?.count();
+    assert!(open < 600, "the node has {open} open files");
+    Ok(())
+}
