@@ -23,7 +23,9 @@ from ._errors import (
 from ._items import Item
 from ._leases import Lease, Registration
 from ._locks import Lock
-from ._mirror import Mirror, Snapshot
+from ._mirror import Mirror
+from ._ranges import Range
+from ._snapshot import Snapshot
 from ._txn import Txn, TxnResult
 from ._watch import Change, Watch
 
@@ -45,6 +47,7 @@ __all__ = [
     "Mirror",
     "NotApplied",
     "OutcomeUnknown",
+    "Range",
     "Registration",
     "SettingsError",
     "Snapshot",

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from typing import Concatenate, ParamSpec, TypeVar
 
 from ._client import AsyncClient
-from ._runtime import ThreadRuntime, run
 from ._settings import FilePath, resolve
 from ._transport import Transport
+from ._waiting import run
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,7 +29,7 @@ def connect(
     Each setting defaults to its `BALSA_` variable, then to the context of the command line tool, and then to the secrets that are
     mounted in a Pod. `ca` is a file or PEM text. `timeout` limits each call with all its retries, in seconds.
     """
-    return Client(AsyncClient(Transport(resolve(endpoints, context, token, token_file, ca, timeout), ThreadRuntime)))
+    return Client(AsyncClient(Transport(resolve(endpoints, context, token, token_file, ca, timeout), blocks=True)))
 
 
 def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate[Client, P], T]:
@@ -67,3 +67,4 @@ class Client:
     register = _blocking(AsyncClient.register)
     lock = _blocking(AsyncClient.lock)
     elect = _blocking(AsyncClient.elect)
+    lead = _blocking(AsyncClient.lead)

@@ -6,20 +6,22 @@ import contextlib
 import functools
 import inspect
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._errors import Conflict, LeaseLost, NotApplied
-from ._items import Item, duration, encode, parse_item, path, raw_value
+from ._items import Item, duration, parse_item, path, raw_value
+from ._json import UNPARSED, encode
+from ._leader import Candidate
 from ._leases import Lease, Registration
 from ._locks import Lock
 from ._mirror import Mirror
-from ._ranges import read_range
+from ._ranges import Range, read_range
 from ._resource import Owner, opens
-from ._runtime import TaskRuntime, now
 from ._settings import FilePath, resolve
 from ._transport import Call, Kind, Transport, post
 from ._txn import Txn, TxnResult, parse_result
+from ._waiting import Queue, now
 from ._watch import Watch
 
 _CONFLICT_PAUSE_MAX_SECONDS = 0.1
@@ -35,11 +37,11 @@ def connect_async(
     timeout: float = 10,
 ) -> AsyncClient:
     """Creates a client for asyncio. The arguments are those of `connect`."""
-    return AsyncClient(Transport(resolve(endpoints, context, token, token_file, ca, timeout), TaskRuntime))
+    return AsyncClient(Transport(resolve(endpoints, context, token, token_file, ca, timeout), blocks=False))
 
 
 class AsyncClient(Owner):
-    """A client of one cluster, for any number of tasks on one event loop. Times are in seconds."""
+    """A client of one cluster, for any number of tasks and event loops. Times are in seconds."""
 
     def __init__(self, transport: Transport) -> None:
         super().__init__()
@@ -47,12 +49,13 @@ class AsyncClient(Owner):
 
     async def aclose(self) -> None:
         """Releases the client's locks and leases, and closes its mirrors, watches and connections."""
-        runtime = self._transport.runtime
+        await self._transport.runtime.shield(self._close())
+
+    async def _close(self) -> None:
         try:
             await self._close_resources()
         finally:
-            self._transport.is_closed = True
-            await runtime.close()
+            await self._transport.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -83,11 +86,11 @@ class AsyncClient(Owner):
         end: str | None = None,
         limit: int | None = None,
         revision: int | None = None,
-    ) -> list[Item]:
+    ) -> Range:
         """Returns the items with a prefix, or from `start` up to but not including `end`, in key order and at one revision."""
         given = {"prefix": prefix, "start": start, "end": end, "revision": revision}
         query = {name: value for name, value in given.items() if value is not None}
-        return (await read_range(self._transport, query, limit)).items
+        return await read_range(self._transport, query, limit)
 
     async def put(
         self,
@@ -129,23 +132,33 @@ class AsyncClient(Owner):
     async def update(self, key: str, change: Callable[[Any], Any], *, fence: Lock | None = None) -> Any:
         """Replaces a value with `change(value)` exactly once, and returns the result. A missing key has the value `None`.
 
-        `change` runs again if another client writes the key first. The key keeps its content type and its lease.
+        `change` runs again if another client writes the key first. If that still happens after the client's timeout, this raises
+        `Conflict`. The key keeps its content type and its lease.
         """
-        pause = 0.0
-        while True:
-            started, old = now(), await self.item(key)
-            value = change(old.value if old else None)
-            if inspect.isawaitable(value):
-                value = await value
-            revision, content_type, lease = (old.revision, old.content_type, old.lease) if old else (0, None, None)
-            with contextlib.suppress(Conflict):
-                if fence or content_type == "":
-                    await self._update_in_txn(key, Txn().put(key, value, content_type=content_type, lease=lease), old, fence)
-                else:
-                    await self._put(key, value, content_type, revision, {"lease": "keep"} if lease else None)
-                return value
-            pause = min(max(2 * pause, now() - started), _CONFLICT_PAUSE_MAX_SECONDS)
-            await self._transport.sleep(random.uniform(0, 2 * pause))
+        deadline, pause = now() + self._transport.settings.timeout, 0.0
+        # After a conflict, this client's updates of the key take turns, so that they do not defeat each other.
+        queues, turn = self._transport.local.updates, self._transport.event()
+        queue = queues.get(key)
+        try:
+            while queue is None or await queue.enter(turn, deadline - now()):
+                started, old = now(), await self.item(key)
+                if old and old.content_type == UNPARSED:
+                    raise NotApplied(f"Python cannot parse the value of {key!r}; replace it with `put`")
+                value = change(old.value if old else None)
+                if inspect.isawaitable(value):
+                    value = await value
+                with contextlib.suppress(Conflict):
+                    await self._replace(key, old, value, fence)
+                    return value
+                if now() >= deadline:
+                    break
+                queue = queue or queues.setdefault(key, Queue(1))
+                pause = min(max(2 * pause, now() - started), _CONFLICT_PAUSE_MAX_SECONDS)
+                await self._transport.sleep(random.uniform(0, 2 * pause))
+        finally:
+            if queue:
+                queue.leave(turn)
+        raise Conflict(f"other updates of {key!r} kept coming first until the timeout", "precondition_failed")
 
     async def txn(self, txn: Txn) -> TxnResult:
         """Runs a transaction. A condition that does not hold is not an error: check `succeeded`."""
@@ -161,9 +174,14 @@ class AsyncClient(Owner):
         return await self._open(Watch(self._transport, keys, after), Watch._start)
 
     @opens
-    async def mirror(self, prefix: str) -> Mirror:
-        """Reads the keys with a prefix, and keeps them current in the background."""
-        return await self._open(Mirror(self._transport, prefix), Mirror._start)
+    async def mirror(
+        self, prefix: str, *, fallback: Mapping[str, Any] | None = None, cache_file: FilePath | None = None
+    ) -> Mirror:
+        """Reads the keys with a prefix, and keeps them current in the background.
+
+        If the cluster is down, the mirror starts with the state that it has saved in `cache_file`, or else with `fallback`.
+        """
+        return await self._open(Mirror(self._transport, prefix, cache_file), lambda mirror: mirror._start(fallback))
 
     @opens
     async def lease(self, ttl: float = 10) -> Lease:
@@ -189,14 +207,27 @@ class AsyncClient(Owner):
         """Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value."""
         return await self._open(Lock(self._transport, name, ttl), lambda lock: lock._acquire(wait, {"key": name, "value": value}))
 
+    async def lead(self, name: str, value: Any, work: Callable[[Lock], Any], *, ttl: float = 10) -> Any:
+        """Runs `work(lock)` whenever this candidate leads, and campaigns again after each loss or outage.
+
+        A loss cancels a coroutine. A blocking function must return once `lock.is_lost`. Returns the result of a `work` that ends
+        while it still leads, or `None` when the client is closed.
+        """
+        async with self._own(Candidate(self._transport, name, value, ttl)) as candidate:
+            return await candidate.run(work)
+
     async def _put(self, key: str, value: Any, kind: str | None, revision: int | None, query: dict[str, str] | None) -> int:
         body, kind = raw_value(value, kind) or (encode({"value": value}), "application/json")
         call = Call(Kind.WRITE, "PUT", path("kv", key), query, body, {"content-type": kind, **_precondition(revision)})
         return int((await self._transport.json(call))["revision"])
 
-    async def _update_in_txn(self, key: str, write: Txn, old: Item | None, fence: Lock | None) -> None:
+    async def _replace(self, key: str, old: Item | None, value: Any, fence: Lock | None) -> None:
+        revision, content_type, lease = (old.revision, old.content_type, old.lease) if old else (0, None, None)
+        if not fence and content_type != "":
+            await self._put(key, value, content_type, revision, {"lease": "keep"} if lease else None)
+            return
         try:
-            await self._conditional(write, key, old.revision if old else 0, fence)
+            await self._conditional(Txn().put(key, value, content_type=content_type, lease=lease), key, revision, fence)
         except LeaseLost:
             raise NotApplied(f"a transaction cannot keep the TTL of {key!r}; attach the key to a lease of this client") from None
 

@@ -1,7 +1,6 @@
 """Keys and values, and their encoding in requests and responses."""
 
 import base64
-import json
 import re
 from dataclasses import dataclass
 from typing import Any
@@ -38,10 +37,6 @@ def parse_item(data: dict[str, Any]) -> Item:
     elif content_type and not _TEXT_TYPES.search(content_type):
         value = str(value).encode()
     return Item(key_of(data), value, data["revision"], data["create_revision"], data["version"], data.get("lease"), content_type)
-
-
-def encode(data: Any) -> bytes:
-    return json.dumps(data, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
 def raw_value(value: Any, content_type: str | None) -> tuple[bytes, str] | None:

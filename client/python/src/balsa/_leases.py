@@ -13,8 +13,9 @@ from collections.abc import Awaitable, Callable
 from ._errors import BalsaError, Conflict, LeaseLost
 from ._items import duration
 from ._resource import Resource, log
-from ._runtime import now
+from ._runtime import Lane
 from ._transport import Call, Kind, Transport, post
+from ._waiting import now, run
 
 _RENEWALS_PER_TTL = 3
 # The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift.
@@ -26,17 +27,20 @@ _REGISTER_PAUSE_SECONDS = 0.5
 class Lease(Resource):
     """A lease that is renewed until it is closed. Closing it deletes its keys."""
 
-    def __init__(self, transport: Transport, ttl: float) -> None:
+    def __init__(self, transport: Transport, ttl: float, ends_at_exit: bool = False) -> None:
         super().__init__(transport)
         self.id = 0
         self.ttl = ttl
-        self._mutex = threading.Lock()
+        self._mutex = threading.RLock()
         self._valid_until = 0.0
-        self._lost = transport.runtime.event()
+        self._lost = transport.event()
+        self._at_exit = transport.runtime.at_exit if ends_at_exit else set()
 
     @property
     def is_lost(self) -> bool:
-        """Whether it may have expired, or is closed."""
+        """Whether it may have expired, is closed, or belongs to the process from which this one was forked."""
+        if not self._is_open_here():
+            return True
         with self._mutex:
             if now() >= self._valid_until:
                 self._lost.set()
@@ -57,6 +61,7 @@ class Lease(Resource):
     async def _grant(self) -> None:
         sent = now()
         self.id = (await self._transport.json(post(Kind.WRITE, "/v1/leases", {"ttl": duration(self.ttl)})))["lease"]
+        self._at_exit.add(self._exit)
         if now() - sent > self.ttl / _RENEWALS_PER_TTL:
             # After a slow grant, a valid lease could count as lost before its first renewal.
             sent = now()
@@ -66,7 +71,8 @@ class Lease(Resource):
 
     async def _renew(self, timeout: float) -> None:
         path = f"/v1/leases/{self.id}/keepalive"
-        await self._transport.send(Call(Kind.READ, "POST", path, timeout=timeout, is_abandoned=self._lost.is_set))
+        call = Call(Kind.READ, "POST", path, timeout=timeout, lane=Lane.RENEWAL, is_abandoned=self._lost.is_set)
+        await self._transport.send(call)
 
     async def _keep_alive(self, sent: float) -> None:
         due = sent + self.ttl / _RENEWALS_PER_TTL
@@ -76,7 +82,7 @@ class Lease(Resource):
                 await self._renew(self._valid_until - sent)
             except LeaseLost:
                 return self._lost.set()
-            except BalsaError:
+            except Exception:
                 due = now() + _RETRY_PAUSE_SECONDS
                 continue
             with self._mutex:
@@ -90,11 +96,20 @@ class Lease(Resource):
 
     async def _release(self) -> None:
         self._lost.set()
-        if not self.id or self._transport.is_closed:
-            return
-        timeout = min(self._transport.settings.timeout, max(self._valid_until - now(), 1))
+        if self.id and not self._is_inherited():
+            await self._revoke(self._transport, min(self._transport.settings.timeout, max(self._valid_until - now(), 1)))
+            self._at_exit.discard(self._exit)
+
+    def _exit(self, deadline: float) -> None:
+        self._closed.set()
+        self._on_close()
+        if now() < deadline:
+            run(self._revoke(self._transport.blocking(), deadline - now()))
+
+    async def _revoke(self, transport: Transport, timeout: float) -> None:
+        call = Call(Kind.READ, "DELETE", f"/v1/leases/{self.id}", timeout=timeout, lane=Lane.UPKEEP, is_cleanup=True)
         try:
-            await self._transport.send(Call(Kind.READ, "DELETE", f"/v1/leases/{self.id}", timeout=timeout))
+            await transport.send(call)
         except LeaseLost:
             pass
         except BalsaError as error:
@@ -119,13 +134,14 @@ class Registration(Resource):
         return self
 
     async def _register(self) -> None:
-        lease = Lease(self._transport, self._lease.ttl)
-        await lease._grant()
+        lease = Lease(self._transport, self._lease.ttl, ends_at_exit=True)
         try:
+            await lease._grant()
             await self._write(lease=lease)
         except BaseException:
             await lease.aclose()
             raise
+        self._lease._at_exit.discard(self._lease._exit)
         self._lease = lease
         if self._closed.is_set():
             await lease.aclose()
@@ -133,12 +149,12 @@ class Registration(Resource):
     async def _keep_registered(self) -> None:
         while True:
             is_lost = await self._lease.await_lost(self._lease.ttl / _RENEWALS_PER_TTL)
-            if self._closed.is_set():
+            if not (self._is_open_here() and self._lease._is_open_here()):
                 return
             try:
                 with contextlib.suppress(Conflict, LeaseLost):
                     await (self._register() if is_lost else self._write(lease=self._lease, if_revision=0))
-            except BalsaError as error:
+            except Exception as error:
                 log.warning("a key may not be registered at present: %s", error)
                 await self._closed.wait_for(_REGISTER_PAUSE_SECONDS)
 

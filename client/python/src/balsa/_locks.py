@@ -11,8 +11,9 @@ from urllib.parse import quote
 from ._errors import BalsaError, LeaseLost, LockBusy, LockLost, NotApplied
 from ._items import duration, path
 from ._leases import Lease
-from ._runtime import now
+from ._runtime import Lane
 from ._transport import Call, Kind, Transport, post
+from ._waiting import now
 
 _WAIT_MAX_SECONDS = 365 * 86_400
 # The time after the end of a wait in which the node's response can still arrive.
@@ -25,7 +26,7 @@ class Lock(Lease):
     """
 
     def __init__(self, transport: Transport, name: str, ttl: float) -> None:
-        super().__init__(transport, ttl)
+        super().__init__(transport, ttl, ends_at_exit=True)
         self.name = name
         #: The fencing token, which is greater than that of every earlier holder.
         self.token = 0
@@ -41,6 +42,7 @@ class Lock(Lease):
             wait = max(end - now(), 0)
             call = post(Kind.WAIT if wait else Kind.WRITE, self._path, {"lease": self.id, "wait": duration(wait), **shown})
             call.headers["balsa-owner"] = quote(f"{socket.gethostname()[:64]}: {os.getpid()}")
+            call.lane = Lane.LASTING if wait else Lane.ORDINARY
             call.timeout, call.is_abandoned = wait + _GRACE_SECONDS if wait else None, lambda: self.is_lost
             self.token = (await self._transport.json(call))["token"]
             if self.is_lost:
@@ -60,8 +62,9 @@ class Lock(Lease):
     async def _after_renewal(self, seconds: float) -> None:
         # The lease survives `balsa unlock`, so renewals do not prove that the lock is still held.
         if token := self.token:
-            with contextlib.suppress(BalsaError):
-                holder = (await self._transport.json(Call(Kind.READ, "GET", self._path, timeout=seconds / 2)))["holder"]
+            with contextlib.suppress(Exception):
+                call = Call(Kind.READ, "GET", self._path, timeout=seconds / 2, lane=Lane.UPKEEP)
+                holder = (await self._transport.json(call))["holder"]
                 if holder is None or holder["token"] != token:
                     self._lost.set()
 

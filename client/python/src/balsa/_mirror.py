@@ -2,40 +2,23 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
 
-from ._errors import BalsaError, ClusterChanged, Compacted, NotApplied
-from ._ranges import read_range
-from ._resource import Resource, log
-from ._runtime import now, run
+from ._cache import CacheFile
+from ._errors import BalsaError, Unavailable
+from ._process import is_preloading
+from ._replica import Replica
+from ._resource import Resource
+from ._settings import FilePath
+from ._snapshot import Snapshot
 from ._transport import Transport
-from ._watch import Change, Stream
+from ._waiting import now, run
 
-_RETRY_PAUSE_SECONDS = 0.5
 _PIN_SECONDS = 0.5
-
-
-class Snapshot(Mapping[str, Any]):
-    """The values of a mirror at one revision, by their keys without the prefix. Values are shared, so do not modify them."""
-
-    def __init__(self, values: dict[str, Any], revision: int) -> None:
-        self.revision = revision
-        self._values = values
-
-    def __getitem__(self, key: str) -> Any:
-        return self._values[key]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._values)
-
-    def __len__(self) -> int:
-        return len(self._values)
-
-    def __repr__(self) -> str:
-        return f"Snapshot({self._values!r}, revision={self.revision})"
+# How long an application that uWSGI is loading reads one state.
+_PRELOADED_SECONDS = 5
 
 
 class _Pin:
@@ -46,15 +29,16 @@ class _Pin:
     """
 
     def __init__(self, snapshot: Snapshot) -> None:
-        self._items = iter(snapshot._values.items())
+        self.snapshot = snapshot
+        self._keys = iter(snapshot)
         self._until = now() + _PIN_SECONDS
 
-    def take(self, key: str) -> tuple[str, Any] | None:
-        item, time = next(self._items, None), now()
-        if item is None or item[0] is not key or time > self._until:
-            return None
+    def take(self, key: str) -> bool:
+        time = now()
+        if next(self._keys, None) is not key or time > self._until:
+            return False
         self._until = time + _PIN_SECONDS
-        return item
+        return True
 
 
 class Mirror(Resource, Mapping[str, Any]):
@@ -62,56 +46,58 @@ class Mirror(Resource, Mapping[str, Any]):
     an outage. To read several keys at one revision, take a `snapshot`.
     """
 
-    def __init__(self, transport: Transport, prefix: str) -> None:
+    def __init__(self, transport: Transport, prefix: str, cache_file: FilePath | None) -> None:
+        if not isinstance(prefix, str):
+            raise TypeError(f"`prefix` cannot be {type(prefix).__name__}")
         super().__init__(transport)
         self.prefix = prefix
-        #: The reason why the mirror cannot follow the cluster at present.
-        self.error: BalsaError | None = None
-        self._mutex = threading.Lock()
-        self._state = Snapshot({}, 0)
-        # Whether a caller has `_state`, so that the next change must copy it.
-        self._is_shared = False
-        self._changed = transport.runtime.event()
-        self._confirmed_at = now()
-        self._stream: Stream | None = None
+        self._cache = None if cache_file is None else CacheFile(cache_file, prefix)
+        self._changed = transport.event()
+        self._replica = Replica(transport, prefix, self._cache, self._announce)
+        # When the keys were read, if that was done without starting the background work.
+        self._preloaded_at: float | None = None
         self._thread = threading.local()
 
     @property
     def revision(self) -> int:
-        """A revision at which the cluster had exactly these values."""
-        return self._state.revision
+        """A revision at which the cluster had exactly these values, or 0 for the fallback."""
+        return self._current().state.revision
 
     @property
     def staleness(self) -> float:
-        """The seconds since the cluster last confirmed that the mirror was current. A healthy cluster does so every 5 s."""
-        return now() - self._confirmed_at
+        """The mirror has every change that is older than this many seconds. It is infinite until the cluster was reached."""
+        confirmed_at = self._current().confirmed_at
+        return now() - confirmed_at
+
+    @property
+    def error(self) -> BalsaError | None:
+        """The reason why the mirror cannot follow the cluster at present."""
+        return BalsaError("the mirror is closed") if self._closed.is_set() else self._current().error
 
     def snapshot(self) -> Snapshot:
-        with self._reading():
-            self._is_shared, self._thread.pin = True, None
-            return self._state
+        self._thread.pin = None
+        return self._current().state
 
     async def await_change(self, seen: Snapshot | None = None, timeout: float | None = None) -> Snapshot:
         """Waits for another state than `seen`, by default the current one. After `timeout` seconds, returns the unchanged one."""
-        with self._reading():
-            changed, is_current = self._changed, seen is None or seen is self._state
-        if is_current:
-            await changed.wait_for(timeout)
-        if self._closed.is_set():
-            raise BalsaError("the mirror is closed")
-        return self.snapshot()
+        if self._preloaded_at is not None:
+            self._resume()
+        seen = self.snapshot() if seen is None else seen
+        end = None if timeout is None else now() + timeout
+        while True:
+            changed = self._changed
+            if self._closed.is_set():
+                raise BalsaError("the mirror is closed")
+            if self.snapshot() is not seen or not await changed.wait_for(None if end is None else end - now()):
+                return self.snapshot()
 
     def wait_change(self, seen: Snapshot | None = None, timeout: float | None = None) -> Snapshot:
         """The blocking form of `await_change`."""
         return self._block(lambda: self.await_change(seen, timeout))
 
     def __getitem__(self, key: str) -> Any:
-        if pin := getattr(self._thread, "pin", None):
-            if item := pin.take(key):
-                return item[1]
-            self._thread.pin = None
-        with self._reading():
-            return self._state[key]
+        pin = getattr(self._thread, "pin", None)
+        return (pin.snapshot if pin and pin.take(key) else self.snapshot())[key]
 
     def __iter__(self) -> Iterator[str]:
         snapshot = self.snapshot()
@@ -119,8 +105,7 @@ class Mirror(Resource, Mapping[str, Any]):
         return iter(snapshot)
 
     def __len__(self) -> int:
-        with self._reading():
-            return len(self._state)
+        return len(self._current().state)
 
     def items(self) -> ItemsView[str, Any]:
         return self.snapshot().items()
@@ -129,75 +114,69 @@ class Mirror(Resource, Mapping[str, Any]):
         return self.snapshot().values()
 
     def __repr__(self) -> str:
-        return f"<Mirror of {self.prefix!r} at revision {self.revision}>"
+        return f"<Mirror of {self.prefix!r} at revision {self._replica.state.revision}>"
 
-    def _reading(self) -> threading.Lock:
-        """Returns the mutex. A forked process has no background thread, so its first read starts one."""
-        if self._pid != (pid := os.getpid()) and self._transport.runtime.blocks:
-            previous, self._pid = self._pid, pid
-            if previous != pid and not self._closed.is_set():
-                was_changing, self._mutex, self._stream = self._mutex.locked(), threading.Lock(), None
-                self._changed = self._transport.runtime.event()
-                self._transport.runtime.spawn(self._follow(run(self._load()) if was_changing else None))
-        return self._mutex
-
-    async def _start(self) -> Mirror:
-        self._cancel = self._transport.runtime.spawn(self._follow(await self._load()))
-        return self
+    async def _start(self, fallback: Mapping[str, Any] | None) -> None:
+        replica = self._replica
+        state = self._cache.read(self._transport.settings.expected_cluster) if self._cache else None
+        if state is None and fallback is not None:
+            state = Snapshot(fallback, 0)
+        if state is None:
+            await replica.load()
+        else:
+            replica.state = state
+        if self._transport.blocks and is_preloading():
+            self._preload()
+        else:
+            replica.start()
+            await replica.settle()
+        if replica.error and not isinstance(replica.error, Unavailable):
+            raise replica.error
+        if self._cache:
+            await replica.runtime.offload(replica.save)
 
     async def _release(self) -> None:
-        self._changed.set()
-        if self._stream:
-            self._stream.stop()
+        replica = self._replica
+        self._announce()
+        if replica.runtime.is_running():
+            replica.stop()
+            if self._cache:
+                await self._transport.runtime.offload(replica.save)
+                replica.runtime.at_exit.discard(replica.save)
 
-    async def _load(self) -> Stream:
-        started = now()
-        items, revision, cluster = await read_range(self._transport, {"prefix": self.prefix})
-        if (expected := self._transport.settings.expected_cluster) not in (None, cluster):
-            raise NotApplied(f"the endpoints belong to cluster {cluster}, not {expected}; after a restore, accept it and restart")
-        with self._mutex:
-            self._publish({item.key[len(self.prefix) :]: item.value for item in items}, revision)
-        self._confirmed_at = started
-        self._stream = Stream(self._transport, {"prefix": self.prefix}, revision, cluster)
-        return self._stream
+    def _current(self) -> Replica:
+        """Returns the replica. After a fork or the end of its event loop, this first catches up with the cluster."""
+        if self._closed.is_set():
+            return self._replica
+        if self._preloaded_at is not None and is_preloading():
+            if now() - self._preloaded_at > _PRELOADED_SECONDS:
+                self._preload()
+        elif not self._is_following():
+            self._resume()
+        if not self._replica.is_settled():
+            run(self._replica.settle())
+        return self._replica
 
-    async def _follow(self, stream: Stream | None) -> None:
+    def _is_following(self) -> bool:
+        return self._preloaded_at is None and self._replica.runtime.is_running()
+
+    def _preload(self) -> None:
         try:
-            while not self._closed.is_set():
-                try:
-                    if stream is None:
-                        stream = await self._load()
-                    else:
-                        self._apply(await stream.read())
-                    self._confirmed_at, self.error = stream.confirmed_at or self._confirmed_at, None
-                except (Compacted, ClusterChanged):
-                    if stream:
-                        await stream.disconnect()
-                    stream = None
-                except BalsaError as error:
-                    if self.error is None and not self._closed.is_set():
-                        log.warning("the mirror of %r keeps its last state: %s", self.prefix, error)
-                    self.error = error
-                    await self._closed.wait_for(_RETRY_PAUSE_SECONDS)
-        finally:
-            self.error = BalsaError("the mirror is closed")
-            if stream:
-                await stream.disconnect()
+            if now() - self._replica.confirmed_at > _PRELOADED_SECONDS:
+                run(self._replica.load())
+        except BalsaError as error:
+            self._replica.fail(error)
+        self._preloaded_at = now()
 
-    def _apply(self, changes: list[Change]) -> None:
-        if not changes:
-            return
-        with self._mutex:
-            values = dict(self._state._values) if self._is_shared else self._state._values
-            for change in changes:
-                if change.item is None:
-                    values.pop(change.key[len(self.prefix) :], None)
-                else:
-                    values[change.key[len(self.prefix) :]] = change.item.value
-            self._publish(values, changes[-1].revision)
+    def _resume(self) -> None:
+        """Follows the cluster in a thread, because the reader may have no event loop."""
+        with self._transport.local.mutex:
+            if not self._is_following():
+                replica = Replica(self._transport.blocking(), self.prefix, self._cache, self._announce)
+                replica.state, replica.confirmed_at = self._replica.state, self._replica.confirmed_at
+                replica.start()
+                self._replica, self._preloaded_at = replica, None
 
-    def _publish(self, values: dict[str, Any], revision: int) -> None:
-        self._state, self._is_shared = Snapshot(values, revision), False
-        self._changed.set()
-        if not self._closed.is_set():
-            self._changed = self._transport.runtime.event()
+    def _announce(self) -> None:
+        changed, self._changed = self._changed, self._transport.event()
+        changed.set()

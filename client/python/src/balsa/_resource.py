@@ -2,14 +2,14 @@
 
 import functools
 import logging
-import os
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from ._errors import NotApplied
-from ._runtime import run
+from ._process import process_id
 from ._transport import Transport
+from ._waiting import run
 
 log = logging.getLogger("balsa")
 P = ParamSpec("P")
@@ -22,24 +22,30 @@ class Resource:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self._pid = os.getpid()
-        self._closed = transport.runtime.event()
+        self._process = process_id()
+        self._closed = transport.event()
         self._cancel: Callable[[], object] = lambda: None
         self._on_close: Callable[[], object] = lambda: None
 
     async def aclose(self) -> None:
         self._on_close()
-        if self._is_open_here():
+        if not self._closed.is_set():
             self._closed.set()
-            self._cancel()
-            await self._release()
+            await self._end()
 
     def close(self) -> None:
         self._block(self.aclose)
 
+    async def _end(self) -> None:
+        self._cancel()
+        await self._transport.runtime.shield(self._release())
+
+    def _is_inherited(self) -> bool:
+        """Returns true in a forked process, which must neither renew nor release its parent's locks."""
+        return self._process != process_id()
+
     def _is_open_here(self) -> bool:
-        """Returns false in a forked process, which must not release its parent's locks."""
-        return self._pid == os.getpid() and not self._closed.is_set()
+        return not (self._is_inherited() or self._closed.is_set())
 
     async def _release(self) -> None:
         """Frees what the resource holds, after its background work was told to stop."""
@@ -48,7 +54,7 @@ class Resource:
         """Raises an error if the block must not end as a success."""
 
     def _block(self, work: Callable[[], Awaitable[T]]) -> T:
-        if not self._transport.runtime.blocks:
+        if not self._transport.blocks:
             raise RuntimeError("this belongs to an asyncio client; use `async with`, `async for`, `aclose` or `await_…`")
         return run(work())
 
@@ -72,14 +78,14 @@ class Resource:
 class Opening(Generic[R]):
     """A resource that is not open yet. Use it with `await` or `async with`."""
 
-    def __init__(self, work: Coroutine[Any, Any, R]) -> None:
+    def __init__(self, work: Callable[[], Coroutine[Any, Any, R]]) -> None:
         self._work = work
 
     def __await__(self) -> Generator[Any, None, R]:
-        return self._work.__await__()
+        return self._work().__await__()
 
     async def __aenter__(self) -> R:
-        self._resource = await self._work
+        self._resource = await self._work()
         return self._resource
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -92,24 +98,28 @@ class Owner:
     def __init__(self) -> None:
         self._resources: dict[int, Resource] = {}
 
+    def _own(self, resource: R) -> R:
+        resource._on_close = lambda: self._resources.pop(id(resource), None)
+        self._resources[id(resource)] = resource
+        return resource
+
     async def _open(self, resource: R, start: Callable[[R], Awaitable[object]]) -> R:
         """Starts a resource. Closing the client also ends the start."""
-        self._resources[id(resource)] = resource
-        resource._on_close = lambda: self._resources.pop(id(resource), None)
         try:
-            await start(resource)
+            await start(self._own(resource))
             if not resource._closed.is_set():
                 return resource
         except BaseException as error:
             if not resource._closed.is_set() or not isinstance(error, Exception):
                 await resource.aclose()
                 raise
-        await resource._release()  # the start may have created more since the resource was closed
+        await resource._end()  # the start may have created more since the resource was closed
         raise NotApplied("the client is closed")
 
     async def _close_resources(self) -> None:
         while resources := list(self._resources.values()):
-            await resources[-1].aclose()
+            for resource in reversed(resources):
+                await resource.aclose()
 
 
 C = TypeVar("C", bound=Owner)
@@ -120,6 +130,6 @@ def opens(method: Callable[Concatenate[C, P], Coroutine[Any, Any, R]]) -> Callab
 
     @functools.wraps(method)
     def opening(owner: C, /, *args: P.args, **kwargs: P.kwargs) -> Opening[R]:
-        return Opening(method(owner, *args, **kwargs))
+        return Opening(lambda: method(owner, *args, **kwargs))
 
     return opening

@@ -1,188 +1,175 @@
-"""The I/O that the protocol needs, for asyncio and for threads."""
+"""A client's connections and background work, for the threads of one process or the tasks of one event loop."""
 
+import abc
 import asyncio
+import atexit
 import contextlib
-import socket
+import enum
+import math
 import ssl
 import threading
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from typing import Any, Protocol, TypeVar, cast
+import weakref
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, TypeVar
 
-import httpx
+from ._connections import Connection, TaskConnection, ThreadConnection
+from ._process import process_id
+from ._waiting import Queue, call_in, now, run
 
 T = TypeVar("T")
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=64)
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", None)
+_IDLE_CONNECTIONS_MAX = 64
+# The longest delay that cleaning up adds to the end of a process or an event loop.
+_EXIT_SECONDS = 2
+_all: "set[weakref.ref[Runtime]]" = set()
 
 
-def now() -> float:
-    """Reads a monotonic clock. Where possible, it includes suspends, during which leases keep expiring."""
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+class Lane(enum.Enum):
+    """A class of calls with its own queue and connections, so that no other class can delay it."""
+
+    ORDINARY = enum.auto()
+    RENEWAL = enum.auto()
+    UPKEEP = enum.auto()  # releases, checks of locks, and reads for mirrors
+    LASTING = enum.auto()  # streams, and waits for locks
 
 
-def run(work: Awaitable[T]) -> T:
-    """Completes a coroutine that uses the `ThreadRuntime`, and so never suspends."""
-    try:
-        next(work.__await__())
-    except StopIteration as done:
-        return cast(T, done.value)
-    raise RuntimeError("an asyncio client cannot be used in a blocking way")
+_CALLS_MAX = {Lane.ORDINARY: 64, Lane.RENEWAL: 128, Lane.UPKEEP: 16, Lane.LASTING: math.inf}
 
 
-class Event(Protocol):
-    def set(self) -> None: ...
+class Runtime(abc.ABC):
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        self.queues = {lane: Queue(limit) for lane, limit in _CALLS_MAX.items()}
+        #: Blocking functions that run at the end of the process or the event loop. Their argument is a deadline.
+        self.at_exit: set[Callable[[float], None]] = set()
+        self._tls, self._process = tls, process_id()
+        self._idle: dict[Lane, list[Connection]] = {lane: [] for lane in Lane}
+        self._is_closed = False
+        _all.add(weakref.ref(self, _all.discard))
 
-    def is_set(self) -> bool: ...
+    def is_running(self) -> bool:
+        """Returns whether the background work still runs, and does so in this process."""
+        return self._process == process_id()
 
-    async def wait_for(self, timeout: float | None) -> bool:
-        """Waits until the event is set, and returns whether it is."""
+    def take(self, lane: Lane) -> Connection:
+        try:
+            return self._idle[lane].pop()
+        except IndexError:
+            return self._connect()
 
+    def put_back(self, lane: Lane, connection: Connection) -> None:
+        if self._is_closed or len(self._idle[lane]) >= _IDLE_CONNECTIONS_MAX:
+            connection.close()
+        else:
+            self._idle[lane].append(connection)
 
-class Runtime(Protocol):
-    blocks: bool
+    async def close(self) -> None:
+        """Closes the idle connections, and each other one when its call ends."""
+        self._is_closed = True
+        for idle in self._idle.values():
+            with contextlib.suppress(IndexError):
+                while True:
+                    idle.pop().close()
 
-    async def send(self, request: httpx.Request, stream: bool) -> httpx.Response: ...
+    def exit(self, deadline: float) -> None:
+        while self.at_exit and self._process == process_id():
+            self.at_exit.pop()(deadline)
 
-    def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]: ...
-
-    async def close_response(self, response: httpx.Response) -> None: ...
-
-    def interrupt(self, response: httpx.Response) -> None:
-        """Ends another thread's or task's wait for the next chunk."""
-
-    def event(self) -> Event: ...
-
+    @abc.abstractmethod
     def spawn(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
         """Starts background work, and returns a function that cancels it if the runtime can do that."""
 
-    async def close(self) -> None: ...
+    @abc.abstractmethod
+    async def shield(self, work: Coroutine[Any, Any, None]) -> None:
+        """Does work that continues if the caller is cancelled."""
+
+    @abc.abstractmethod
+    async def offload(self, work: Callable[[], T]) -> T:
+        """Does work that blocks, without blocking other callers."""
+
+    @abc.abstractmethod
+    def _connect(self) -> Connection: ...
 
 
-def _shut_down(response: httpx.Response) -> None:
-    connection = response.extensions["network_stream"].get_extra_info("socket")
-    if connection is not None and not response.is_closed:
-        # A duplicate bypasses the TLS layer, which another thread is using.
-        with contextlib.suppress(OSError), socket.fromfd(connection.fileno(), connection.family, connection.type) as duplicate:
-            duplicate.shutdown(socket.SHUT_RDWR)
-
-
-class _TaskEvent(asyncio.Event):
-    async def wait_for(self, timeout: float | None) -> bool:
-        waiting = asyncio.ensure_future(self.wait())
-        try:
-            await asyncio.wait([waiting], timeout=timeout)
-        finally:
-            waiting.cancel()
-        return self.is_set()
-
-
-class TaskRuntime:
-    blocks = False
-
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        self._http = httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    async def send(self, request: httpx.Request, stream: bool) -> httpx.Response:
-        response = await self._http.handle_async_request(request)
-        if not (stream and response.is_success):
-            try:
-                await response.aread()
-            finally:
-                await response.aclose()
-        return response
-
-    def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
-        return response.aiter_bytes()
-
-    async def close_response(self, response: httpx.Response) -> None:
-        await response.aclose()
-
-    def interrupt(self, response: httpx.Response) -> None:
-        _shut_down(response)
-
-    def event(self) -> Event:
-        return _TaskEvent()
-
+class ThreadRuntime(Runtime):
     def spawn(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task.cancel
+        def main() -> None:
+            run(work)
+            if not self.is_running():
+                threading.Event().wait()  # a thread of gevent that has survived a fork cannot end without an error
 
-    async def close(self) -> None:
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._http.aclose()
-
-
-class _ThreadEvent(threading.Event):
-    async def wait_for(self, timeout: float | None) -> bool:
-        return self.wait(None if timeout is None else min(timeout, threading.TIMEOUT_MAX))
-
-
-class ThreadRuntime:
-    blocks = True
-
-    def __init__(self, tls: ssl.SSLContext) -> None:
-        self._http = httpx.HTTPTransport(verify=tls, limits=_LIMITS)
-        self._mutex = threading.Lock()
-        self._active: set[httpx.Request] = set()
-        self._is_closed = False
-
-    async def send(self, request: httpx.Request, stream: bool) -> httpx.Response:
-        with self._mutex:
-            self._active.add(request)
-        try:
-            response = self._http.handle_request(request)
-            response.request = request
-            if stream and response.is_success:
-                return response
-            with contextlib.closing(response):
-                response.read()
-        except BaseException:
-            self._finish(request)
-            raise
-        self._finish(request)
-        return response
-
-    def _finish(self, request: httpx.Request | None) -> None:
-        """Closes the connections once all are idle, so that no thread uses a descriptor that another file has reused."""
-        with self._mutex:
-            if request:
-                self._active.discard(request)
-            if self._is_closed and not self._active:
-                self._http.close()
-
-    def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
-        return _Chunks(response)
-
-    async def close_response(self, response: httpx.Response) -> None:
-        response.close()
-        self._finish(response.request)
-
-    def interrupt(self, response: httpx.Response) -> None:
-        _shut_down(response)
-
-    def event(self) -> Event:
-        return _ThreadEvent()
-
-    def spawn(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
-        threading.Thread(target=run, args=(work,), name="balsa", daemon=True).start()
+        threading.Thread(target=main, name="balsa", daemon=True).start()
         return lambda: None
 
+    async def shield(self, work: Coroutine[Any, Any, None]) -> None:
+        await work
+
+    async def offload(self, work: Callable[[], T]) -> T:
+        return work()
+
+    def _connect(self) -> Connection:
+        return ThreadConnection(self._tls)
+
+
+class TaskRuntime(Runtime):
+    def __init__(self, tls: ssl.SSLContext) -> None:
+        super().__init__(tls)
+        self._loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._lifetime = self._live()
+        run(anext(self._lifetime))
+
+    def is_running(self) -> bool:
+        return super().is_running() and not self._loop.is_closed()
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
+        task = self._start(work)
+        return lambda: call_in(self._loop, task.cancel)
+
+    async def shield(self, work: Coroutine[Any, Any, None]) -> None:
+        await asyncio.shield(self._start(work))
+
+    async def offload(self, work: Callable[[], T]) -> T:
+        return await asyncio.to_thread(work)
+
     async def close(self) -> None:
-        self._is_closed = True
-        self._finish(None)
+        await super().close()
+        # A task that waits here must not be waited for.
+        self._tasks -= {asyncio.current_task()}
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+
+    def _connect(self) -> Connection:
+        connection = TaskConnection(self._tls, self._start)
+        self._connections.add(connection)
+        return connection
+
+    def _start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # the error of an interrupted request concerns nobody
+
+    async def _live(self) -> AsyncIterator[None]:
+        """Cleans up when the loop ends. asyncio has no hook for that, but it closes the asynchronous generators last."""
+        try:
+            yield
+        finally:
+            if self.is_running():
+                self.exit(now() + _EXIT_SECONDS)
+                for connection in self._connections:
+                    connection.close()
+                if self._tasks:
+                    await asyncio.wait(self._tasks, timeout=_EXIT_SECONDS)
 
 
-class _Chunks(AsyncIterator[bytes]):
-    """A blocking response body. Unlike an asynchronous generator, it needs no event loop for its cleanup."""
-
-    def __init__(self, response: httpx.Response) -> None:
-        self._chunks = response.iter_bytes()
-
-    async def __anext__(self) -> bytes:
-        if (chunk := next(self._chunks, None)) is None:
-            raise StopAsyncIteration
-        return chunk
+@atexit.register
+def _exit() -> None:
+    deadline = now() + _EXIT_SECONDS
+    for reference in _all.copy():
+        if runtime := reference():
+            runtime.exit(deadline)

@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 
 from ._errors import SettingsError
-from ._runtime import now
+from ._waiting import now
 
 FilePath = str | os.PathLike[str]
 _POD_SECRETS = Path("/var/run/secrets/balsa")
@@ -51,21 +51,24 @@ class Settings:
     ca: FilePath | None = field(repr=False)
     expected_cluster: str | None
     timeout: float
+    # The CA certificates as they were last read. A forked worker may have given up the right to read the file.
+    _certificates: str | None = field(default=None, repr=False)
 
     def tls(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self.endpoints[0].startswith("https:"):
-            self.load_ca(context)
+            self.load_ca(context, self._certificates)
         return context
 
-    def load_ca(self, context: ssl.SSLContext) -> None:
+    def load_ca(self, context: ssl.SSLContext, text: str | None = None) -> None:
         if self.ca is None:
             return context.load_default_certs()
-        text = str(self.ca) if "-----BEGIN " in str(self.ca) else _read_text(Path(self.ca), "the CA file")
+        text = text or (str(self.ca) if "-----BEGIN " in str(self.ca) else _read_text(Path(self.ca), "the CA file"))
         try:
             context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())
         except (ssl.SSLError, ValueError) as error:
             raise SettingsError(f"the CA certificates are unusable: {error}") from None
+        self._certificates = text
 
 
 def resolve(

@@ -4,13 +4,15 @@ Invariant: once an attempt may have been applied, only a response that the clust
 Any other error proves only that the later attempt was not applied.
 """
 
+import asyncio
 import contextlib
+import copy
 import enum
-import os
 import random
 import secrets
 import ssl
 import threading
+import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -18,13 +20,18 @@ from typing import Any
 import httpx
 
 from . import _errors
+from ._connections import Connection
 from ._errors import BalsaError, ClusterChanged, Conflict, Denied, NotApplied, OutcomeUnknown, SettingsError, Unavailable
-from ._items import encode
-from ._runtime import Event, Runtime, now
+from ._json import decode, encode
+from ._process import process_id
+from ._runtime import Lane, Runtime, TaskRuntime, ThreadRuntime
 from ._session import Session
 from ._settings import Settings, protects_tokens
+from ._waiting import Event, Queue, now
 
 _BACKOFF_MAX_SECONDS = 0.5
+# The part of its timeout that a call may spend in the queue. A write that is sent at the last moment has an unknown outcome.
+_QUEUE_SHARE = 0.9
 # The cluster remembers an idempotency key for ten minutes.
 _KEY_MEMORY_SECONDS = 540
 # A node confirms a watch every five seconds.
@@ -47,72 +54,116 @@ class Call:
     body: bytes = b""
     headers: dict[str, str] = field(default_factory=dict)
     timeout: float | None = None
+    lane: Lane = Lane.ORDINARY
+    # Whether the call is sent even if the client is closed.
+    is_cleanup: bool = False
     # Ends the retries early.
     is_abandoned: Callable[[], bool] = lambda: False
     # Whether an attempt may have been applied.
     is_in_doubt: bool = False
+    # The connection of a successful stream, which the caller must close.
+    connection: Connection | None = None
 
 
 def post(kind: Kind, path: str, data: Any) -> Call:
     return Call(kind, "POST", path, body=encode(data), headers={"content-type": "application/json"})
 
 
+class Local:
+    """All of a client's state that a forked process must not share. With the same session, its writes could pass for retries."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.tls = settings.tls()
+        self.mutex = threading.RLock()
+        self.runtimes: dict[asyncio.AbstractEventLoop | None, Runtime] = {}
+        self.session: Session | None = None
+        self.opening = Queue(1)
+        # An unfinished write makes the cluster keep all later responses of its session, so each wait borrows a whole session.
+        self.idle_sessions: list[Session] = []
+        # The updates of each contended key.
+        self.updates: weakref.WeakValueDictionary[str, Queue] = weakref.WeakValueDictionary()
+
+    def runtime(self, loop: asyncio.AbstractEventLoop | None) -> Runtime:
+        with self.mutex:
+            if loop not in self.runtimes:
+                self.runtimes = {key: other for key, other in self.runtimes.items() if other.is_running() or other.at_exit}
+                self.runtimes[loop] = TaskRuntime(self.tls) if loop else ThreadRuntime(self.tls)
+            return self.runtimes[loop]
+
+
 class Transport:
-    def __init__(self, settings: Settings, new_runtime: Callable[[ssl.SSLContext], Runtime]) -> None:
+    def __init__(self, settings: Settings, blocks: bool) -> None:
         self.settings = settings
-        self.is_closed = False
-        self._tls, self._new_runtime = settings.tls(), new_runtime
+        self.blocks = blocks
+        self._closed = Event(blocks)
         self._gets_token = {endpoint: protects_tokens(endpoint) for endpoint in settings.endpoints}
         self._preferred = random.randrange(len(settings.endpoints))
         self._cluster: str | None = None
-        self._start_process()
+        # A child keeps its parent's entry, so that no finalizer acts on it.
+        self._locals = {process_id(): Local(settings)}
 
-    def _start_process(self) -> None:
-        """Creates the state that a forked process must not share: with the same session, its writes would pass for retries."""
-        self.pid = os.getpid()
-        self._runtime = self._new_runtime(self._tls)
-        self._mutex = threading.Lock()
-        self._session: Session | None = None
-        self._opening: Event | None = None
-        # An unfinished write makes the cluster keep all later responses of its session, so each wait borrows a whole session.
-        self._idle_sessions: list[Session] = []
+    @property
+    def local(self) -> Local:
+        process = process_id()
+        return self._locals.get(process) or self._locals.setdefault(process, Local(self.settings))
 
     @property
     def runtime(self) -> Runtime:
-        if self.pid != os.getpid():
-            self._start_process()
-        return self._runtime
+        return self.local.runtime(None if self.blocks else asyncio.get_running_loop())
+
+    def blocking(self) -> "Transport":
+        """Returns a view of this transport that needs no event loop."""
+        view = copy.copy(self)
+        view.blocks = True
+        return view
+
+    async def close(self) -> None:
+        self._closed.set()
+        await self.local.runtime(None).close()
+        await self.runtime.close()
+
+    def event(self) -> Event:
+        return Event(self.blocks)
 
     async def sleep(self, seconds: float) -> None:
-        await self.runtime.event().wait_for(seconds)
+        await self.event().wait_for(seconds)
 
     async def json(self, call: Call) -> Any:
-        return (await self.send(call)).json()
+        return decode((await self.send(call)).content)
 
     async def send(self, call: Call) -> httpx.Response:
         """Returns the successful response to a call. A write is applied at most once."""
-        if self.is_closed:
-            raise NotApplied("the client is closed")
         for name, value in (call.query or {}).items():
             if not isinstance(value, str | int):
                 raise TypeError(f"`{name}` cannot be {type(value).__name__}")
-        self.runtime  # noqa: B018 (detects a fork before a session is chosen)
-        deadline = now() + (self.settings.timeout if call.timeout is None else call.timeout)
-        if call.kind in (Kind.READ, Kind.STREAM):
-            return await self._retry(call, deadline, None)
+        timeout = self.settings.timeout if call.timeout is None else call.timeout
+        deadline, queue, turn = now() + timeout, self.runtime.queues[call.lane], self.event()
         try:
+            if not await queue.enter(turn, timeout * _QUEUE_SHARE):
+                raise Unavailable("the call was not sent, because this client's earlier calls did not finish within the timeout")
+            if self._is_closed_for(call):
+                raise NotApplied("the client is closed")
+            if call.kind in (Kind.READ, Kind.STREAM):
+                return await self._retry(call, deadline, None)
             while True:
                 if response := await self._write(call, deadline):
                     return response
         except NotApplied as error:
-            if call.is_in_doubt and not isinstance(error, Conflict):
+            if call.kind in (Kind.WRITE, Kind.WAIT) and call.is_in_doubt and not isinstance(error, Conflict):
                 raise OutcomeUnknown(f"unknown whether the write was applied: {error}", error.code) from error
             raise
+        finally:
+            queue.leave(turn)
+
+    def _is_closed_for(self, call: Call) -> bool:
+        return self._closed.is_set() and not call.is_cleanup
 
     async def _write(self, call: Call, deadline: float) -> httpx.Response | None:
         """Returns `None` if the session has expired and the write can be sent in a new one."""
-        session = await (self._borrow_session if call.kind is Kind.WAIT else self._shared_session)(deadline)
+        local = self.local
+        session = await (self._borrow_session if call.kind is Kind.WAIT else self._shared_session)(local, deadline)
         if session is None:
+            call.headers.pop("balsa-session", None)
             call.headers["idempotency-key"] = secrets.token_hex(16)
             return await self._retry(call, min(deadline, now() + _KEY_MEMORY_SECONDS), None)
         sequence, is_usable = session.begin(), True
@@ -126,34 +177,28 @@ class Transport:
         finally:
             session.finish(sequence)
             if call.kind is Kind.WAIT and is_usable:
-                self._idle_sessions.append(session)
-            elif self._session is session and not is_usable:
-                self._session = None
+                local.idle_sessions.append(session)
+            elif local.session is session and not is_usable:
+                local.session = None
 
-    async def _borrow_session(self, deadline: float) -> Session | None:
+    async def _borrow_session(self, local: Local, deadline: float) -> Session | None:
         try:
-            return self._idle_sessions.pop()
+            return local.idle_sessions.pop()
         except IndexError:
             return await self._open_session(deadline)
 
-    async def _shared_session(self, deadline: float) -> Session | None:
-        """Returns the session for ordinary writes. Concurrent first writes open only one."""
-        while True:
-            with self._mutex:
-                if session := self._session:
-                    return session
-                other = self._opening
-                opening = self._opening = other or self.runtime.event()
-            if other is None:
-                break
-            if not await other.wait_for(deadline - now()):
-                raise Unavailable("no node responded within the timeout")
+    async def _shared_session(self, local: Local, deadline: float) -> Session | None:
+        """Returns the session for ordinary writes. Concurrent first writes usually open only one."""
+        if session := local.session:
+            return session
+        turn = self.event()
         try:
-            session = self._session = await self._open_session(deadline)
+            # A signal handler may have interrupted the caller whose turn it is.
+            await local.opening.enter(turn, min((deadline - now()) / 4, 1))
+            session = local.session = local.session or await self._open_session(deadline)
             return session
         finally:
-            self._opening = None
-            opening.set()
+            local.opening.leave(turn)
 
     async def _open_session(self, deadline: float) -> Session | None:
         """Returns `None` if the cluster has no room for another session."""
@@ -188,14 +233,14 @@ class Transport:
                 self._preferred = (place + 1) % len(endpoints)
             place, retries = (place + 1) % len(endpoints), 0 if is_waiting else retries + 1
             pause = random.uniform(0.5, 1) * min(0.005 * 2 ** min(retries, 10), _BACKOFF_MAX_SECONDS) if retries > 1 else 0
-            if now() + pause >= deadline or call.is_abandoned() or self.is_closed:
+            if now() + pause >= deadline or call.is_abandoned() or self._is_closed_for(call):
                 raise failure
             await self.sleep(pause)
 
     async def _attempt(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
         """Sends a call once. Raises `Unavailable` if another attempt can help."""
         if self.settings.expected_cluster and call.method != "GET":
-            await self._check_cluster(endpoint, limit)
+            await self._check_cluster(endpoint, limit, call.lane)
         headers = dict(call.headers)
         if token and self._gets_token[endpoint]:
             headers["authorization"] = f"Bearer {token}"
@@ -206,7 +251,7 @@ class Transport:
         try:
             url = httpx.URL(endpoint + call.path, params=call.query) if call.query else endpoint + call.path
             request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
-            response = await self.runtime.send(request, call.kind is Kind.STREAM)
+            response = await self._exchange(request, call)
         except httpx.InvalidURL as error:
             raise NotApplied(f"the request cannot be sent: {error}") from error
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
@@ -218,15 +263,30 @@ class Transport:
             timeouts["read"] = SILENCE_MAX_SECONDS  # applies to the body of a stream
             self._note_cluster(response.headers.get("balsa-cluster"))
             return response
-        await self.runtime.close_response(response)
+        if call.connection:
+            call.connection.close()
         raise self._error_of(endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers)
+
+    async def _exchange(self, request: httpx.Request, call: Call) -> httpx.Response:
+        runtime = self.runtime
+        connection = runtime.take(call.lane)
+        try:
+            response = await connection.send(request, call.kind is Kind.STREAM)
+        except BaseException:
+            connection.close()
+            raise
+        if call.kind is Kind.STREAM:
+            call.connection = connection
+        else:
+            runtime.put_back(call.lane, connection)
+        return response
 
     def _error_of(self, endpoint: str, call: Call, response: httpx.Response, is_token_withheld: bool) -> BalsaError:
         status = response.status_code
         if response.is_success or not response.headers.get("content-type", "").startswith("application/problem+json"):
             call.is_in_doubt |= not response.is_client_error  # a proxy may have forwarded the request
             return _errors.of_response(status, None, f"{endpoint} did not respond like a Balsa node: status {status}")
-        problem = response.json()
+        problem = decode(response.content)
         # For an expired session, the node's doubt concerns only earlier attempts, which this client knows about.
         if problem.get("code") != "session_expired":
             call.is_in_doubt |= problem.get("outcome", "unknown" if status >= 500 else "not_applied") != "not_applied"
@@ -238,11 +298,11 @@ class Transport:
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
             hint = "; set BALSA_CA to the file that `balsa-node ca` prints"
             with contextlib.suppress(SettingsError):
-                self.settings.load_ca(self._tls)  # the cluster key may have been rotated
+                self.settings.load_ca(self.local.tls)  # the cluster key may have been rotated
         return Unavailable(f"cannot connect to {endpoint}: {str(error) or type(error).__name__}{hint}")
 
-    async def _check_cluster(self, endpoint: str, limit: float) -> None:
-        response = await self._attempt(endpoint, Call(Kind.READ, "GET", "/livez"), None, limit)
+    async def _check_cluster(self, endpoint: str, limit: float, lane: Lane) -> None:
+        response = await self._attempt(endpoint, Call(Kind.READ, "GET", "/livez", lane=lane), None, limit)
         found, expected = response.headers.get("balsa-cluster"), self.settings.expected_cluster
         if found != expected:
             # A node without a leader may be a former member, while other endpoints are right.
@@ -253,5 +313,5 @@ class Transport:
         """Drops the sessions of a replaced cluster, whose numbers may now belong to other clients."""
         if cluster != self._cluster:
             if self._cluster is not None:
-                self._session, self._idle_sessions = None, []
+                self.local.session, self.local.idle_sessions = None, []
             self._cluster = cluster
