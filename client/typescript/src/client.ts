@@ -1,15 +1,29 @@
 /** The client and its methods. */
 
-import { Conflict, LeaseLost, NotApplied, hasCode } from './errors.js';
-import { type Item, type WireItem, checkExact, checkValue, duration, encode, parseItem, pathOf, rawValue } from './items.js';
-import { Lease, Registration } from './leases.js';
+import { BalsaError, Conflict, LeaseLost, NotApplied, hasCode } from './errors.js';
+import {
+  type Item,
+  type WireItem,
+  checkExact,
+  checkValue,
+  duration,
+  encode,
+  exactLease,
+  parseItem,
+  pathOf,
+  rawValue,
+} from './items.js';
+import { Candidate } from './leader.js';
+import { Lease, Registration, leaseId } from './leases.js';
 import { Lock } from './locks.js';
-import { Mirror } from './mirror.js';
-import { readRange } from './ranges.js';
+import { Mirror, type MirrorOptions } from './mirror.js';
+import { checkOptions } from './options.js';
+import { Queue } from './queue.js';
+import { type Range, readRange } from './ranges.js';
 import type { Resource } from './resource.js';
 import { type ConnectOptions, Settings } from './settings.js';
 import { sleep } from './time.js';
-import { type Call, Transport, post } from './transport.js';
+import { type Call, type Reply, Transport, post } from './transport.js';
 import { Txn, type TxnResult, type WireTxnResult, parseResult } from './txn.js';
 import { Watch } from './watch.js';
 
@@ -21,18 +35,21 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
 }
 
-export interface WriteOptions extends CallOptions {
-  /** Throws `Conflict` unless the key has this revision. 0 means that it does not exist. */
-  ifRevision?: number | undefined;
+export interface FenceOptions extends CallOptions {
   /** Throws `LockLost` unless this lock is still held. */
   fence?: Lock | undefined;
+}
+
+export interface WriteOptions extends FenceOptions {
+  /** Throws `Conflict` unless the key has this revision. 0 means that it does not exist. */
+  ifRevision?: number | undefined;
 }
 
 export interface PutOptions extends WriteOptions {
   /** Deletes the key after this time. */
   ttlMs?: number;
   /** Deletes the key with this lease. */
-  lease?: Lease;
+  lease?: Lease | number;
   /** Stores a string or bytes as they are, with this type. */
   contentType?: string | undefined;
 }
@@ -46,6 +63,11 @@ export interface RangeOptions extends CallOptions {
   revision?: number;
 }
 
+export interface LeaseOptions extends CallOptions {
+  /** The time after which it ends if this process dies. */
+  ttlMs?: number;
+}
+
 export interface LockOptions extends CallOptions {
   /** The time after which the lock is released if this process dies. An outage of this length ends a wait with `LeaseLost`. */
   ttlMs?: number;
@@ -54,23 +76,35 @@ export interface LockOptions extends CallOptions {
 }
 
 /** Creates a client. It connects when it is first used. */
-export function connect(options: ConnectOptions | string = {}): Client {
-  return new Client(typeof options === 'string' ? { endpoints: options } : options);
+export function connect(endpoints: ConnectOptions | string | string[] | URL = {}, options: ConnectOptions = {}): Client {
+  const isAddress = typeof endpoints === 'string' || Array.isArray(endpoints) || endpoints instanceof URL;
+  return new Client(
+    isAddress
+      ? { ...options, endpoints: String(endpoints) }
+      : Object.keys(options).length
+        ? { ...endpoints, ...options }
+        : endpoints,
+  );
 }
 
 /** A client of one cluster. */
 export class Client implements AsyncDisposable {
   readonly #transport: Transport;
   readonly #resources = new Set<Resource>();
+  /** The updates of each contended key. */
+  readonly #updates = new Map<string, Queue>();
+  #isClosing = false;
 
   constructor(options: ConnectOptions) {
+    checkOptions('connect', 'connect', options, ['endpoints', 'context', 'token', 'tokenFile', 'ca', 'timeoutMs']);
     this.#transport = new Transport(new Settings(options));
   }
 
   /** Releases the client's locks and leases, and closes its mirrors, watches and connections. */
   async close(): Promise<void> {
+    this.#isClosing = true;
     await Promise.all([...this.#resources].map(resource => resource.close()));
-    await this.#transport.close();
+    this.#transport.close();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -83,123 +117,238 @@ export class Client implements AsyncDisposable {
   }
 
   /** Returns a key's value with its revision, now or as it was at `revision`. */
-  async item<T = unknown>(key: string, { revision, signal }: CallOptions & { revision?: number } = {}): Promise<Item<T> | undefined> {
+  async item<T = unknown>(key: string, options: CallOptions & { revision?: number } = {}): Promise<Item<T> | undefined> {
+    checkOptions('get or item', 'read', options, ['revision', 'signal']);
+    const reply = await this.#read(key, options);
+    return reply && parseItem(reply.data as WireItem);
+  }
+
+  /** Returns the items with a prefix or in a range, in key order and at one revision. */
+  async range<T = unknown>(keys: string | RangeOptions, options: RangeOptions = {}): Promise<Range<T>> {
+    if (keys == null) throw new TypeError('give a prefix or a range');
+    options = { ...options, ...(typeof keys === 'string' ? { prefix: keys } : keys) };
+    checkOptions('range', 'read', options, ['prefix', 'start', 'end', 'revision', 'limit', 'signal']);
+    const { prefix, start, end, revision, limit, signal } = options;
+    const found = await readRange<T>(this.#transport, { query: { prefix, start, end, revision }, signal }, limit);
+    // The revision is not enumerable, so that the result equals a plain array.
+    return Object.defineProperty(found.items, 'revision', { value: found.revision }) as Range<T>;
+  }
+
+  /** Sets a key, and returns the revision. A `Uint8Array` is stored as it is, and anything else as JSON. */
+  async put(key: string, value: unknown, options: PutOptions = {}): Promise<number> {
+    checkOptions('put', 'strict', options, ['ifRevision', 'fence', 'signal', 'ttlMs', 'lease', 'contentType']);
+    const { ttlMs, lease, fence, contentType } = options;
+    if (ttlMs !== undefined && (lease ?? fence))
+      throw new TypeError('ttlMs cannot be combined with lease or fence; use a lease instead');
+    if (fence != null || contentType === '')
+      return (await this.#conditional(new Txn().put(key, value, { contentType, lease }), key, options)).revision;
+    return this.#put(key, value, options, { ttl: ttlMs === undefined ? undefined : duration(ttlMs), lease: leaseId(lease) });
+  }
+
+  /** Deletes a key, and returns whether it existed. */
+  async delete(key: string, options: WriteOptions = {}): Promise<boolean> {
+    checkOptions('delete', 'strict', options, ['ifRevision', 'fence', 'signal']);
+    if (options.fence != null) return (await this.#conditional(new Txn().delete(key), key, options)).results[0] === true;
+    const call: Call = {
+      kind: 'write',
+      method: 'DELETE',
+      path: pathOf('kv', key),
+      headers: precondition(options),
+      signal: options.signal,
+    };
+    return (await this.#transport.json<{ deleted: boolean }>(call)).deleted;
+  }
+
+  /** Deletes the keys with a prefix, 1,000 in each revision, and returns their number. */
+  async deletePrefix(prefix: string, options: CallOptions = {}): Promise<number> {
+    checkOptions('deletePrefix', 'write', options, ['signal']);
+    const { signal } = options;
+    if (!prefix) throw new TypeError('the prefix is empty');
+    return (
+      await this.#transport.json<{ deleted: number }>({
+        kind: 'write',
+        method: 'DELETE',
+        path: '/v1/kv',
+        query: { prefix },
+        signal,
+      })
+    ).deleted;
+  }
+
+  /**
+   * Replaces a value with `change(value)` exactly once, and returns the result. `change` runs again if another client writes the key
+   * first. If that still happens after the client's timeout, this throws `Conflict`. The key keeps its content type and its lease.
+   */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- like `JSON.parse`, so that `n => (n ?? 0) + 1` compiles
+  async update<T = any>(key: string, change: (value: T | undefined) => T | Promise<T>, options: FenceOptions = {}): Promise<T> {
+    checkOptions('update', 'write', options, ['fence', 'signal']);
+    const { fence, signal } = options;
+    const deadline = performance.now() + this.#transport.settings.timeoutMs;
+    let turn: Queue | undefined;
     try {
-      return parseItem(await this.#transport.json<WireItem>({ kind: 'read', method: 'GET', path: pathOf('kv', key), query: { revision }, signal }));
+      for (let pause = 0; performance.now() < deadline;) {
+        // After a conflict, this client's updates of the key take turns, so that they do not defeat each other.
+        if (!turn && (pause > 0 || this.#updates.has(key))) {
+          signal?.throwIfAborted();
+          const queue = this.#updates.get(key) ?? new Queue(1);
+          this.#updates.set(key, queue);
+          if (!(await queue.enter(deadline - performance.now(), signal))) break;
+          turn = queue;
+        }
+        const started = performance.now();
+        const value = await this.#tryUpdate(key, change, { fence, signal });
+        if (value !== undefined) return value;
+        pause = Math.min(Math.max(2 * pause, performance.now() - started), CONFLICT_PAUSE_MAX_MS);
+        await sleep(Math.random() * 2 * pause, signal);
+      }
+    } finally {
+      turn?.leave();
+      if (turn?.isIdle) this.#updates.delete(key);
+    }
+    signal?.throwIfAborted();
+    throw new Conflict(`other updates of "${key}" kept coming first until the timeout`, 'precondition_failed');
+  }
+
+  /** Runs a transaction. A condition that does not hold is not an error: check `succeeded`. A lost `fence` throws `LockLost`. */
+  async txn(txn: Txn, options: FenceOptions = {}): Promise<TxnResult> {
+    checkOptions('txn', 'write', options, ['fence', 'signal']);
+    const { fence, signal } = options;
+    const call = post(txn.writes === false ? 'read' : 'write', '/v1/txn', fence == null ? txn : txn.fenced(fence), signal);
+    const result = parseResult(await this.#transport.json<WireTxnResult>(call));
+    if (fence && !result.succeeded && !(await this.txn(new Txn().ifLock(fence), { signal })).succeeded) throw fence.markLost();
+    return result;
+  }
+
+  /** Watches the keys with a prefix, or one key, from now on or after a revision. */
+  async watch<T = unknown>(keys: string | { key: string }, options: CallOptions & { after?: number } = {}): Promise<Watch<T>> {
+    checkOptions('watch', 'read', options, ['after', 'signal']);
+    if (typeof keys !== 'string') checkOptions('the first argument of watch', 'read', keys, ['key']);
+    return this.#open(
+      new Watch<T>(this.#transport, typeof keys === 'string' ? { prefix: keys } : { key: keys.key }, options.after),
+      options.signal,
+    );
+  }
+
+  /** Reads the keys with a prefix, and keeps them current in the background. */
+  async mirror<T = unknown>(prefix: string, options: CallOptions & MirrorOptions<T> = {}): Promise<Mirror<T>> {
+    checkOptions('mirror', 'read', options, ['fallback', 'cacheFile', 'signal']);
+    if (typeof prefix !== 'string') throw new TypeError('the prefix must be a string');
+    return this.#open(new Mirror<T>(this.#transport, prefix, options), options.signal);
+  }
+
+  /** Grants a lease, and renews it in the background. */
+  async lease(options: LeaseOptions = {}): Promise<Lease> {
+    checkOptions('lease', 'write', options, ['ttlMs', 'signal']);
+    return this.#open(new Lease(this.#transport, options.ttlMs ?? TTL_MS), options.signal);
+  }
+
+  /** Sets a key that is deleted when the registration is closed, or at most `ttlMs` after this process dies. */
+  async register(key: string, value: unknown, options: LeaseOptions = {}): Promise<Registration> {
+    checkOptions('register', 'write', options, ['ttlMs', 'signal']);
+    const { ttlMs = TTL_MS, signal } = options;
+    const write = (lease: Lease, ifRevision?: number) => this.put(key, value, { lease, ifRevision, signal: lease.signal });
+    return this.#open(new Registration(() => new Lease(this.#transport, ttlMs), write), signal);
+  }
+
+  /** Acquires a lock, in order of arrival. `signal` cancels only the wait, because the caller may still be using the lock. */
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    checkOptions('lock', 'write', options, ['ttlMs', 'waitMs', 'signal']);
+    return this.#open(new Lock(this.#transport, name, options.ttlMs ?? TTL_MS, options.waitMs), options.signal);
+  }
+
+  /** Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value. */
+  async elect(name: string, value: unknown, options: LockOptions = {}): Promise<Lock> {
+    checkOptions('elect', 'write', options, ['ttlMs', 'waitMs', 'signal']);
+    return this.#open(this.#election(name, value, options), options.signal);
+  }
+
+  /**
+   * Runs `work` whenever this candidate leads, and campaigns again after each loss or outage. `work` must stop when `lock.signal`
+   * is aborted. Returns the result of a `work` that ends while it still leads, or `undefined` after `signal` or `close()`.
+   */
+  async lead<T>(
+    name: string,
+    value: unknown,
+    work: (lock: Lock) => T | Promise<T>,
+    options: LeaseOptions = {},
+  ): Promise<T | undefined> {
+    checkOptions('lead', 'strict', options, ['ttlMs', 'signal']);
+    const candidate = new Candidate(() => this.#election(name, value, options));
+    this.#own(candidate, options.signal);
+    return candidate.run(work);
+  }
+
+  #election(name: string, value: unknown, { ttlMs = TTL_MS, waitMs }: LockOptions): Lock {
+    return new Lock(this.#transport, name, ttlMs, waitMs, { key: name, value: checkValue(value) });
+  }
+
+  /** Ties a resource to this client and to a signal. Returns a function that unties it from the signal. */
+  #own(resource: Resource, signal: AbortSignal | undefined): () => void {
+    signal?.throwIfAborted();
+    if (this.#isClosing) throw new NotApplied('the client is closed');
+    const close = () => void resource.close();
+    const untie = () => signal?.removeEventListener('abort', close);
+    signal?.addEventListener('abort', close);
+    this.#resources.add(resource);
+    resource.closing.addEventListener('abort', () => {
+      untie();
+      queueMicrotask(() => void resource.close().then(() => this.#resources.delete(resource)));
+    });
+    return untie;
+  }
+
+  async #open<R extends Resource & { start(): Promise<void> }>(resource: R, signal: AbortSignal | undefined): Promise<R> {
+    const untie = this.#own(resource, signal);
+    try {
+      await resource.start();
+      resource.closing.throwIfAborted();
+    } catch (error) {
+      await resource.close();
+      signal?.throwIfAborted();
+      throw this.#isClosing && !(error instanceof BalsaError) ? new NotApplied('the client is closed') : error;
+    }
+    if (resource instanceof Lock) untie();
+    return resource;
+  }
+
+  async #read(key: string, { revision, signal }: CallOptions & { revision?: number }): Promise<Reply | undefined> {
+    try {
+      return await this.#transport.send({ kind: 'read', method: 'GET', path: pathOf('kv', key), query: { revision }, signal });
     } catch (error) {
       if (hasCode(error, 'key_not_found')) return undefined;
       throw error;
     }
   }
 
-  /** Returns the items with a prefix or in a range, in key order and at one revision. */
-  async range<T = unknown>(keys: string | RangeOptions): Promise<Item<T>[]> {
-    const { prefix, start, end, revision, limit, signal }: RangeOptions = typeof keys === 'string' ? { prefix: keys } : keys;
-    return (await readRange<T>(this.#transport, { prefix, start, end, revision }, signal, limit)).items;
-  }
-
-  /** Sets a key, and returns the revision. A `Uint8Array` is stored as it is, and anything else as JSON. */
-  async put(key: string, value: unknown, options: PutOptions = {}): Promise<number> {
-    checkOptions(options, ['ttlMs', 'lease', 'contentType']);
-    const { ttlMs, lease, fence, contentType } = options;
-    if (ttlMs !== undefined && (lease ?? fence)) throw new TypeError('ttlMs cannot be combined with lease or fence; use a lease instead');
-    if (fence ?? contentType === '') return (await this.#conditional(new Txn().put(key, value, options), key, options)).revision;
-    return this.#put(key, value, options, { ttl: ttlMs === undefined ? undefined : duration(ttlMs), lease: lease?.id });
-  }
-
-  /** Deletes a key, and returns whether it existed. */
-  async delete(key: string, options: WriteOptions = {}): Promise<boolean> {
-    checkOptions(options, []);
-    if (options.fence) return (await this.#conditional(new Txn().delete(key), key, options)).results[0] === true;
-    const call: Call = { kind: 'write', method: 'DELETE', path: pathOf('kv', key), headers: precondition(options), signal: options.signal };
-    return (await this.#transport.json<{ deleted: boolean }>(call)).deleted;
-  }
-
-  /** Deletes the keys with a prefix, 1,000 in each revision, and returns their number. */
-  async deletePrefix(prefix: string, { signal }: CallOptions = {}): Promise<number> {
-    if (!prefix) throw new TypeError('the prefix is empty');
-    return (await this.#transport.json<{ deleted: number }>({ kind: 'write', method: 'DELETE', path: '/v1/kv', query: { prefix }, signal })).deleted;
-  }
-
-  /**
-   * Replaces a value with `change(value)` exactly once, and returns the result. `change` runs again if another client writes the key
-   * first. The key keeps its content type and its lease.
-   */
-  async update<T>(key: string, change: (value: T | undefined) => T | Promise<T>, { fence, signal }: Omit<WriteOptions, 'ifRevision'> = {}): Promise<T> {
-    for (let pause = 0; ; ) {
-      const started = performance.now(), old = await this.item<T>(key, { signal });
-      const value = await change(old?.value), options = { fence, signal, ifRevision: old?.revision ?? 0, contentType: old?.contentType };
-      checkExact(value);
-      try {
-        if (fence ?? old?.contentType === '') await this.#conditional(new Txn().put(key, value, { ...options, lease: old?.lease }), key, options);
-        else await this.#put(key, value, options, { lease: old?.lease && 'keep' });
-        return value;
-      } catch (error) {
-        if (error instanceof LeaseLost) throw new NotApplied(`a transaction cannot keep the TTL of "${key}"; attach the key to a lease of this client`);
-        if (!(error instanceof Conflict)) throw error;
-      }
-      pause = Math.min(Math.max(2 * pause, performance.now() - started), CONFLICT_PAUSE_MAX_MS);
-      await sleep(Math.random() * 2 * pause, signal);
-    }
-  }
-
-  /** Runs a transaction. A condition that does not hold is not an error: check `succeeded`. */
-  async txn(txn: Txn, { signal }: CallOptions = {}): Promise<TxnResult> {
-    return parseResult(await this.#transport.json<WireTxnResult>(post(txn.writes ? 'write' : 'read', '/v1/txn', txn, signal)));
-  }
-
-  /** Watches the keys with a prefix, or one key, from now on or after a revision. */
-  async watch<T = unknown>(keys: string | { key: string }, { after, signal }: CallOptions & { after?: number } = {}): Promise<Watch<T>> {
-    return this.#open(new Watch<T>(this.#transport, typeof keys === 'string' ? { prefix: keys } : { key: keys.key }, after), signal);
-  }
-
-  /** Reads the keys with a prefix, and keeps them current in the background. */
-  async mirror<T = unknown>(prefix: string, { signal }: CallOptions = {}): Promise<Mirror<T>> {
-    if (typeof prefix !== 'string') throw new TypeError('the prefix must be a string');
-    return this.#open(new Mirror<T>(this.#transport, prefix), signal);
-  }
-
-  /** Grants a lease, and renews it in the background. */
-  async lease({ ttlMs = TTL_MS, signal }: CallOptions & { ttlMs?: number } = {}): Promise<Lease> {
-    return this.#open(new Lease(this.#transport, ttlMs), signal);
-  }
-
-  /** Sets a key that is deleted when the registration is closed, or at most `ttlMs` after this process dies. */
-  async register(key: string, value: unknown, { ttlMs = TTL_MS, signal }: CallOptions & { ttlMs?: number } = {}): Promise<Registration> {
-    const write = (lease: Lease, ifRevision?: number) => this.put(key, value, { lease, ifRevision, signal: lease.signal });
-    return this.#open(new Registration(() => new Lease(this.#transport, ttlMs), write), signal);
-  }
-
-  /** Acquires a lock, in order of arrival. `signal` cancels only the wait, because the caller may still be using the lock. */
-  async lock(name: string, { ttlMs = TTL_MS, waitMs, signal }: LockOptions = {}): Promise<Lock> {
-    return this.#open(new Lock(this.#transport, name, ttlMs, waitMs), signal);
-  }
-
-  /** Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value. */
-  async elect(name: string, value: unknown, { ttlMs = TTL_MS, waitMs, signal }: LockOptions = {}): Promise<Lock> {
-    return this.#open(new Lock(this.#transport, name, ttlMs, waitMs, { key: name, value: checkValue(value) }), signal);
-  }
-
-  /** Starts a resource, and ties it to this client and to a signal. */
-  async #open<R extends Resource & { start(): Promise<void> }>(resource: R, signal: AbortSignal | undefined): Promise<R> {
-    signal?.throwIfAborted();
-    const close = () => void resource.close();
-    signal?.addEventListener('abort', close, { signal: resource.closing });
-    this.#resources.add(resource);
-    resource.closing.addEventListener('abort', () => queueMicrotask(() => void resource.close().then(() => this.#resources.delete(resource))));
+  /** Makes one attempt at an update. Returns `undefined` if another write has come first. */
+  async #tryUpdate<T>(
+    key: string,
+    change: (value: T | undefined) => T | Promise<T>,
+    { fence, signal }: FenceOptions,
+  ): Promise<T | undefined> {
+    const reply = await this.#read(key, { signal });
+    const old = reply && parseItem<T>(reply.data as WireItem);
+    const value = await change(old?.value);
+    const contentType = old?.contentType;
+    const options = { fence, signal, contentType, ifRevision: old?.revision ?? 0 };
+    checkExact(value);
     try {
-      await resource.start();
-      signal?.throwIfAborted();
+      if (fence != null || contentType === '') {
+        const lease = reply && old?.lease && (exactLease(reply.text) ?? old.lease);
+        await this.#conditional(new Txn().put(key, value, { contentType, lease }), key, options);
+      } else await this.#put(key, value, options, { lease: old?.lease && 'keep' });
+      return value;
     } catch (error) {
-      await resource.close();
-      throw signal?.aborted ? signal.reason : error;
+      if (error instanceof LeaseLost)
+        throw new NotApplied(`a transaction cannot keep the TTL of "${key}"; attach the key to a lease of this client`);
+      if (error instanceof Conflict) return undefined;
+      throw error;
     }
-    if (resource instanceof Lock) signal?.removeEventListener('abort', close);
-    return resource;
   }
 
   async #put(key: string, value: unknown, options: PutOptions, query: Call['query']): Promise<number> {
-    const raw = rawValue(value, options.contentType), body = raw?.bytes ?? encode({ value: checkValue(value) });
+    const raw = rawValue(value, options.contentType),
+      body = raw?.bytes ?? encode({ value: checkValue(value) });
     const headers = { 'content-type': raw?.contentType ?? 'application/json', ...precondition(options) };
     const call: Call = { kind: 'write', method: 'PUT', path: pathOf('kv', key), query, body, headers, signal: options.signal };
     return (await this.#transport.json<{ revision: number }>(call)).revision;
@@ -207,7 +356,7 @@ export class Client implements AsyncDisposable {
 
   /** Runs a transaction with the conditions of a write, and throws the error for the one that does not hold. */
   async #conditional(write: Txn, key: string, { ifRevision, fence, signal }: WriteOptions): Promise<TxnResult> {
-    if (fence) write.ifLock(fence);
+    if (fence != null) write.ifLock(fence);
     if (ifRevision !== undefined) write.ifRevision(key, ifRevision).otherwise().get(key);
     const result = await this.txn(write, { signal });
     if (result.succeeded) return result;
@@ -217,13 +366,8 @@ export class Client implements AsyncDisposable {
   }
 }
 
-/** Rejects a misspelled option, without which a write could lose its condition. */
-function checkOptions(options: WriteOptions, more: string[]): void {
-  const known = ['ifRevision', 'fence', 'signal', ...more], unknown = Object.keys(options).find(name => !known.includes(name));
-  if (unknown !== undefined) throw new TypeError(`there is no option "${unknown}"; the options are ${known.join(', ')}`);
-}
-
 function precondition({ ifRevision }: WriteOptions): Record<string, string> {
   if (ifRevision === undefined) return {};
+  if (Number.isNaN(ifRevision)) throw new TypeError('ifRevision is not a number');
   return ifRevision ? { 'if-match': `"${ifRevision}"` } : { 'if-none-match': '*' };
 }

@@ -1,15 +1,30 @@
+/// <reference lib="es2022" preserve="true" />
+/// <reference lib="esnext.disposable" preserve="true" />
+
 /** The TypeScript client for Balsa, with failover and exactly-once writes. Start with `connect`. */
 
 export { Client, connect } from './client.js';
-export type { CallOptions, LockOptions, PutOptions, RangeOptions, WriteOptions } from './client.js';
+export type { CallOptions, FenceOptions, LeaseOptions, LockOptions, PutOptions, RangeOptions, WriteOptions } from './client.js';
 export {
-  BalsaError, ClusterChanged, Compacted, Conflict, Denied, LeaseLost, LockBusy, LockLost, NotApplied, OutcomeUnknown, SettingsError,
+  BalsaError,
+  ClusterChanged,
+  Compacted,
+  Conflict,
+  Denied,
+  LeaseLost,
+  LockBusy,
+  LockLost,
+  NotApplied,
+  OutcomeUnknown,
+  SettingsError,
   Unavailable,
 } from './errors.js';
 export type { Item } from './items.js';
 export type { Lease, Registration } from './leases.js';
 export type { Lock } from './locks.js';
-export type { Mirror, Snapshot } from './mirror.js';
+export type { Mirror, MirrorOptions } from './mirror.js';
+export type { Range } from './ranges.js';
+export type { Snapshot } from './snapshot.js';
 export type { ConnectOptions } from './settings.js';
 export { Txn } from './txn.js';
 export type { TxnResult } from './txn.js';

@@ -1,5 +1,11 @@
 /** Keys and values, and their encoding in requests and responses. */
 
+import { randomUUID } from 'node:crypto';
+import { types } from 'node:util';
+
+/** Marks a string that `encode` turns into an integer. */
+const INTEGER = randomUUID();
+const INTEGERS = new RegExp(`"${INTEGER}(-?\\d+)"`, 'g');
 const BYTES = 'application/octet-stream';
 const TEXT_TYPES = /^text\/|json|xml|yaml|toml|javascript|charset=/i;
 
@@ -38,20 +44,29 @@ export function parseItem<T>(data: WireItem): Item<T> {
   let { value } = data;
   if (data.value_base64 !== undefined) value = new Uint8Array(Buffer.from(data.value_base64, 'base64'));
   else if (data.content_type && !TEXT_TYPES.test(data.content_type)) value = new TextEncoder().encode(value as string);
-  const item: Item<T> = { key: keyOf(data), value: value as T, revision: data.revision, createRevision: data.create_revision, version: data.version };
+  const item: Item<T> = {
+    key: keyOf(data),
+    value: value as T,
+    revision: data.revision,
+    createRevision: data.create_revision,
+    version: data.version,
+  };
   if (data.lease !== undefined) item.lease = data.lease;
   if (data.content_type !== undefined) item.contentType = data.content_type;
   return item;
 }
 
-/** Returns the bytes and the content type to store, or `undefined` if the value is stored as JSON. */
+/** @internal Returns the bytes and the content type to store, or `undefined` if the value is stored as JSON. */
 export function rawValue(value: unknown, contentType?: string): { bytes: Buffer; contentType: string } | undefined {
-  if (contentType && !/^[!-~]([ -~]*[!-~])?$/.test(contentType)) throw new TypeError(`${JSON.stringify(contentType)} is not a content type`);
-  if (/^application\/json\s*(;|$)/i.test(contentType ?? '')) throw new TypeError('values are JSON by default, so pass the parsed value without a content type');
-  if (value instanceof ArrayBuffer) value = new Uint8Array(value);
-  if (value instanceof Uint8Array) return { bytes: Buffer.from(value), contentType: contentType ?? BYTES };
+  if (contentType && !/^[!-~]([ -~]*[!-~])?$/.test(contentType))
+    throw new TypeError(`${JSON.stringify(contentType)} is not a content type`);
+  if (/^application\/json\s*(;|$)/i.test(contentType ?? ''))
+    throw new TypeError('values are JSON by default, so pass the parsed value without a content type');
+  if (types.isArrayBuffer(value)) value = new Uint8Array(value);
+  if (types.isUint8Array(value)) return { bytes: Buffer.from(value), contentType: contentType ?? BYTES };
   if (contentType === undefined) return undefined;
-  if (typeof value !== 'string') throw new TypeError(`a value with the content type "${contentType}" must be a string or a Uint8Array`);
+  if (typeof value !== 'string')
+    throw new TypeError(`a value with the content type "${contentType}" must be a string or a Uint8Array`);
   return { bytes: Buffer.from(value), contentType };
 }
 
@@ -62,7 +77,16 @@ export function encode(data: unknown): string {
     const isLost = isOpaque || (typeof value === 'number' && !Number.isFinite(value));
     if (isLost) throw new TypeError(`"${name}" cannot be stored as JSON`);
     return value;
-  });
+  }).replace(INTEGERS, '$1');
+}
+
+/** Returns what `encode` writes as this integer, without rounding. */
+export const exactInteger = (value: bigint): string => `${INTEGER}${value}`;
+
+/** Returns the lease in an item's JSON, whose last members describe it. etcd's clients choose IDs that a number cannot hold. */
+export function exactLease(text: string): bigint | undefined {
+  const digits = /"lease":(-?\d+)[^{}]*}\s*$/.exec(text.slice(-200))?.[1];
+  return digits === undefined ? undefined : BigInt(digits);
 }
 
 /** Rejects a value with an integer that may have been rounded when it was parsed. */
@@ -80,7 +104,8 @@ export function checkValue(value: unknown): unknown {
 
 /** Returns the URL path of a key or a lock. */
 export function pathOf(route: string, name: string): string {
-  if (typeof name !== 'string' || ['', '.', '..'].includes(name)) throw new TypeError(`"${name}" cannot be the name of a key or a lock`);
+  if (typeof name !== 'string' || ['', '.', '..'].includes(name))
+    throw new TypeError(`"${name}" cannot be the name of a key or a lock`);
   return `/v1/${route}/${encodeURIComponent(name)}`;
 }
 

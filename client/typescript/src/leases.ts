@@ -7,7 +7,7 @@
 
 import { once } from 'node:events';
 import { LeaseLost } from './errors.js';
-import { duration } from './items.js';
+import { checkExact, duration } from './items.js';
 import { Resource } from './resource.js';
 import { Moment, sharedController, sleep } from './time.js';
 import { type Transport, post } from './transport.js';
@@ -24,8 +24,16 @@ export class Lease extends Resource {
   readonly #lost = sharedController();
   #renewed = new Moment();
 
-  constructor(protected readonly transport: Transport, readonly ttlMs: number) {
+  /** @internal */
+  protected readonly transport: Transport;
+
+  /** @internal */
+  constructor(
+    transport: Transport,
+    readonly ttlMs: number,
+  ) {
     super();
+    this.transport = transport;
   }
 
   /** Aborted as soon as it may have expired, or is closed. */
@@ -53,9 +61,12 @@ export class Lease extends Resource {
   /** @internal */
   async start(): Promise<void> {
     this.#renewed = new Moment();
-    const { lease } = await this.transport.json<{ lease: number }>(post('write', '/v1/leases', { ttl: duration(this.ttlMs) }, this.closing));
+    const { lease } = await this.transport.json<{ lease: number }>(
+      post('write', '/v1/leases', { ttl: duration(this.ttlMs) }, this.closing),
+    );
     // After a slow grant, a valid lease could count as lost before its first renewal.
-    if (this.#renewed.elapsedMs > this.ttlMs / RENEWALS_PER_TTL) this.#renewed = await this.#renew(lease, this.transport.settings.timeoutMs);
+    if (this.#renewed.elapsedMs > this.ttlMs / RENEWALS_PER_TTL)
+      this.#renewed = await this.#renew(lease, this.transport.settings.timeoutMs);
     this.id = lease;
     void this.#keepAlive();
     void this.#expire();
@@ -72,9 +83,18 @@ export class Lease extends Resource {
     this.markLost();
     const timeoutMs = Math.min(this.transport.settings.timeoutMs, Math.max(this.#leftMs, 1_000));
     try {
-      if (this.id) await this.transport.send({ kind: 'read', method: 'DELETE', path: `/v1/leases/${this.id}`, timeoutMs });
+      if (this.id)
+        await this.transport.send({
+          kind: 'read',
+          method: 'DELETE',
+          path: `/v1/leases/${this.id}`,
+          timeoutMs,
+          lane: 'upkeep',
+          isCleanup: true,
+        });
     } catch (error) {
-      if (!(error instanceof LeaseLost)) process.emitWarning(`lease ${this.id} was not revoked, and will expire instead: ${String(error)}`);
+      if (!(error instanceof LeaseLost))
+        process.emitWarning(`lease ${this.id} was not revoked, and will expire instead: ${String(error)}`);
     }
   }
 
@@ -84,7 +104,14 @@ export class Lease extends Resource {
 
   async #renew(id: number, timeoutMs: number): Promise<Moment> {
     const sent = new Moment();
-    await this.transport.send({ kind: 'read', method: 'POST', path: `/v1/leases/${id}/keepalive`, timeoutMs, signal: this.#lost.signal });
+    await this.transport.send({
+      kind: 'read',
+      method: 'POST',
+      path: `/v1/leases/${id}/keepalive`,
+      timeoutMs,
+      lane: 'renewal',
+      signal: this.#lost.signal,
+    });
     return sent;
   }
 
@@ -109,12 +136,24 @@ export class Lease extends Resource {
   }
 }
 
+/** Returns the ID that a `lease` option stands for. */
+export function leaseId(lease: Lease | number | undefined): number | undefined {
+  if (lease == null) return undefined;
+  const id = typeof lease === 'object' ? lease.id : lease;
+  if (typeof id !== 'number') throw new TypeError('a lease must be the awaited result of `lease`, or its ID');
+  checkExact(id);
+  return id;
+}
+
 /** A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again. */
 export class Registration extends Resource {
   #lease: Lease | undefined;
   #isWritten = false;
 
-  constructor(private readonly newLease: () => Lease, private readonly write: (lease: Lease, ifRevision?: number) => Promise<unknown>) {
+  constructor(
+    private readonly newLease: () => Lease,
+    private readonly write: (lease: Lease, ifRevision?: number) => Promise<unknown>,
+  ) {
     super();
   }
 

@@ -19,7 +19,14 @@ export class Lock extends Lease {
   token = 0;
   readonly #path: string;
 
-  constructor(transport: Transport, readonly name: string, ttlMs: number, private readonly waitMs = WAIT_MAX_MS, private readonly shown = {}) {
+  /** @internal */
+  constructor(
+    transport: Transport,
+    readonly name: string,
+    ttlMs: number,
+    private readonly waitMs = WAIT_MAX_MS,
+    private readonly shown = {},
+  ) {
     super(transport, ttlMs);
     this.#path = pathOf('locks', name);
   }
@@ -30,7 +37,12 @@ export class Lock extends Lease {
     try {
       await super.start();
       const wait = Math.max(end - performance.now(), 0);
-      const call = post(wait ? 'wait' : 'write', this.#path, { lease: this.id, wait: duration(wait), ...this.shown }, this.signal);
+      const call = post(
+        wait ? 'wait' : 'write',
+        this.#path,
+        { lease: this.id, wait: duration(wait), ...this.shown },
+        this.signal,
+      );
       call.headers = { ...call.headers, 'balsa-owner': encodeURIComponent(`${hostname().slice(0, 64)}: ${process.pid}`) };
       this.token = (await this.transport.json<{ token: number }>(wait ? { ...call, timeoutMs: wait + GRACE_MS } : call)).token;
       this.signal.throwIfAborted();
@@ -53,7 +65,14 @@ export class Lock extends Lease {
   /** The lease survives `balsa unlock`, so renewals do not prove that the lock is still held. */
   protected override async afterRenewal(ms: number): Promise<void> {
     if (!this.token) return;
-    const call = { kind: 'read', method: 'GET', path: this.#path, timeoutMs: ms / 2, signal: this.signal } as const;
+    const call = {
+      kind: 'read',
+      method: 'GET',
+      path: this.#path,
+      timeoutMs: ms / 2,
+      lane: 'upkeep',
+      signal: this.signal,
+    } as const;
     const { holder } = await this.transport.json<{ holder: { token: number } | null }>(call);
     if (holder?.token !== this.token) this.markLost();
   }

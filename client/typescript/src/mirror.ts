@@ -1,17 +1,26 @@
 /** Mirrors: local copies of the keys with a prefix, which stay current in the background. */
 
 import { EventEmitter, once } from 'node:events';
-import { ClusterChanged, Compacted, NotApplied } from './errors.js';
+import { CacheFile } from './cache.js';
+import { BalsaError, ClusterChanged, Compacted, NotApplied, Unavailable } from './errors.js';
 import { readRange } from './ranges.js';
 import { Resource } from './resource.js';
+import { type Snapshot, changed } from './snapshot.js';
 import { Moment, sleep } from './time.js';
-import type { Transport } from './transport.js';
-import { type Change, Stream } from './watch.js';
+import type { Call, Transport } from './transport.js';
+import { Stream } from './watch.js';
 
 const RETRY_PAUSE_MS = 500;
+/** How long the mirror waits for a silent cluster, if it has a state to show meanwhile. */
+const PATIENCE_MS = 2_000;
+const SAVE_PAUSE_MS = 1_000;
 
-/** The values of a mirror at one revision, by their keys without the prefix. Values are shared, so do not modify them. */
-export type Snapshot<T = unknown> = ReadonlyMap<string, T> & { readonly revision: number };
+export interface MirrorOptions<T = unknown> {
+  /** The values with which the mirror starts if the cluster is down, and there is no cache. */
+  fallback?: Record<string, T> | ReadonlyMap<string, T> | undefined;
+  /** A file in which the mirror saves its state, to start from it if the cluster is down. */
+  cacheFile?: string | undefined;
+}
 
 /**
  * The values under a prefix, by their keys without it. It survives compaction and restores, and keeps its last state during an
@@ -22,25 +31,39 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   error: Error | undefined;
   readonly #transport: Transport;
   readonly #events = new EventEmitter().setMaxListeners(0);
-  #state = Object.assign(new Map<string, T>(), { revision: 0 });
-  /** Whether a caller has `#state`, so that the next change must copy it. */
-  #isShared = false;
-  #confirmed = new Moment();
+  readonly #fallback: Snapshot<T> | undefined;
+  readonly #cache: CacheFile | undefined;
+  #state = changed(new Map<string, T>(), [], 0);
+  #cluster: string | null = null;
+  /** A moment at which the cluster had no change that the state lacks. */
+  #confirmed: Moment | undefined;
+  /** What `#confirmed` becomes when the stream reaches the revision. */
+  #target: { revision: number; asked: Moment } | undefined;
   #stream: Stream<T> | undefined;
+  #isSaved = true;
+  #saving = Promise.resolve();
 
-  constructor(transport: Transport, readonly prefix: string) {
+  /** @internal */
+  constructor(
+    transport: Transport,
+    readonly prefix: string,
+    { fallback, cacheFile }: MirrorOptions<T>,
+  ) {
     super();
     this.#transport = transport;
+    this.#fallback =
+      fallback && changed(new Map<string, T>(), Symbol.iterator in fallback ? fallback : Object.entries(fallback), 0);
+    this.#cache = cacheFile === undefined ? undefined : new CacheFile(cacheFile, prefix);
   }
 
-  /** A revision at which the cluster had exactly these values. */
+  /** A revision at which the cluster had exactly these values, or 0 for the fallback. */
   get revision(): number {
     return this.#state.revision;
   }
 
-  /** The time since the cluster last confirmed that the mirror was current. A healthy cluster does so every 5 s. */
+  /** The mirror has every change that is older than this. It is infinite until the cluster was reached. */
   get stalenessMs(): number {
-    return this.#confirmed.elapsedMs;
+    return this.#confirmed?.elapsedMs ?? Infinity;
   }
 
   get size(): number {
@@ -56,7 +79,6 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   }
 
   snapshot(): Snapshot<T> {
-    this.#isShared = true;
     return this.#state;
   }
 
@@ -65,7 +87,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Snapshot<T>, void> {
-    for (let seen; !this.closing.aborted; ) {
+    for (let seen; !this.closing.aborted;) {
       if (seen === this.#state) await once(this.#events, 'change');
       else yield (seen = this.snapshot());
     }
@@ -73,53 +95,153 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
 
   /** @internal */
   async start(): Promise<void> {
-    await this.#load();
-    void this.#follow();
+    const cached = (await this.#cache?.read(this.#transport.settings.expectedCluster)) as Snapshot<T> | undefined;
+    const atHand = cached ?? this.#fallback;
+    if (atHand) {
+      this.#state = atHand;
+      await this.#startPatiently();
+    } else {
+      await this.#load();
+      void this.#follow();
+    }
+    if (!this.#cache) return;
+    await this.#save();
+    void this.#keepSaved();
   }
 
   protected release(): Promise<void> {
     this.error = new Error('the mirror is closed');
-    this.#stream?.disconnect();
+    this.#dropStream();
     this.#events.emit('change');
-    return Promise.resolve();
+    return this.#save();
   }
 
-  async #load(): Promise<void> {
-    const started = new Moment(), keys = { prefix: this.prefix };
-    const { items, revision, cluster } = await readRange<T>(this.#transport, keys, this.closing);
+  /** Waits until the first read has ended, or has made no progress for a while. */
+  async #startPatiently(): Promise<void> {
+    await new Promise<void>(resolve => {
+      const timer = setTimeout(() => {
+        this.error = new Unavailable(`the cluster has not responded within ${PATIENCE_MS} ms`);
+        resolve();
+      }, PATIENCE_MS);
+      void this.#load(() => timer.refresh())
+        .catch((error: Error) => (this.error = error))
+        .then(() => {
+          clearTimeout(timer);
+          resolve();
+          return this.#follow();
+        });
+    });
+    if (this.error instanceof Unavailable)
+      process.emitWarning(`the mirror of "${this.prefix}" starts stale: ${this.error.message}`, 'BalsaWarning');
+    else if (this.error) throw this.error;
+  }
+
+  async #load(onPage?: () => void): Promise<void> {
+    const started = new Moment();
+    const query = { prefix: this.prefix };
+    const { items, revision, cluster } = await readRange<T>(
+      this.#transport,
+      { query, signal: this.closing, lane: 'upkeep' },
+      Infinity,
+      onPage,
+    );
     const expected = this.#transport.settings.expectedCluster ?? cluster;
-    if (cluster !== expected) throw new NotApplied(`the endpoints belong to cluster ${cluster}, not ${expected}; after a restore, accept it and restart`);
-    this.#state = Object.assign(new Map(items.map(item => [item.key.slice(this.prefix.length), item.value])), { revision });
-    [this.#isShared, this.#confirmed] = [false, started];
-    this.#stream = new Stream(this.#transport, keys, this.closing, revision, cluster);
-    this.#events.emit('change');
+    if (cluster !== expected)
+      throw new NotApplied(`the endpoints belong to cluster ${cluster}, not ${expected}; after a restore, accept it and restart`);
+    this.closing.throwIfAborted();
+    [this.#cluster, this.#confirmed, this.#target, this.error] = [cluster, started, undefined, undefined];
+    this.#stream = new Stream(this.#transport, query, this.closing, revision, cluster);
+    this.#publish(
+      new Map(),
+      items.map(item => [item.key, item.value]),
+      revision,
+    );
   }
 
   async #follow(): Promise<void> {
     while (!this.closing.aborted) {
       try {
-        if (this.#stream) this.#apply(await this.#stream.read());
-        else await this.#load();
-        [this.#confirmed, this.error] = [this.#stream?.confirmed ?? this.#confirmed, undefined];
+        await (this.#stream ? this.#receive(this.#stream) : this.#load());
       } catch (error) {
-        if (error instanceof Compacted || error instanceof ClusterChanged) this.#stream = undefined;
+        if (error instanceof Compacted || error instanceof ClusterChanged) this.#dropStream();
         else if (!this.closing.aborted) {
+          if (!(error instanceof BalsaError)) this.#dropStream(); // the state may have missed a change
           this.error = error as Error;
           await sleep(RETRY_PAUSE_MS, this.closing);
         }
       }
     }
-    this.#stream?.disconnect();
   }
 
-  #apply(changes: Change<T>[]): void {
-    if (changes.length === 0) return;
-    if (this.#isShared) [this.#state, this.#isShared] = [Object.assign(new Map(this.#state), { revision: 0 }), false];
-    for (const { key, item, revision } of changes) {
-      if (item) this.#state.set(key.slice(this.prefix.length), item.value);
-      else this.#state.delete(key.slice(this.prefix.length));
-      this.#state.revision = revision;
+  #dropStream(): void {
+    this.#stream?.disconnect();
+    this.#stream = undefined;
+  }
+
+  async #receive(stream: Stream<T>): Promise<void> {
+    const { heartbeats } = stream;
+    const changes = await stream.read();
+    this.closing.throwIfAborted();
+    const last = changes.at(-1);
+    if (last)
+      this.#publish(
+        this.#state,
+        changes.map(({ key, item }) => [key, item?.value]),
+        last.revision,
+      );
+    if (last || stream.heartbeats > heartbeats) this.error = undefined;
+    this.#confirm(stream.revision!);
+    // A heartbeat proves nothing about the present, because it may have waited in a buffer. The response to a request does.
+    if (stream.heartbeats === heartbeats || this.#target) return;
+    try {
+      const asked = new Moment();
+      this.#target = { asked, revision: await this.#lastChange(stream.revision!) };
+      this.#confirm(stream.revision!);
+    } catch (error) {
+      if (!(error instanceof Unavailable)) throw error;
     }
+  }
+
+  #confirm(revision: number): void {
+    if (this.#target && revision >= this.#target.revision) [this.#confirmed, this.#target] = [this.#target.asked, undefined];
+  }
+
+  /** Returns a revision after which the keys have not changed. */
+  async #lastChange(since: number): Promise<number> {
+    const call = { kind: 'read', method: 'GET', lane: 'upkeep', signal: this.closing } as const;
+    const read = (path: string, query: Call['query']) =>
+      this.#transport.send({ ...call, path, query: { ...query, prefix: this.prefix, limit: 1 } });
+    const { data, cluster, response } = await read('/v1/history', { since }).catch((error: unknown) => {
+      if (error instanceof Unavailable) throw error;
+      return read('/v1/kv', { keys_only: 'true' }); // older nodes have no history
+    });
+    if (cluster !== this.#cluster) throw new ClusterChanged('the endpoints now belong to another cluster');
+    const { revisions, next, compacted } = data as { revisions?: { revision: number }[]; next?: number; compacted?: number };
+    return revisions?.[0]?.revision ?? (revisions && !next && !compacted ? since : Number(response.headers['balsa-revision']));
+  }
+
+  #publish(before: ReadonlyMap<string, T>, changes: [string, T | undefined][], revision: number): void {
+    this.#state = changed(
+      before,
+      changes.map(([key, value]) => [key.slice(this.prefix.length), value]),
+      revision,
+    );
+    this.#isSaved = false;
     this.#events.emit('change');
+  }
+
+  #save(): Promise<void> {
+    if (!this.#isSaved) this.#saving = this.#saving.then(() => this.#cache?.write(this.#state, this.#cluster));
+    this.#isSaved = true;
+    return this.#saving;
+  }
+
+  async #keepSaved(): Promise<void> {
+    while (!this.closing.aborted) {
+      const started = performance.now();
+      await this.#save();
+      // A large mirror spends at most a twentieth of the time on saving.
+      await sleep(Math.max(SAVE_PAUSE_MS, 20 * (performance.now() - started)), this.closing);
+    }
   }
 }

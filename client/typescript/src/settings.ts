@@ -37,9 +37,11 @@ export class Settings {
   #tokenReadAt = performance.now();
 
   constructor(options: ConnectOptions) {
-    if (options.context === '' || options.endpoints?.length === 0) throw new SettingsError("the endpoints or the context's name is empty");
+    if (options.context === '' || options.endpoints?.length === 0)
+      throw new SettingsError("the endpoints or the context's name is empty");
     this.timeoutMs = options.timeoutMs ?? 10_000;
-    if (!(this.timeoutMs > 0 && this.timeoutMs <= 540_000)) throw new SettingsError('timeoutMs must be above 0 and at most 540000');
+    if (!(this.timeoutMs > 0 && this.timeoutMs <= 540_000))
+      throw new SettingsError('timeoutMs must be above 0 and at most 540000');
     const given = options.endpoints ?? variable('BALSA_ENDPOINTS');
     const name = options.context ?? variable('BALSA_CONTEXT');
     const saved = name || !given ? readContext(name) : {};
@@ -49,7 +51,9 @@ export class Settings {
       throw new SettingsError('give at least one endpoint, and let either all or none begin with https://');
     }
     const token = options.token || (options.tokenFile ? undefined : variable('BALSA_TOKEN'));
-    const file = token ? undefined : options.tokenFile || (variable('BALSA_TOKEN_FILE') ?? saved.token_file ?? podSecret('token'));
+    const file = token
+      ? undefined
+      : options.tokenFile || (variable('BALSA_TOKEN_FILE') ?? saved.token_file ?? podSecret('token'));
     this.#tokenFile = file && resolve(file);
     this.#token = checkedToken(file ? readText(file, 'the token file') : token);
     if (file && !this.#token) throw new SettingsError('the token file is empty');
@@ -61,7 +65,8 @@ export class Settings {
   readCa(): string | undefined {
     if (!this.#ca || !this.endpoints[0]?.startsWith('https:')) return undefined;
     const text = this.#ca.includes('-----BEGIN ') ? this.#ca : readText(this.#ca, 'the CA file');
-    if (!text.includes('-----BEGIN CERTIFICATE')) throw new SettingsError('the CA file has no certificates; `balsa-node ca` prints them');
+    if (!text.includes('-----BEGIN CERTIFICATE'))
+      throw new SettingsError('the CA file has no certificates; `balsa-node ca` prints them');
     return text;
   }
 
@@ -72,7 +77,8 @@ export class Settings {
   rereadToken(): string | undefined {
     this.#tokenReadAt = performance.now();
     try {
-      if (this.#tokenFile && statSync(this.#tokenFile).isFile()) this.#token = checkedToken(readText(this.#tokenFile, '')) ?? this.#token;
+      if (this.#tokenFile && statSync(this.#tokenFile).isFile())
+        this.#token = checkedToken(readText(this.#tokenFile, '')) ?? this.#token;
     } catch {
       // The file may be missing for a moment while it is replaced.
     }
@@ -81,7 +87,8 @@ export class Settings {
 }
 
 /** Returns whether a token may be sent: never without TLS to another machine. */
-export const protectsTokens = (endpoint: string): boolean => /^https:|^http:\/\/(localhost|127(\.\d+){3}|\[::1\])([:/]|$)/.test(endpoint);
+export const protectsTokens = (endpoint: string): boolean =>
+  /^https:|^http:\/\/(localhost|127(\.\d+){3}|\[::1\])([:/]|$)/.test(endpoint);
 
 function urlOf(endpoint: string): string {
   const hasScheme = endpoint.includes('://');
@@ -96,7 +103,8 @@ function urlOf(endpoint: string): string {
 
 /** Returns the context with this name, or else the current one, if any. */
 function readContext(named: string | undefined): Context {
-  const file = variable('BALSA_CONTEXTS_FILE') ?? join(variable('XDG_CONFIG_HOME') ?? join(homedir(), '.config'), 'balsa', 'contexts.json');
+  const file =
+    variable('BALSA_CONTEXTS_FILE') ?? join(variable('XDG_CONFIG_HOME') ?? join(homedir(), '.config'), 'balsa', 'contexts.json');
   let saved: { current?: string; contexts?: Record<string, Context> };
   try {
     saved = { ...(JSON.parse((existsSync(file) && readText(file, file)) || '{}') as object) };

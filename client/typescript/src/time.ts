@@ -30,9 +30,12 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 
 /** Waits for a promise, unless the signal is aborted first. */
 export async function unlessAborted<T>(promise: Promise<T>, signal?: AbortSignal): Promise<T> {
+  promise.catch(() => {}); // nobody waits for it after an abort
   signal?.throwIfAborted();
   const { controller, unlink } = linked(signal);
-  const aborted = new Promise<never>((_, reject) => controller.signal.addEventListener('abort', () => reject(signal?.reason as Error)));
+  const aborted = new Promise<never>((_, reject) =>
+    controller.signal.addEventListener('abort', () => reject(signal?.reason as Error)),
+  );
   try {
     return await Promise.race([promise, aborted]);
   } finally {

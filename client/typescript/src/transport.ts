@@ -6,15 +6,29 @@
  */
 
 import { randomUUID } from 'node:crypto';
-import { type Agent, type Headers, type Response, fetch } from 'undici';
-import { NotConnected, createAgent } from './connections.js';
-import { BalsaError, ClusterChanged, Conflict, Denied, NotApplied, OutcomeUnknown, Unavailable, errorOf, hasCode } from './errors.js';
+import type { IncomingMessage } from 'node:http';
+import { Connections, type Lane, NotConnected } from './connections.js';
+import {
+  BalsaError,
+  ClusterChanged,
+  Conflict,
+  Denied,
+  NotApplied,
+  OutcomeUnknown,
+  Unavailable,
+  errorOf,
+  hasCode,
+  messageOf,
+} from './errors.js';
 import { encode } from './items.js';
+import { Queue } from './queue.js';
 import { Session } from './session.js';
 import { type Settings, protectsTokens } from './settings.js';
 import { linked, sleep, unlessAborted } from './time.js';
 
 const BACKOFF_MAX_MS = 500;
+/** The part of its timeout that a call may spend in the queue. A write that is sent at the last moment has an unknown outcome. */
+const QUEUE_SHARE = 0.9;
 /** The cluster remembers an idempotency key for ten minutes. */
 const KEY_MEMORY_MS = 540_000;
 /** The assumed minimum upload rate, which extends the time of an attempt. */
@@ -29,16 +43,21 @@ export interface Call {
   body?: string | Uint8Array;
   headers?: Record<string, string>;
   timeoutMs?: number;
+  /** `upkeep` is for releases, checks of locks, and reads for mirrors. */
+  lane?: Lane | undefined;
+  /** Whether the call is sent even if the client is closed. */
+  isCleanup?: boolean;
   signal?: AbortSignal | undefined;
   /** Whether an attempt may have been applied. */
   isInDoubt?: boolean;
 }
 
 export interface Reply {
-  headers: Headers;
+  cluster: string | null;
   /** The parsed body, except for a stream. */
   data: unknown;
-  response: Response;
+  text: string;
+  response: IncomingMessage;
 }
 
 interface Problem {
@@ -47,11 +66,20 @@ interface Problem {
   outcome?: string;
 }
 
-export const post = (kind: Call['kind'], path: string, data: unknown, signal?: AbortSignal): Call =>
-  ({ kind, method: 'POST', path, body: encode(data), headers: { 'content-type': 'application/json' }, signal });
+export const post = (kind: Call['kind'], path: string, data: unknown, signal?: AbortSignal): Call => ({
+  kind,
+  method: 'POST',
+  path,
+  body: encode(data),
+  headers: { 'content-type': 'application/json' },
+  signal,
+});
+
+const laneOf = ({ lane, kind }: Call): Lane => lane ?? (kind === 'stream' || kind === 'wait' ? 'lasting' : 'ordinary');
 
 export class Transport {
-  readonly #agent: Agent;
+  readonly #connections: Connections;
+  readonly #queues = { ordinary: new Queue(64), renewal: new Queue(128), upkeep: new Queue(16), lasting: new Queue(Infinity) };
   #isClosed = false;
   #preferred: number;
   #cluster: string | null = null;
@@ -61,13 +89,13 @@ export class Transport {
   #idleSessions: Session[] = [];
 
   constructor(readonly settings: Settings) {
-    this.#agent = createAgent(settings);
+    this.#connections = new Connections(settings);
     this.#preferred = Math.floor(Math.random() * settings.endpoints.length);
   }
 
-  async close(): Promise<void> {
+  close(): void {
     this.#isClosed = true;
-    await this.#agent.destroy();
+    this.#connections.close();
   }
 
   async json<T>(call: Call): Promise<T> {
@@ -76,7 +104,21 @@ export class Transport {
 
   /** Returns the successful response to a call. A write is applied at most once. */
   async send(call: Call): Promise<Reply> {
-    const deadline = performance.now() + (call.timeoutMs ?? this.settings.timeoutMs);
+    const timeoutMs = call.timeoutMs ?? this.settings.timeoutMs;
+    const deadline = performance.now() + timeoutMs;
+    const queue = this.#queues[laneOf(call)];
+    if (!(await queue.enter(timeoutMs * QUEUE_SHARE, call.signal))) {
+      call.signal?.throwIfAborted();
+      throw new Unavailable("the call was not sent, because this client's earlier calls did not finish within the timeout");
+    }
+    try {
+      return await this.#send(call, deadline);
+    } finally {
+      queue.leave();
+    }
+  }
+
+  async #send(call: Call, deadline: number): Promise<Reply> {
     if (call.kind === 'read' || call.kind === 'stream') return this.#retry(call, deadline);
     try {
       for (;;) {
@@ -86,15 +128,16 @@ export class Transport {
     } catch (error) {
       if (!call.isInDoubt || error instanceof Conflict) throw error;
       const code = error instanceof BalsaError ? error.code : undefined;
-      throw new OutcomeUnknown(`unknown whether the write was applied: ${error instanceof Error ? error.message : 'aborted'}`, code, error);
+      throw new OutcomeUnknown(`unknown whether the write was applied: ${messageOf(error)}`, code, error);
     }
   }
 
   /** Returns `undefined` if the session has expired and the write can be sent in a new one. */
   async #write(call: Call, deadline: number): Promise<Reply | undefined> {
-    const session = call.kind === 'wait'
-      ? (this.#idleSessions.pop() ?? (await unlessAborted(this.#openSession(), call.signal)))
-      : (this.#session ?? (await unlessAborted(this.#openSharedSession(), call.signal)));
+    const session =
+      call.kind === 'wait'
+        ? (this.#idleSessions.pop() ?? (await unlessAborted(this.#openSession(), call.signal)))
+        : (this.#session ?? (await unlessAborted(this.#openSharedSession(), call.signal)));
     if (!session) {
       const key = randomUUID();
       return this.#retry(call, Math.min(deadline, performance.now() + KEY_MEMORY_MS), () => ({ 'idempotency-key': key }));
@@ -116,13 +159,20 @@ export class Transport {
 
   /** Concurrent first writes open only one session. */
   #openSharedSession(): Promise<Session | undefined> {
-    return (this.#opening ??= this.#openSession().then(session => (this.#session = session)).finally(() => (this.#opening = undefined)));
+    return (this.#opening ??= this.#openSession()
+      .then(session => (this.#session = session))
+      .finally(() => (this.#opening = undefined)));
   }
 
   /** Returns `undefined` if the cluster has no room for another session. */
   async #openSession(): Promise<Session | undefined> {
     try {
-      return new Session((await this.json<{ session: number }>({ kind: 'read', method: 'POST', path: '/v1/sessions' })).session);
+      // The caller has already passed the queue.
+      const { data } = await this.#retry(
+        { kind: 'read', method: 'POST', path: '/v1/sessions' },
+        performance.now() + this.settings.timeoutMs,
+      );
+      return new Session((data as { session: number }).session);
     } catch (error) {
       if (hasCode(error, 'reply_table_full')) return undefined;
       throw error;
@@ -132,13 +182,22 @@ export class Transport {
   async #retry(call: Call, deadline: number, writeId?: () => Record<string, string>): Promise<Reply> {
     const { endpoints, timeoutMs } = this.settings;
     // An attempt is shorter than the call, so that a hung node leaves time to try others.
-    const limit = Math.min(Math.max(Math.min(deadline - performance.now(), timeoutMs) / 3, 200), 10_000) + (call.body?.length ?? 0) / UPLOAD_BYTES_PER_MS;
-    for (let place = this.#preferred, retries = 0; ; ) {
+    const limit =
+      Math.min(Math.max(Math.min(deadline - performance.now(), timeoutMs) / 3, 200), 10_000) +
+      (call.body?.length ?? 0) / UPLOAD_BYTES_PER_MS;
+    for (let place = this.#preferred, retries = 0; ;) {
       call.signal?.throwIfAborted();
-      if (this.#isClosed) throw new NotApplied('the client is closed');
-      const started = performance.now(), token = this.settings.token();
+      if (this.#isClosed && !call.isCleanup) throw new NotApplied('the client is closed');
+      const started = performance.now(),
+        token = this.settings.token();
       try {
-        return await this.#attempt(endpoints[place]!, call, { ...call.headers, ...writeId?.() }, token, Math.max(Math.min(limit, deadline - started), 50));
+        return await this.#attempt(
+          endpoints[place]!,
+          call,
+          { ...call.headers, ...writeId?.() },
+          token,
+          Math.max(Math.min(limit, deadline - started), 50),
+        );
       } catch (error) {
         call.signal?.throwIfAborted();
         if (error instanceof Denied && error.code !== 'forbidden' && this.settings.rereadToken() !== token) continue;
@@ -155,45 +214,73 @@ export class Transport {
   }
 
   /** Sends a call once. Throws `Unavailable` if another attempt can help. */
-  async #attempt(endpoint: string, call: Call, headers: Record<string, string>, token: string | undefined, limit: number): Promise<Reply> {
-    if (this.settings.expectedCluster && call.method !== 'GET') await this.#checkCluster(endpoint, limit, call.signal);
+  async #attempt(
+    endpoint: string,
+    call: Call,
+    headers: Record<string, string>,
+    token: string | undefined,
+    limit: number,
+  ): Promise<Reply> {
+    if (this.settings.expectedCluster && call.method !== 'GET') await this.#checkCluster(endpoint, limit, call);
     if (token && protectsTokens(endpoint)) headers.authorization = `Bearer ${token}`;
     // The node's own timeout comes first, so that its response states the outcome.
     if (limit >= 1_200 && call.kind !== 'wait') headers['balsa-timeout-ms'] = String(Math.round(limit - 200));
-    const query = Object.entries(call.query ?? {}).flatMap(([name, value]) => (value === undefined ? [] : [`${name}=${encodeURIComponent(value)}`]));
+    const query = Object.entries(call.query ?? {}).flatMap(([name, value]) =>
+      value === undefined ? [] : [`${name}=${encodeURIComponent(value)}`],
+    );
     const url = `${endpoint}${call.path}${query.length ? '?' : ''}${query.join('&')}`;
     const { controller, unlink } = linked(call.signal);
     const timer = setTimeout(() => controller.abort(new Error('timed out')), limit);
-    let response: Response, data: unknown;
+    let response: IncomingMessage,
+      data: unknown,
+      text = '',
+      isSuccess: boolean;
     try {
-      response = await fetch(url, { method: call.method, headers, body: call.body, signal: controller.signal, redirect: 'error', window: null, dispatcher: this.#agent });
-      const isNode = response.ok ? response.headers.has('balsa-revision') : response.headers.get('content-type')?.startsWith('application/problem+json');
-      if (!isNode) await response.body?.cancel();
-      else if (call.kind === 'stream' && response.ok) data = null;
+      response = await this.#connections.send(laneOf(call), url, {
+        method: call.method,
+        headers,
+        body: call.body,
+        signal: controller.signal,
+      });
+      isSuccess = response.statusCode! < 300;
+      const type = response.headers['content-type'] ?? '';
+      const isNode = isSuccess ? 'balsa-revision' in response.headers : type.startsWith('application/problem+json');
+      if (!isNode) response.destroy();
+      else if (call.kind === 'stream' && isSuccess) data = null;
       else {
-        timer.refresh();
-        data = response.headers.get('content-type')?.includes('json') ? await response.json() : await response.text();
+        for await (const chunk of response.setEncoding('utf8')) {
+          text += chunk as string;
+          timer.refresh();
+        }
+        data = type.includes('json') ? JSON.parse(text) : text;
       }
     } catch (error) {
-      const cause = (error as Error | undefined)?.cause ?? error;
-      if (cause instanceof NotConnected) throw new Unavailable(`cannot connect to ${endpoint}: ${cause.message}`);
+      if (error instanceof NotConnected) throw new Unavailable(`cannot connect to ${endpoint}: ${error.message}`);
       call.isInDoubt = true;
-      throw new Unavailable(`no response from ${endpoint}: ${cause instanceof Error ? cause.message : 'aborted'}`, undefined, error);
+      throw new Unavailable(`no response from ${endpoint}: ${messageOf(error)}`, undefined, error);
     } finally {
       clearTimeout(timer);
       unlink();
     }
-    if (!response.ok || data === undefined) throw failure(endpoint, call, response.status, data as Problem | undefined, !!token && !headers.authorization);
-    this.#noteCluster(response.headers.get('balsa-cluster'));
-    return { headers: response.headers, data, response };
+    if (!isSuccess || data === undefined)
+      throw failure(endpoint, call, response.statusCode!, data as Problem | undefined, !!token && !headers.authorization);
+    const cluster = (response.headers['balsa-cluster'] as string | undefined) ?? null;
+    this.#noteCluster(cluster);
+    return { cluster, data, text, response };
   }
 
-  async #checkCluster(endpoint: string, limit: number, signal: AbortSignal | undefined): Promise<void> {
-    const { headers } = await this.#attempt(endpoint, { kind: 'read', method: 'GET', path: '/livez', signal }, {}, undefined, limit);
-    const found = headers.get('balsa-cluster'), expected = this.settings.expectedCluster;
+  async #checkCluster(endpoint: string, limit: number, { signal, lane }: Call): Promise<void> {
+    const { cluster: found, response } = await this.#attempt(
+      endpoint,
+      { kind: 'read', method: 'GET', path: '/livez', signal, lane },
+      {},
+      undefined,
+      limit,
+    );
+    const expected = this.settings.expectedCluster;
     if (found === expected) return;
     // A node without a leader may be a former member, while other endpoints are right.
-    const kind = headers.has('balsa-leader') ? ClusterChanged : Unavailable;
+    const kind = 'balsa-leader' in response.headers ? ClusterChanged : Unavailable;
     throw new kind(`${endpoint} belongs to cluster ${found}, not ${expected}; after a restore, run \`balsa context accept\``);
   }
 
@@ -204,13 +291,20 @@ export class Transport {
   }
 }
 
-function failure(endpoint: string, call: Call, status: number, problem: Problem | undefined, isTokenWithheld: boolean): NotApplied {
+function failure(
+  endpoint: string,
+  call: Call,
+  status: number,
+  problem: Problem | undefined,
+  isTokenWithheld: boolean,
+): NotApplied {
   if (!problem) {
     call.isInDoubt ||= status < 400 || status >= 500; // a proxy may have forwarded the request
     return errorOf(status, undefined, `${endpoint} did not respond like a Balsa node: status ${status}`);
   }
   // For an expired session, the node's doubt concerns only earlier attempts, which this client knows about.
-  call.isInDoubt ||= problem.code !== 'session_expired' && (problem.outcome ?? (status >= 500 ? 'unknown' : 'not_applied')) !== 'not_applied';
+  call.isInDoubt ||=
+    problem.code !== 'session_expired' && (problem.outcome ?? (status >= 500 ? 'unknown' : 'not_applied')) !== 'not_applied';
   const hint = status === 401 && isTokenWithheld ? '; the token is not sent to another machine without https://' : '';
   return errorOf(status, problem.code, `${problem.detail}${hint}`);
 }

@@ -1,8 +1,9 @@
 /** Transactions: conditions and operations on several keys, at one revision. */
 
-import { type Item, type WireItem, checkValue, parseItem, rawValue } from './items.js';
-import type { Lease } from './leases.js';
+import { type Item, type WireItem, checkValue, exactInteger, parseItem, rawValue } from './items.js';
+import { type Lease, leaseId } from './leases.js';
 import type { Lock } from './locks.js';
+import { checkOptions } from './options.js';
 
 /** The outcome of a transaction. A `get` results in an item or `undefined`, a `delete` in whether the key existed. */
 export interface TxnResult {
@@ -26,6 +27,10 @@ export class Txn {
   readonly #body: Record<'if' | 'then' | 'else', object[]> = { if: [], then: [], else: [] };
   #branch: 'then' | 'else' = 'then';
 
+  constructor(options: Record<string, never> = {}) {
+    checkOptions('Txn', 'write', options, []);
+  }
+
   /** Requires that the key was last changed at this revision. 0 requires that it does not exist. */
   ifRevision(key: string, revision: number): this {
     return this.#add('if', { key, revision });
@@ -47,6 +52,8 @@ export class Txn {
 
   /** Requires that the lock is still held. */
   ifLock(lock: Lock): this {
+    if (typeof lock?.name !== 'string' || typeof lock.token !== 'number')
+      throw new TypeError('a fence must be the awaited result of `lock` or `elect`');
     return this.#add('if', { lock: lock.name, token: lock.token });
   }
 
@@ -60,18 +67,36 @@ export class Txn {
     return this.#add(this.#branch, { get: { key } });
   }
 
-  put(key: string, value: unknown, options: { contentType?: string | undefined; lease?: Lease | number | undefined } = {}): this {
-    const raw = rawValue(value, options.contentType), lease = typeof options.lease === 'object' ? options.lease.id : options.lease;
-    const content = raw ? { value_base64: raw.bytes.toString('base64'), content_type: raw.contentType } : { value: checkValue(value) };
+  put(
+    key: string,
+    value: unknown,
+    options: { contentType?: string | undefined; lease?: Lease | number | bigint | undefined } = {},
+  ): this {
+    checkOptions('Txn.put', 'write', options, ['contentType', 'lease']);
+    const raw = rawValue(value, options.contentType);
+    const lease = typeof options.lease === 'bigint' ? exactInteger(options.lease) : leaseId(options.lease);
+    const content = raw
+      ? { value_base64: raw.bytes.toString('base64'), content_type: raw.contentType }
+      : { value: checkValue(value) };
     return this.#add(this.#branch, { put: { key, ...content, lease } });
   }
 
-  delete(key: string): this {
+  delete(key: string, options: Record<string, never> = {}): this {
+    checkOptions('Txn.delete', 'write', options, []);
     return this.#add(this.#branch, { delete: { key } });
   }
 
   get writes(): boolean {
     return [...this.#body.then, ...this.#body.else].some(operation => !('get' in operation));
+  }
+
+  /** @internal Returns a copy that writes nothing unless the lock is held. */
+  fenced(lock: Lock): Txn {
+    if (this.#body.else.some(operation => !('get' in operation)))
+      throw new TypeError('a fence cannot guard the writes after `otherwise()`');
+    const copy = new Txn();
+    Object.assign(copy.#body, this.#body, { if: [...this.#body.if] });
+    return copy.ifLock(lock);
   }
 
   toJSON(): object {
@@ -84,5 +109,8 @@ export class Txn {
   }
 }
 
-export const parseResult = ({ succeeded, revision, results }: WireTxnResult): TxnResult =>
-  ({ succeeded, revision, results: results.map(result => (result.get ? parseItem(result.get) : result.delete?.deleted)) });
+export const parseResult = ({ succeeded, revision, results }: WireTxnResult): TxnResult => ({
+  succeeded,
+  revision,
+  results: results.map(result => (result.get ? parseItem(result.get) : result.delete?.deleted)),
+});

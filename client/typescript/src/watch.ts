@@ -4,11 +4,11 @@
  * The changes of a revision are held back until its last one has arrived, so a new connection can start at the next revision.
  */
 
-import type { ReadableStreamDefaultReader } from 'node:stream/web';
+import type { IncomingMessage } from 'node:http';
 import { ClusterChanged, Compacted, Unavailable } from './errors.js';
 import { type Item, type WireItem, keyOf, parseItem } from './items.js';
 import { Resource } from './resource.js';
-import { Moment, sleep } from './time.js';
+import { sleep } from './time.js';
 import type { Transport } from './transport.js';
 
 const RECONNECT_PAUSE_MS = 200;
@@ -25,33 +25,39 @@ export interface Change<T = unknown> {
 export type Keys = { prefix: string } | { key: string };
 
 interface Connection<T> {
-  reader: ReadableStreamDefaultReader<Uint8Array>;
-  decoder: InstanceType<typeof TextDecoder>;
+  response: IncomingMessage;
+  chunks: AsyncIterator<string, undefined>;
   /** The pieces of the unfinished line, and the fields of the unfinished event. */
   line: string[];
   fields: Map<string, string>;
   /** The changes of the unfinished revision. */
   partial: Change<T>[];
-  openedAtRevision: number;
-  hasProgress: boolean;
 }
 
-/** The connections of one watch. */
+/** @internal The connections of one watch. */
 export class Stream<T> {
-  /** When a quorum last confirmed that no change was missing. */
-  confirmed: Moment | undefined;
+  /** The number of progress events so far. */
+  heartbeats = 0;
   #connection: Connection<T> | undefined;
   #connectedAt = -Infinity;
 
   constructor(
-    readonly transport: Transport, readonly keys: Keys, readonly signal: AbortSignal, public revision?: number, public cluster: string | null = null,
+    readonly transport: Transport,
+    readonly keys: Keys,
+    readonly signal: AbortSignal,
+    public revision?: number,
+    public cluster: string | null = null,
   ) {}
 
   /** Waits for more data, and returns the changes of the revisions that it completes. Connects if necessary. */
   async read(): Promise<Change<T>[]> {
     const connection = (this.#connection ??= await this.#connect());
-    const timer = setTimeout(() => this.disconnect(), this.signal.aborted ? 0 : SILENCE_MAX_MS);
-    const chunk = await connection.reader.read().then(({ value }) => value, () => undefined);
+    if (this.signal.aborted) this.disconnect();
+    const timer = setTimeout(() => this.disconnect(), SILENCE_MAX_MS);
+    const chunk = await connection.chunks.next().then(
+      ({ value }) => value,
+      () => undefined,
+    );
     clearTimeout(timer);
     if (chunk) return this.#parse(connection, chunk);
     this.disconnect();
@@ -59,7 +65,7 @@ export class Stream<T> {
   }
 
   disconnect(): void {
-    this.#connection?.reader.cancel().catch(() => {}); // a broken connection needs no cancelling
+    this.#connection?.response.destroy();
     this.#connection = undefined;
   }
 
@@ -67,20 +73,28 @@ export class Stream<T> {
     await sleep(this.#connectedAt + RECONNECT_PAUSE_MS - performance.now(), this.signal);
     this.#connectedAt = performance.now();
     const query = { ...this.keys, from: this.revision === undefined ? undefined : this.revision + 1 };
-    const { response, headers } = await this.transport.send({ kind: 'stream', method: 'GET', path: '/v1/watch', query, signal: this.signal });
-    const cluster = headers.get('balsa-cluster');
+    const { response, cluster } = await this.transport.send({
+      kind: 'stream',
+      method: 'GET',
+      path: '/v1/watch',
+      query,
+      signal: this.signal,
+    });
     if ((this.cluster ??= cluster) !== cluster) {
-      await response.body?.cancel();
+      response.destroy();
       throw new ClusterChanged(`the endpoints now belong to cluster ${cluster}; read the keys again, and start a new watch`);
     }
-    const reader = response.body!.getReader() as Connection<T>['reader'], openedAtRevision = Number(headers.get('balsa-revision'));
-    return { reader, decoder: new TextDecoder(), line: [], fields: new Map(), partial: [], openedAtRevision, hasProgress: false };
+    const chunks = response.setEncoding('utf8')[Symbol.asyncIterator]();
+    return { response, chunks, line: [], fields: new Map(), partial: [] };
   }
 
-  #parse(connection: Connection<T>, chunk: Uint8Array): Change<T>[] {
-    const pieces = connection.decoder.decode(chunk, { stream: true }).split('\n'), rest = pieces.pop()!, revisions: Change<T>[][] = [];
+  #parse(connection: Connection<T>, chunk: string): Change<T>[] {
+    const pieces = chunk.split('\n'),
+      rest = pieces.pop()!,
+      revisions: Change<T>[][] = [];
     for (const piece of pieces) {
-      const line = connection.line.splice(0).join('') + piece, { fields } = connection;
+      const line = connection.line.splice(0).join('') + piece,
+        { fields } = connection;
       if (line) {
         const name = line.slice(0, line.indexOf(': '));
         fields.set(name, (fields.has(name) ? `${fields.get(name)}\n` : '') + line.slice(name.length + 2));
@@ -103,13 +117,11 @@ export class Stream<T> {
   }
 
   #receive(connection: Connection<T>, kind: string | undefined, text: string): void {
-    const data = JSON.parse(text) as WireItem, { revision } = data;
+    const data = JSON.parse(text) as WireItem,
+      { revision } = data;
     if (kind === 'put') connection.partial.push({ key: keyOf(data), revision, item: parseItem(data) });
     if (kind === 'delete') connection.partial.push({ key: keyOf(data), revision });
-    if (kind !== 'progress') return;
-    // A connection's first progress event only repeats its start, which may be far behind.
-    if (connection.hasProgress || revision === connection.openedAtRevision) this.confirmed = new Moment();
-    connection.hasProgress = true;
+    if (kind === 'progress') this.heartbeats++;
   }
 }
 
@@ -122,6 +134,7 @@ export class Watch<T = unknown> extends Resource implements AsyncIterable<Change
   readonly #stream: Stream<T>;
   #ready: Change<T>[] = [];
 
+  /** @internal */
   constructor(transport: Transport, keys: Keys, after: number | undefined) {
     super();
     this.#stream = new Stream(transport, keys, this.closing, after);

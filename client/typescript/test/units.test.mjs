@@ -1,0 +1,109 @@
+// Tests that need no cluster.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
+import { createRequire } from 'node:module';
+import { text } from 'node:stream/consumers';
+import { test } from 'node:test';
+import { OutcomeUnknown, SettingsError, Txn, Unavailable, connect } from 'balsa-client';
+import { changed } from '../dist/esm/snapshot.js';
+
+/** Connects to a server that sends the given bodies in turn, or hangs up for `null`. A body with a `code` is an error. */
+async function scripted(context, ...bodies) {
+  const requests = [];
+  const server = createServer(async (request, response) => {
+    const isSession = request.url === '/v1/sessions';
+    if (!isSession) requests.push({ session: request.headers['balsa-session'], body: await text(request) });
+    const body = isSession ? { session: requests.length } : bodies.shift();
+    if (!body) return response.destroy();
+    response.writeHead(body.code ? 409 : 200, {
+      'content-type': `application/${body.code ? 'problem+' : ''}json`,
+      'balsa-revision': 1,
+    });
+    response.end(typeof body === 'string' ? body : JSON.stringify(body));
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const db = connect(`127.0.0.1:${server.address().port}`);
+  context.after(() => db.close().then(() => server.close()));
+  return { db, requests };
+}
+
+test('a lost response is retried as the same write', async context => {
+  const { db, requests } = await scripted(context, null, { revision: 5 });
+  assert.equal(await db.put('a', 1), 5);
+  assert.deepEqual(requests[0], requests[1]);
+});
+
+test('a rejection after a lost response settles nothing', async context => {
+  const { db } = await scripted(context, null, { code: 'session_expired' });
+  await assert.rejects(db.put('a', 1), OutcomeUnknown);
+});
+
+test('update keeps a lease whose ID is above 2^53', async context => {
+  const item = '{"key":"a","value":"x","content_type":"","revision":1,"lease":7587869725412345679,"ttl_ms":5}';
+  const { db, requests } = await scripted(context, item, { succeeded: true, results: [] });
+  await db.update('a', () => 'y');
+  assert.match(requests[1].body, /"lease":7587869725412345679}/);
+});
+
+test('no write ignores what looks like a guard', async context => {
+  const { db, requests } = await scripted(context);
+  const writes = [
+    options => db.put('a', 1, options),
+    options => db.delete('a', options),
+    options => db.deletePrefix('a', options),
+    options => db.update('a', () => 1, options),
+    options => db.register('a', 1, options),
+    options => db.elect('a', 1, options),
+    options => db.txn(new Txn().put('a', 1), options),
+    async options => new Txn().put('a', 1, options),
+    async options => new Txn().delete('a', options),
+  ];
+  for (const name of [
+    'fense',
+    'fnece',
+    'Fence',
+    'fencingToken',
+    'lock',
+    'if_revision',
+    'ifRev',
+    'revison',
+    'dryRun',
+    'endpoints',
+  ]) {
+    for (const write of writes) await assert.rejects(write({ [name]: 1 }), TypeError, `${name} in ${write}`);
+  }
+  for (const fence of [0, 7, Promise.resolve()]) await assert.rejects(db.put('a', 1, { fence }), TypeError);
+  assert.deepEqual(requests, []);
+});
+
+test('connect rejects what looks like the choice of a cluster, and warns about the rest', async () => {
+  for (const name of ['endpoint', 'endPoints', 'enpoints', 'url', 'hosts', 'contxt', 'expectedCluster', 'token_file']) {
+    assert.throws(() => connect({ [name]: 'a' }), SettingsError, name);
+  }
+  connect({ endpoints: '127.0.0.1:1', retries: 3 });
+  assert.match((await once(process, 'warning'))[0].message, /"retries"/);
+});
+
+test('import and require give the same classes', () => {
+  assert.equal(createRequire(import.meta.url)('balsa-client').Unavailable, Unavailable);
+});
+
+test('every snapshot keeps matching a map, below and above the size at which it is sharded', () => {
+  let seed = 1;
+  const draw = limit => (seed = (seed * 48_271) % 2_147_483_647) % limit;
+  const states = [[new Map(), new Map()]];
+  for (let revision = 1; revision < 80; revision++) {
+    const changes = Array.from({ length: draw(300) }, () => [String(draw(5_000)), [revision, null, undefined][draw(3)]]);
+    const [snapshot, model] = states.at(-1);
+    states.push([
+      changed(snapshot, changes, revision),
+      new Map([...new Map([...model, ...changes])].filter(([, value]) => value !== undefined)),
+    ]);
+  }
+  assert.ok(!(states.at(-1)[0] instanceof Map));
+  for (const [snapshot, model] of states) {
+    assert.deepEqual([snapshot.size, new Map(snapshot)], [model.size, model]);
+    model.forEach((value, key) => assert.equal(snapshot.get(key), value));
+  }
+});
