@@ -5,12 +5,14 @@ import asyncio
 import bisect
 import itertools
 import os
+import signal
 import sys
 import tempfile
 import time
 import traceback
 from pathlib import Path
 
+from hosts import real_hosts
 from lab import NODE, Driver, Lab, eventually
 
 HERE = Path(__file__).parent
@@ -141,6 +143,9 @@ async def an_outage_with_compaction(lab, drivers, _):
     await mirrors_show(drivers, {"a": 0, "z": 0})
     await each(drivers, lambda driver: driver("lock", "cut", ttl=3))
     await each(drivers, lambda driver: driver("register", "registered", value=1, ttl=3))
+    leaders = [driver for driver in drivers if driver.name != "rust"]
+    await each(leaders, lambda driver: driver("lead", "led", ttl=2))
+    await each(leaders, lambda driver: eventually("a first term", lambda: driver("get", "led-terms")))
 
     async def take_over(driver):
         lost = asyncio.create_task(driver("lost", "cut"))
@@ -165,11 +170,35 @@ async def an_outage_with_compaction(lab, drivers, _):
         async def watch_error():
             return (await driver("watched"))["error"]
 
+        async def leads_again():
+            return await driver("get", "led-terms") > 1
+
         same(await eventually("the watch to fail", watch_error), "compacted", driver)
         if driver.name != "rust":  # its caller grants a new lease
             await eventually("the key to be registered again", lambda: driver("get", "registered"))
+            await eventually("a second term", leads_again)
 
     await each(drivers, check)
+
+
+async def a_paused_client(lab, drivers, _):
+    """Heartbeats that waited in a socket's buffer do not make a mirror seem current."""
+    for driver in drivers:
+        driver.process.send_signal(signal.SIGSTOP)
+    await asyncio.sleep(6)  # a node sends a heartbeat every 5 s
+    with lab.cut_off():
+        cut_at = time.monotonic()
+        await asyncio.sleep(1)  # the buffered heartbeat grows old
+        for driver in drivers:
+            driver.process.send_signal(signal.SIGCONT)
+        while (elapsed := time.monotonic() - cut_at) < 2:
+            for driver in drivers:
+                assert (await driver("mirrored"))["staleness"] >= elapsed, driver.name
+
+    async def is_confirmed(driver):
+        return (await driver("mirrored"))["staleness"] < 6
+
+    await each(drivers, lambda driver: eventually(f"a confirmation for {driver.name}", lambda: is_confirmed(driver)))
 
 
 async def fair_elections_and_forced_locks(lab, drivers, _):
@@ -235,7 +264,7 @@ async def request_rates(lab, drivers, quick):
 
 async def run(quick, names):
     scenarios = [keys_and_transactions, leader_kills_and_lost_responses, a_paused_node, outcomes, an_outage_with_compaction]
-    scenarios += [fair_elections_and_forced_locks, a_token_file_that_changes, a_restore, request_rates]
+    scenarios += [a_paused_client, fair_elections_and_forced_locks, a_token_file_that_changes, real_hosts, a_restore, request_rates]
     drivers, figures = [Driver(name, DRIVERS[name]) for name in names], []
     with tempfile.TemporaryDirectory() as work:
         lab = Lab(work)

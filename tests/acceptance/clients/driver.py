@@ -92,6 +92,17 @@ class Driver:
     async def unlock(self, key):
         await call(self.locks[key].aclose if IS_ASYNC else self.locks[key].close)
 
+    async def lead(self, key, ttl):
+        def work(lock):
+            self.db.update(key + "-terms", lambda n: (n or 0) + 1, fence=lock)
+            lock.wait_lost()
+
+        async def work_until_cancelled(lock):
+            await self.db.update(key + "-terms", lambda n: (n or 0) + 1, fence=lock)
+            await asyncio.Future()
+
+        self.tasks.append(asyncio.create_task(call(self.db.lead, key, 1, work_until_cancelled if IS_ASYNC else work, ttl=ttl)))
+
     async def register(self, key, value, ttl):
         await call(self.db.register, key, value, ttl=ttl)
 

@@ -1,13 +1,25 @@
-"""Cases that concern only Python: forks, closing while a call waits, and arguments of the wrong type."""
+"""Cases that concern only Python: forks, signals, event loops, cancellation, and arguments of the wrong type."""
 
 import asyncio
+import contextlib
+import copy
+import gc
+import itertools
+import math
 import os
+import random
+import signal
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 import unittest
+import warnings
 
 import balsa
+from balsa._transport import Call, Kind
+from balsa._waiting import run
 
 
 def eventually(condition):
@@ -15,6 +27,19 @@ def eventually(condition):
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.02)
+
+
+def sockets():
+    found = set()
+    for name in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):
+            found.add(os.readlink(f"/proc/self/fd/{name}"))
+    return {name for name in found if name.startswith("socket:")}
+
+
+def program(source):
+    command = [sys.executable, "-c", "import asyncio, balsa, signal, sys\n" + source]
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
 class Cases(unittest.TestCase):
@@ -68,6 +93,170 @@ class Cases(unittest.TestCase):
         self.db.register("service", "old", ttl=2)
         self.db.register("service", "new", ttl=2).close()
         eventually(lambda: self.db.get("service") == "old")
+
+    def test_threads_of_forked_workers_share_no_session(self):
+        def claim():
+            together.wait()
+            with contextlib.suppress(balsa.Conflict):
+                wins.append(self.db.put("claim", True, if_revision=0))
+
+        self.db.delete("claim")
+        total, wins, together = 0, [], threading.Barrier(4)
+        for _ in range(24):
+            if os.fork() == 0:
+                threads = [threading.Thread(target=claim) for _ in range(4)]
+                for step in (threading.Thread.start, threading.Thread.join):
+                    list(map(step, threads))
+                os._exit(len(wins))
+            total += os.waitstatus_to_exitcode(os.wait()[1])
+        self.assertEqual(total, 1)
+
+    def test_a_restored_session_does_not_pass_for_a_retry(self):
+        local, revisions = self.db._client._transport.local, {self.db.put("restored", 1)}
+        for session in [copy.copy(local.session) for _ in range(20)]:
+            local.session = session
+            revisions.add(self.db.put("restored", 1))
+        self.assertEqual(len(revisions), 21)
+
+    def test_one_client_serves_several_event_loops(self):
+        async def open_mirror():
+            return await db.mirror("loops/")
+
+        db, before = balsa.connect_async(), sockets()
+        config = asyncio.run(open_mirror())
+        for number in range(4):
+            asyncio.run(db.put("loops/a", number))
+        self.assertEqual(sockets() - before, set())
+        self.assertEqual(config["a"], 3)
+        asyncio.run(db.aclose())
+
+    def test_the_end_of_a_program_releases_its_locks_quietly(self):
+        blocking = "db = balsa.connect(); db.mirror('a'); db.watch('a'); db.lock('exit', ttl=600); db.register('up', 1, ttl=600)"
+        in_loop = "async def main(): " + blocking.replace("connect", "connect_async").replace("; ", "; await ") + "\nasyncio.run(main())"
+        for source in (blocking, in_loop):
+            self.assertEqual(program(source).communicate(timeout=30)[0], "")
+            self.db.lock("exit", wait=0).close()
+            self.assertIsNone(self.db.get("up"))
+
+    def test_a_signal_handler_can_use_the_client(self):
+        def handle(*_):
+            handled.append((dict(config), lock.is_lost, self.db.put("signals/b", 1)))
+            if len(handled) < 200:
+                signal.setitimer(signal.ITIMER_REAL, draw.uniform(0.0001, 0.002))
+
+        config, lock, handled, draw = self.db.mirror("signals/"), self.db.lock("signals"), [], random.Random(1)
+        signal.signal(signal.SIGALRM, handle)
+        handle()
+        while len(handled) < 200:
+            self.db.put("signals/a", [(config.get("b"), lock.is_lost) for _ in range(100)])
+        self.assertEqual(self.db.item("signals/b").version, 200)
+
+    def test_a_burst_is_bounded_and_keeps_the_lock(self):
+        async def burst():
+            async with balsa.connect_async(timeout=90) as db, db.lock("burst", ttl=5):
+                work = asyncio.gather(*(db.put(f"burst/{number}", 1) for number in range(1_500)))
+                while not (await asyncio.wait([work], timeout=0.05))[0]:
+                    self.assertLess(len(sockets()), 100)
+                await work
+
+        asyncio.run(burst())
+
+    def test_a_mirror_survives_values_that_python_cannot_parse(self):
+        config = self.db.mirror("odd/")
+        for name, text in {"integer": b"7" * 4_400, "nested": b"[" * 200_000 + b"]" * 200_000}.items():
+            call = Call(Kind.WRITE, "PUT", f"/v1/kv/odd/{name}", None, b'{"value":%s}' % text, {"content-type": "application/json"})
+            run(self.db._client._transport.send(call))
+        self.db.put("odd/plain", 1)
+        eventually(lambda: config.get("plain") == 1)
+        self.assertEqual([config["integer"], len(self.db.mirror("odd/"))], [b"7" * 4_400, 3])
+
+    def test_a_mirror_starts_from_its_cache_or_its_fallback(self):
+        with tempfile.TemporaryDirectory() as folder, balsa.connect("https://127.0.0.1:1", timeout=0.3) as down:
+            options = {"fallback": {"a": "default"}, "cache_file": f"{folder}/cache"}
+            self.assertEqual(dict(down.mirror("cached/", **options)), {"a": "default"})
+            with self.db.mirror("cached/", **options) as live:
+                self.assertEqual((dict(live), live.error), ({}, None))
+                revision = self.db.put("cached/b", b"\xff")
+                eventually(lambda: live.revision == revision)
+            stale = down.mirror("cached/", **options)
+            self.assertEqual((dict(stale), stale.revision, stale.staleness), ({"b": b"\xff"}, revision, math.inf))
+
+    def test_update_gives_up_at_its_timeout(self):
+        with balsa.connect(timeout=2) as db:
+            self.assertRaises(balsa.Conflict, db.update, "contended", lambda _: self.db.put("contended", 1))
+
+    def test_a_watch_continues_a_range(self):
+        items, revision = self.db.range("continued/"), self.db.put("continued/a", 1)
+        self.assertEqual((items, next(self.db.watch("continued/", after=items.revision)).revision), ([], revision))
+
+    def test_cancellation_at_every_waiting_point_leaves_nothing_behind(self):
+        async def hold(opening, use=lambda _: asyncio.sleep(0)):
+            async with opening as resource:
+                await use(resource)
+
+        async def close(db):
+            await db.lock("cancelled", ttl=600)
+            await db.aclose()
+
+        revision = self.db.put("c/a", 1)
+        operations = {
+            "get": lambda db: db.get("c/a"),
+            "range": lambda db: db.range("c/"),
+            "put": lambda db: db.put("c/a", 1),
+            "delete": lambda db: db.delete("c/b"),
+            "delete_prefix": lambda db: db.delete_prefix("c/b"),
+            "update": lambda db: db.update("c/a", lambda n: n + 1),
+            "txn": lambda db: db.txn(balsa.Txn().put("c/a", 1)),
+            "watch": lambda db: hold(db.watch("c/", after=revision - 1), anext),
+            "mirror": lambda db: hold(db.mirror("c/", fallback={}), lambda mirror: mirror.await_change(timeout=0)),
+            "lease": lambda db: hold(db.lease(600), lambda lease: db.put("cancelled", 1, lease=lease)),
+            "register": lambda db: hold(db.register("cancelled", 1, ttl=600)),
+            "lock": lambda db: hold(db.lock("cancelled", ttl=600)),
+            "elect": lambda db: hold(db.elect("cancelled", 1, ttl=600)),
+            "lead": lambda db: db.lead("cancelled", 1, lambda lock: db.put("c/a", 1, fence=lock), ttl=600),
+            "close": close,
+        }
+        gc.collect()
+        with warnings.catch_warnings(record=True) as caught, self.assertNoLogs("asyncio"):
+            warnings.simplefilter("always", ResourceWarning)
+            for name, operation in operations.items():
+                for point in itertools.count():
+                    with self.subTest(name=name, point=point):
+                        was_cancelled = False
+                        was_cancelled = asyncio.run(self.cancel_at(point, operation, random.Random(f"{name} {point}")))
+                    if not was_cancelled:
+                        break
+            gc.collect()
+        self.assertEqual([str(warning.message) for warning in caught], [])
+
+    async def cancel_at(self, point, operation, draw):
+        """Cancels an operation after some rounds of the event loop, perhaps twice. Returns false if it has ended before."""
+        selector, rounds = asyncio.get_running_loop()._selector, itertools.count()
+        select, again, cancels = selector.select, point + draw.randrange(1, 30), []
+
+        def counting_select(timeout):
+            if next(rounds) in (point, again) and task.cancel():
+                cancels.append(True)
+                timeout = 0
+            return select(timeout)
+
+        async def is_free():
+            state = await self.db._client._transport.json(Call(Kind.READ, "GET", "/v1/locks/cancelled"))
+            return state["holder"] is None and self.db.get("cancelled") is None
+
+        before, db = sockets(), balsa.connect_async()
+        task, selector.select = asyncio.ensure_future(operation(db)), counting_select
+        await asyncio.wait([task], timeout=20)
+        self.assertTrue(task.cancelled() if cancels else task.exception() is None)
+        deadline = time.monotonic() + 20
+        while not await is_free():
+            self.assertLess(time.monotonic(), deadline, "a lock or a key is left")
+            await asyncio.sleep(0.002)
+        await db.aclose()
+        while len(asyncio.all_tasks()) > 1 or len(sockets()) > len(before):
+            self.assertLess(time.monotonic(), deadline, "a task or a socket is left")
+            await asyncio.sleep(0.002)
+        return bool(cancels)
 
     def test_types(self):
         self.assertRaises(TypeError, self.db.range, b"prefix/")

@@ -1,8 +1,10 @@
-// Cases that concern only TypeScript: values that JSON would change, and misspelled options.
+// Cases that concern only TypeScript: values that JSON would change, options, bursts, and cancellation.
 import assert from 'node:assert/strict';
 import { Blob } from 'node:buffer';
+import { createHook } from 'node:async_hooks';
+import { mkdtempSync, readdirSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
-import { connect } from 'balsa-client';
+import { Conflict, LockLost, OutcomeUnknown, Txn, connect } from 'balsa-client';
 
 const db = connect();
 await db.put('bytes', new Uint8Array([97]).buffer, { contentType: 'image/png' });
@@ -12,6 +14,71 @@ await assert.rejects(db.put('a', '1', { contentType: 'application/json' }), Type
 await assert.rejects(db.put('a', 1, { if_revision: 7 }), TypeError);
 await db.put('large', { id: 2 ** 60 });
 await assert.rejects(db.update('large', value => ({ ...value, n: 1 })), RangeError);
+
+const fence = await db.lock('fence');
+assert.equal((await db.txn(new Txn().put('fenced', 'held'), { fence })).succeeded, true);
+assert.equal((await db.txn(new Txn().ifAbsent('fenced').put('fenced', 'absent'), { fence })).succeeded, false);
+await fence.close();
+await assert.rejects(db.txn(new Txn().put('fenced', 'lost'), { fence }), LockLost);
+assert.equal(await db.get('fenced'), 'held');
+
+const impatient = connect({ timeoutMs: 2_000 });
+await assert.rejects(impatient.update('contended', () => db.put('contended', 1)), Conflict);
+await impatient.close();
+
+const items = await db.range('ts/'), revision = await db.put('ts/a', 1);
+const firstOf = async iterable => { for await (const first of iterable) return first; };
+assert.deepEqual([items, (await firstOf(await db.watch('ts/', { after: items.revision }))).revision], [[], revision]);
+
+const options = { cacheFile: `${mkdtempSync('cache')}/ts`, fallback: { a: 0 } }, down = connect('https://127.0.0.1:1', { timeoutMs: 300 });
+assert.equal((await down.mirror('ts/', options)).get('a'), 0);
+await (await db.mirror('ts/', options)).close();
+const stale = await down.mirror('ts/', options);
+assert.deepEqual([stale.get('a'), stale.stalenessMs], [1, Infinity]);
+await down.close();
+
+const openFiles = () => readdirSync('/proc/self/fd').length;
+const busy = connect({ timeoutMs: 90_000 }), held = await busy.lock('burst', { ttlMs: 5_000 });
+await Promise.all(Array.from({ length: 3_000 }, (_, number) => busy.put(`burst/${number}`, 1).then(() => assert.ok(openFiles() < 150))));
+assert.equal(held.isLost, false);
+await busy.close();
+
+// Aborts each operation after each of its asynchronous steps. A seed chooses which steps also close the client.
+const ttlMs = 600_000, close = resource => resource.close();
+const operations = [
+  (own, signal) => own.get('ts/a', { signal }),
+  (own, signal) => own.range('ts/', { signal }),
+  (own, signal) => own.put('aborted', 1, { signal }),
+  (own, signal) => own.delete('ts/b', { signal }),
+  (own, signal) => own.deletePrefix('ts/b', { signal }),
+  (own, signal) => own.update('aborted', () => 1, { signal }),
+  (own, signal) => own.txn(new Txn().put('aborted', 1), { signal }),
+  (own, signal) => own.watch('ts/', { after: items.revision, signal }).then(firstOf),
+  (own, signal) => own.mirror('ts/', { fallback: {}, signal }).then(close),
+  (own, signal) => own.lease({ ttlMs, signal }).then(close),
+  (own, signal) => own.register('held', 1, { ttlMs, signal }).then(close),
+  (own, signal) => own.lock('held', { ttlMs, signal }).then(close),
+  (own, signal) => own.elect('held', 1, { ttlMs, signal }).then(close),
+  (own, signal) => own.lead('held', 1, lock => own.get('ts/a', { signal: lock.signal }), { ttlMs, signal }),
+];
+let seed = 1, onStep;
+const hook = createHook({ after: () => onStep?.() }).enable(), filesBefore = openFiles();
+for (const operation of operations) {
+  for (let point = 0, isAborted = true; isAborted; point++) {
+    const own = connect(), controller = new AbortController(), where = `${operation} at ${point}`;
+    seed = (seed * 48_271) % 2_147_483_647;
+    let steps = 0;
+    onStep = () => steps++ === point && queueMicrotask(() => (controller.abort(), seed % 4 || own.close()));
+    const error = await operation(own, controller.signal).then(() => undefined, error => error);
+    [onStep, isAborted] = [undefined, controller.signal.aborted];
+    assert.ok(!error || error === controller.signal.reason || error instanceof OutcomeUnknown, `${where}: ${error}`);
+    assert.equal(await db.get('held'), undefined, where);
+    if (where.includes('own.lock')) await db.lock('held', { waitMs: 0 }).then(close);
+    await own.close();
+  }
+}
+hook.disable();
+while (openFiles() > filesBefore + 2) await setTimeout(20);
 
 await db.register('worker', 'here', { ttlMs: 2_000 });
 await db.delete('worker');
