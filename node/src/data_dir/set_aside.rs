@@ -4,7 +4,7 @@
 //! data/identity.json        (removed) ──copied──▶ data/removed-ID/identity.json
 //! data/log, data/state, …   ────────────moved───▶ data/removed-ID/…
 //! data/identity.json        replaced by a new identity that joins, and never bootstraps a cluster
-//! data/removed-OTHER        deleted, so that at most one old copy is kept
+//! data/removed-OTHER        deleted, if the newer copy has all of its history
 //! ```
 //! The order makes this crash-safe: the identity stays marked as removed until everything has been moved, so the next
 //! start finishes the job. The remaining members hold every acknowledged write, so the old data is kept only for
@@ -23,7 +23,7 @@ use balsa_engine::status::ClusterId;
 use balsa_log::{DiskDir, LogIdentity};
 use balsa_raft::NodeId;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Name prefix of a directory that holds a removed member's old data. The member's node ID follows the prefix.
 pub const PREFIX: &str = "removed-";
@@ -43,10 +43,14 @@ pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Id
         ..Identity::without_bootstrap(None, NodeId(new_id), None)
     };
     identity::save(folder, &own)?;
-    for older in disk.list(&folder.path)?.iter().filter(|older| older.starts_with(PREFIX)) {
-        let older = folder.path.join(older);
-        if older != kept.path {
-            disk.remove_dir_all(&older)?;
+    let history = |path: &Path| history_in(folder, path, removed.cluster?);
+    let newest = history(&kept.path).map(|(_, history)| history).unwrap_or_default();
+    for older in list(folder, PREFIX)?.into_iter().filter(|older| *older != kept.path) {
+        match history(&older) {
+            Some((node, history)) if history.contradicts(&newest) => keep_as_diverged(folder, node)?,
+            // The node has not caught up since, so this copy may still turn out to have diverged.
+            Some((_, history)) if history.last() > newest.last() => {}
+            _ => disk.remove_dir_all(&older)?,
         }
     }
     disk.sync_dir(&folder.path)?;
@@ -81,20 +85,28 @@ pub fn reserve_for_diverged(folder: &DiskDir, needed_bytes: u64) -> io::Result<(
     }
 }
 
-/// Returns the directory with diverged data, if there is one.
+/// Returns the first directory with diverged data, if there is one.
 pub fn find_diverged(folder: &DiskDir) -> io::Result<Option<PathBuf>> {
-    let names = folder.disk.list(&folder.path)?;
-    Ok(names.iter().find(|name| name.starts_with(DIVERGED_PREFIX)).map(|name| folder.path.join(name)))
+    Ok(list(folder, DIVERGED_PREFIX)?.into_iter().next())
 }
 
-/// Returns the ID and the history of the removed member of `cluster` whose data the directory keeps, if any.
+/// Returns the ID and the history of the removed member of `cluster` with the newest data that the directory keeps, if any.
 pub fn find_removed(folder: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
-    folder.disk.list(&folder.path).ok()?.iter().find_map(|name| {
-        let node = u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok()?;
-        let kept = DiskDir { disk: folder.disk.clone(), path: folder.path.join(name) };
-        let (_, mark) = MarkFile::open(&kept, LogIdentity { cluster: cluster.0, node });
-        Some((NodeId(node), mark?.history))
-    })
+    let kept = list(folder, PREFIX).ok()?;
+    kept.iter().filter_map(|path| history_in(folder, path, cluster)).max_by_key(|(_, history)| history.last())
+}
+
+fn list(folder: &DiskDir, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    let names = folder.disk.list(&folder.path)?;
+    Ok(names.iter().filter(|name| name.starts_with(prefix)).map(|name| folder.path.join(name)).collect())
+}
+
+/// Returns the ID and the history of the member whose data was set aside in `path`.
+fn history_in(folder: &DiskDir, path: &Path, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
+    let node = u64::from_str_radix(path.file_name()?.to_str()?.rsplit_once('-')?.1, 16).ok()?;
+    let kept = DiskDir { disk: folder.disk.clone(), path: path.to_owned() };
+    let (_, mark) = MarkFile::open(&kept, LogIdentity { cluster: cluster.0, node });
+    Some((NodeId(node), mark?.history))
 }
 
 /// Protects the data of the removed member `node` from automatic deletion, because it has turned out to be diverged.
@@ -137,10 +149,11 @@ pub fn move_data(folder: &DiskDir, removed: &Identity) -> Result<(), IdentityErr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use balsa_engine::evidence::Mark;
     use balsa_engine::status::ClusterId;
     use balsa_log::{Disk, RealDisk};
+    use balsa_raft::{EntryId, Index, Term};
     use std::fs;
-    use std::path::Path;
     use std::sync::Arc;
 
     fn removed(node: u64) -> Identity {
@@ -183,6 +196,24 @@ mod tests {
             assert_eq!(names(&home.path().join(&kept)), parts);
             let file = fs::read_to_string(home.path().join(&kept).join("log/file")).unwrap();
             assert_eq!(file, node.to_string());
+        }
+    }
+
+    #[test]
+    fn an_older_copy_is_deleted_only_if_the_newer_one_has_its_history() {
+        for (newer_term, newer_index, expected) in
+            [(2, 9, None), (2, 3, Some(PREFIX)), (3, 5, Some(DIVERGED_PREFIX))]
+        {
+            let home = tempfile::tempdir().unwrap();
+            let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
+            for (node, term, index) in [(0xa, 2, 5), (0xb, newer_term, newer_index)] {
+                let mut mark = Mark::default();
+                mark.history.add_snapshot(EntryId { term: Term(term), index: Index(index) });
+                MarkFile::open(&folder, LogIdentity { cluster: 7, node }).0.write(mark).unwrap();
+                set_aside(&folder, &removed(node), 1).unwrap();
+            }
+            let names = names(home.path());
+            assert_eq!(names.iter().find_map(|name| name.strip_suffix("000000000000000a")), expected);
         }
     }
 

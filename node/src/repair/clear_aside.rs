@@ -18,17 +18,16 @@ pub fn clear_aside(path: &Path, confirmed: bool) -> Result<Vec<PathBuf>, RepairE
     if !disk.exists(path)? {
         return Err(RepairError::Rejected(format!("there is no directory {}: set --data", path.display())));
     }
-    if let Some(command) = unfinished_command(&DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() })? {
+    let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
+    if let Some(command) = unfinished_command(&folder)? {
         return Err(RepairError::Rejected(format!(
             "`{command}` has not finished here: finish it first with `balsa-node {command} --yes`"
         )));
     }
-    let is_aside = |name: &&String| {
-        [set_aside::PREFIX, set_aside::DIVERGED_PREFIX, recover::PREFIX]
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-    };
-    let kept: Vec<PathBuf> = disk.list(path)?.iter().filter(is_aside).map(|name| path.join(name)).collect();
+    let is_aside = |name: &&String| name.starts_with(set_aside::PREFIX) || name.starts_with(recover::PREFIX);
+    // Status names one directory of diverged data at a time, so only that one has been exported.
+    let mut kept = Vec::from_iter(set_aside::find_diverged(&folder)?);
+    kept.extend(disk.list(path)?.iter().filter(is_aside).map(|name| path.join(name)));
     if confirmed {
         for kept in &kept {
             disk.remove_dir_all(kept)?;
@@ -43,6 +42,16 @@ mod tests {
     use super::*;
     use crate::data_dir::repair_work::RECOVERY;
     use std::fs;
+
+    #[test]
+    fn deletes_one_directory_of_diverged_data_at_a_time() {
+        let home = tempfile::tempdir().unwrap();
+        let paths = ["diverged-a", "diverged-b"].map(|name| home.path().join(name));
+        paths.iter().for_each(|path| fs::create_dir(path).unwrap());
+        for path in paths {
+            assert_eq!(clear_aside(home.path(), true).unwrap(), [path]);
+        }
+    }
 
     #[test]
     fn deletes_only_set_aside_data_and_only_when_confirmed() {

@@ -12,10 +12,15 @@ pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findi
         |slot: u32, kind| status.notices.iter().any(|(of, notice)| *of == slot && notice.kind() == kind);
     // Such a member runs, so the advice for an unreachable one would mislead.
     let is_explained = |slot: &u32| has(*slot, NoticeKind::LostData) || has(*slot, NoticeKind::Diverged);
-    findings.retain(|finding| {
-        ![AT_RISK, "BalsaMemberDown"].contains(&finding.code.as_str())
-            || !finding.slots.iter().all(is_explained)
+    let count = findings.len();
+    findings.retain_mut(|finding| {
+        let is_about_silence = [AT_RISK, "BalsaMemberDown"].contains(&finding.code.as_str());
+        if is_about_silence && finding.slots.first().is_some_and(is_explained) {
+            finding.steps.clear();
+        }
+        !is_about_silence || !finding.slots.iter().all(is_explained)
     });
+    let is_verdict_explained = findings.len() < count;
     let is_decided = status.notices.iter().any(|(_, notice)| notice.kind() == NoticeKind::Diverged);
     let shown =
         status.notices.iter().filter(|(_, notice)| !is_decided || notice.kind() != NoticeKind::Contradiction);
@@ -38,6 +43,10 @@ pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findi
             title,
             text: "The cluster has a leader, but needs attention.".to_owned(),
         };
+    } else if let Some((slot, notice)) =
+        worst.filter(|(_, notice)| is_verdict_explained && tone(notice) == verdict.tone)
+    {
+        verdict.title = format!("Slot {slot} {}.", headline(notice));
     }
 }
 
@@ -55,7 +64,7 @@ pub(crate) fn sentence(slot: u32, notice: &Notice) -> String {
     let detail = &notice.detail;
     let explanation = match notice.kind() {
         NoticeKind::LostData => format!("It is running, and recovers the data if another member has it. It is waiting for {detail}. If a voter is gone for good \
-             and there is a leader, remove that voter."),
+             and there is a leader, remove that voter with `balsa members remove`."),
         NoticeKind::Healed => {
             "If nobody has restored its disk, check whether the disk honours fsync.".to_owned()
         }
