@@ -50,7 +50,7 @@ class GateTest(unittest.TestCase):
             ("speed = true,", "true", "passed passed", (0, "a"), (0, "a")),
             ("speed = true,", "exit 3", "passed missed", (0, "a"), (1, "a a a")),
             ("speed = true,", "false", "failed", (1, "a"), (1, "a")),
-            ("needs = ['kubernetes'],", "true", "skipped", (1, ""), (0, "")),
+            ("needs = ['testdata'],", "true", "skipped", (1, ""), (0, "")),
             ("needs = ['misspelled'],", "true", "failed", (1, ""), (1, "")),
         ]:
             with self.subTest(fields=fields, command=command):
