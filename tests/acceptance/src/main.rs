@@ -28,7 +28,7 @@ struct Args {
 #[derive(Subcommand)]
 enum Suite {
     /// Runs the README's curl commands on each node of a dev cluster, before and after a restart.
-    SeedCurl,
+    ReadmeCurl,
     /// Runs every command in the documentation, with a new cluster for each page. Quick: no Go and Java.
     Docs,
     /// Checks that realistic user input gives either the expected result or an error that names the cause.
@@ -153,7 +153,7 @@ fn main() -> ExitCode {
     let Args { quick, suite } = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let name = matches.subcommand_name().unwrap_or_default();
     let outcome = match suite {
-        Suite::SeedCurl => run(suites::seed_curl::run()),
+        Suite::ReadmeCurl => run(suites::readme_curl::run()),
         Suite::Docs => run(suites::docs::run(quick)),
         Suite::UserInput(arguments) => run(suites::user_input::run(name, &arguments)),
         Suite::CliOutput(arguments) => run(suites::user_input::run(name, &arguments)),

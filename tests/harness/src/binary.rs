@@ -82,9 +82,9 @@ pub fn scratch() -> Outcome<PathBuf> {
     Ok(folder)
 }
 
-/// Returns the directory with `balsa` and `balsa-node` of a released commit, if `tests/released/build` has made it.
-pub fn released(commit: &str) -> Outcome<Option<PathBuf>> {
-    let folder = profile_folder()?.with_file_name("released").join(commit);
+/// Returns the directory with `balsa` and `balsa-node` of a released version, if `tests/released/build` has made it.
+pub fn released(version: &str) -> Outcome<Option<PathBuf>> {
+    let folder = profile_folder()?.with_file_name("released").join(version);
     Ok(folder.join("balsa-node").is_file().then_some(folder))
 }
 

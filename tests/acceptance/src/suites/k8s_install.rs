@@ -6,7 +6,7 @@
 //!    part uses the Helm 3 binary that `BALSA_HELM3` names, if it is set. The quick form skips this part.
 
 use super::k8s_backup::steps::ensure_contains;
-use super::seed_curl::Session;
+use super::readme_curl::Session;
 use balsa_harness::cluster::eventually_at;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::k8s::{Disruptions, Forward, NAME, Namespace, PodWatch, Release, chart, run_command};

@@ -5,7 +5,7 @@
 //! restored backup must still require authentication. A cluster from the released chart must survive the upgrade with
 //! authentication still disabled, and then enable it in two steps without locking out any client.
 
-use super::seed_curl::Session;
+use super::readme_curl::Session;
 use balsa_harness::binary;
 use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};

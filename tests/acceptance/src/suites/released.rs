@@ -1,6 +1,6 @@
 //! The `released` test: checks backward compatibility with every released build.
 //!
-//! `tests/released` has a directory for each release, named after its commit, with recorded output, API descriptions
+//! `tests/released` has a directory for each release, named after its version, with recorded output, API descriptions
 //! and data. This build may add to that behaviour, but must not remove or change any of it unless `corrections.txt`
 //! lists the difference with a reason. All parts run to completion, so that one run reports every difference.
 
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use upgrade::Security;
 
 /// The only release without cluster keys, roles and etcd's API.
-const FIRST_RELEASE: &str = "aa0670a";
+const FIRST_RELEASE: &str = "0.1.0";
 
 /// A part of the backward compatibility test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -41,8 +41,8 @@ pub(crate) enum Part {
 pub(crate) struct Arguments {
     /// Run only this part of the compatibility test.
     only: Option<Part>,
-    /// Do not test; record this build's output as the transcripts in tests/released/COMMIT.
-    #[arg(long, value_name = "COMMIT")]
+    /// Do not test; record this build's output as the transcripts in tests/released/VERSION.
+    #[arg(long, value_name = "VERSION")]
     record: Option<String>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let mut corrections = Corrections::open(&folder)?;
     let (mut all_figures, mut wrong) = (Vec::new(), 0);
     for release in releases(&folder)? {
-        let commit = release.file_name().unwrap_or_default().to_string_lossy();
+        let version = release.file_name().unwrap_or_default().to_string_lossy();
         for part in
             Part::value_variants().iter().filter(|part| arguments.only.is_none_or(|only| only == **part))
         {
@@ -63,9 +63,9 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
                 Part::Descriptions => descriptions(&release)?,
                 Part::Commands => transcripts::play(&release, &mut corrections).await?,
                 Part::Data => data::open(&release).await?,
-                Part::Upgrade => (upgrade(&commit, quick).await?, Vec::new()),
+                Part::Upgrade => (upgrade(&version, quick).await?, Vec::new()),
             };
-            let figures = format!("{commit}: {figures}");
+            let figures = format!("{version}: {figures}");
             println!("{figures}");
             let differences = corrections.sift(differences);
             differences.iter().for_each(|difference| println!("- {difference}"));
@@ -123,13 +123,13 @@ fn descriptions(release: &Path) -> Outcome<(String, Vec<String>)> {
     Ok((format!("{paths} paths, the chart's values and alerts described"), lost))
 }
 
-async fn upgrade(commit: &str, quick: bool) -> Outcome<String> {
-    let Some(programs) = binary::released(commit)? else {
+async fn upgrade(version: &str, quick: bool) -> Outcome<String> {
+    let Some(programs) = binary::released(version)? else {
         return Ok("SKIPPED the upgrade: tests/released/build has not made its programs".into());
     };
     let ways: &[StopMethod] =
         if quick { &[StopMethod::Terminate] } else { &[StopMethod::Terminate, StopMethod::Kill] };
-    let modes: &[Security] = if commit == FIRST_RELEASE {
+    let modes: &[Security] = if version == FIRST_RELEASE {
         &[Security::Disabled]
     } else if quick {
         &[Security::Enabled]

@@ -1,4 +1,4 @@
-//! The `seed-curl` test: runs the README's four curl commands against each node of a `dev` cluster, and again after a
+//! The `readme-curl` test: runs the README's four curl commands against each node of a `dev` cluster, and again after a
 //! restart of the whole cluster, which must keep its data.
 //!
 //! Responses are compared exactly, including revisions, because there are no other writers.
@@ -17,9 +17,9 @@ const PEER_PORTS_ABOVE: u16 = 300;
 const FOUND: u16 = 200;
 const ABSENT: u16 = 404;
 
-/// Runs the `seed-curl` test, and returns its measurements.
+/// Runs the `readme-curl` test, and returns its measurements.
 pub(crate) async fn run() -> Outcome<String> {
-    let folder = tempfile::Builder::new().prefix("seed-curl-").tempdir_in(binary::scratch()?);
+    let folder = tempfile::Builder::new().prefix("readme-curl-").tempdir_in(binary::scratch()?);
     let folder = folder.context("create a directory")?;
     let base_port = base_port()?;
     let mut dev = dev::prepare(folder.path(), base_port)?;
