@@ -154,23 +154,9 @@ pub fn similar(name: &str) -> Option<&'static str> {
         return Some(only);
     }
     let elsewhere = FOREIGN_NAMES.into_iter().find(|(elsewhere, _)| *elsewhere == name);
-    let nearest = || KNOWN.into_iter().min_by_key(|known| distance(known, name));
-    let is_near = |known: &&str| 3 * distance(known, name) <= name.len();
+    let nearest = || KNOWN.into_iter().min_by_key(|known| strsim::levenshtein(known, name));
+    let is_near = |known: &&str| 3 * strsim::levenshtein(known, name) <= name.len();
     elsewhere.map(|(_, known)| known).or_else(|| nearest().filter(is_near))
-}
-
-/// Returns the Levenshtein edit distance between two strings.
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (at, letter) in one.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], at + 1);
-        for (column, compared) in other.bytes().enumerate() {
-            let replaced = diagonal + usize::from(letter != compared);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[other.len()]
 }
 
 #[cfg(test)]
