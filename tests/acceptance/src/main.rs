@@ -6,7 +6,6 @@ mod verdict;
 
 use balsa_harness::failure::{Context, Outcome};
 use balsa_harness::k8s::kubeconfig;
-use balsa_harness::leader_stop::StopMethod;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::process::ExitCode;
 use verdict::{Verdict, conclude};
@@ -50,14 +49,10 @@ enum Suite {
     KubernetesLoad(suites::kubernetes_load::Arguments),
     /// Kills random nodes with SIGKILL during writes.
     CrashLoop(suites::crash_loop::Arguments),
-    /// Kills the leader with SIGKILL under load, and checks that it is replaced in time.
+    /// Stops the leader under load, with SIGKILL and then with SIGTERM, and checks that it is replaced in time.
     Failover(suites::failover::Arguments),
-    /// Stops the leader with SIGTERM under load, and checks that it transfers leadership.
-    Handover(suites::failover::Arguments),
-    /// Measures memory, disk space and crash recovery time with a million keys.
-    MillionKeys(suites::many_keys::MillionArguments),
-    /// Measures throughput, memory and crash recovery time with ten million keys.
-    TenMillionKeys(suites::many_keys::TenMillionArguments),
+    /// Measures memory, disk space and crash recovery time with a million keys, and then with ten million.
+    MillionKeys(suites::many_keys::Arguments),
     /// Checks that the space of overwritten and deleted values is reclaimed. Needs 10 GB of disk. Quick: a twentieth of
     /// the keys, with lower limits.
     DiskGrowth(suites::disk_growth::Arguments),
@@ -76,8 +71,6 @@ enum Suite {
     SlowFollower(suites::slow_follower::Arguments),
     /// Checks that writes do not stall while many leases expire at once, and measures how late leases expire.
     Leases(suites::leases::Arguments),
-    /// Checks that expired keys do not leak memory.
-    TtlChurn(suites::ttl_churn::Arguments),
     /// Runs the linearizability checker on large histories, and on those with known verdicts in `BALSA_TESTDATA`.
     Histories,
     /// Injects pairs of partial faults, and checks linearizability, watches, leases, memory and status.
@@ -121,20 +114,16 @@ enum Suite {
     /// Deletes the namespace of a cluster with scheduled backups, and installs the same values. Quick: no restore with the
     /// plugin, and only S3.
     K8sBackup,
-    /// Runs `kubectl scale` up and down under load, also onto retained volumes, and to zero. Quick: once up and down.
-    K8sScale,
-    /// Removes Pods, volumes and nodes under load, and checks that the cluster repairs itself. Quick: only volumes.
-    K8sHeal,
+    /// Kills leaders, removes Pods, volumes and nodes, and scales up and down, all under load. Quick: fewer rounds, and no nodes.
+    K8sHeal(suites::k8s_failover::Arguments),
     /// Removes two of three members and their volumes, and checks the alert and `recover`. Quick: no wait for the alert.
     K8sQuorumLoss,
     /// Runs a rolling restart and upgrades under load, the last one to a higher feature level. Quick: one image upgrade.
     K8sUpgrade,
     /// Manages a cluster with the operator, under load and with faults. Quick: the installation and one rollout.
     K8sOperator(suites::k8s_operator::Arguments),
-    /// Undoes a clear by the runbook, and then restores the moment before it. Quick: fewer keys and writes.
-    Accident,
-    /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a tight quota. Quick:
-    /// fewer rounds, and no timing.
+    /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a tight quota. Then undoes
+    /// a clear by the runbook. Quick: fewer rounds, and no timing.
     Undo(suites::undo::Arguments),
     /// Applies 5,000 keys 50 times, with leader kills and a competing writer, while `balsa sync` and a watcher follow. Quick: 10
     /// times.
@@ -144,8 +133,6 @@ enum Suite {
     ClientDriver,
     /// Among 20 callers, `balsa top` names the one that rewrites a large key and the one that lists a large prefix
     NoisyClient,
-    /// Kills the leader's process and force-deletes its Pod under load.
-    K8sFailover(suites::k8s_failover::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -164,17 +151,14 @@ fn main() -> ExitCode {
         Suite::EtcdBench(arguments) => run(suites::etcd_bench::run(&arguments, quick)),
         Suite::KubernetesLoad(arguments) => run(suites::kubernetes_load::run(&arguments, quick)),
         Suite::CrashLoop(arguments) => run(suites::crash_loop::run(&arguments, quick)),
-        Suite::Failover(arguments) => run(suites::failover::run(StopMethod::Kill, &arguments, quick)),
-        Suite::Handover(arguments) => run(suites::failover::run(StopMethod::Terminate, &arguments, quick)),
-        Suite::MillionKeys(arguments) => run(suites::many_keys::million(&arguments, quick)),
-        Suite::TenMillionKeys(arguments) => run(suites::many_keys::ten_million(&arguments, quick)),
+        Suite::Failover(arguments) => run(suites::failover::run(&arguments, quick)),
+        Suite::MillionKeys(arguments) => run(suites::many_keys::run(&arguments, quick)),
         Suite::DiskGrowth(arguments) => run(suites::disk_growth::run(&arguments, quick)),
         Suite::Membership(arguments) => run(suites::membership::run(&arguments, quick)),
         Suite::Nemesis(arguments) => run(suites::nemesis::run(&arguments, quick)),
         Suite::BenchRatio(arguments) => return suites::bench_ratio::run(&arguments, quick),
         Suite::SlowFollower(arguments) => run(suites::slow_follower::run(&arguments, quick)),
         Suite::Leases(arguments) => run(suites::leases::run(&arguments, quick)),
-        Suite::TtlChurn(arguments) => run(suites::ttl_churn::run(&arguments, quick)),
         Suite::Histories => suites::histories::run(),
         Suite::Degraded(arguments) => run(suites::degraded::run(&arguments, quick)),
         Suite::Overload(arguments) => run(suites::overload::run(&arguments, quick)),
@@ -196,17 +180,14 @@ fn main() -> ExitCode {
         Suite::Security(arguments) => run(suites::security::run(&arguments, quick)),
         Suite::K8sSecurity => run(suites::k8s_security::run(quick)),
         Suite::K8sBackup => run(suites::k8s_backup::run(quick)),
-        Suite::K8sScale => run(suites::k8s_scale::run(quick)),
-        Suite::K8sHeal => run(suites::k8s_heal::run(quick)),
+        Suite::K8sHeal(arguments) => run(suites::k8s_heal::run(&arguments, quick)),
         Suite::K8sQuorumLoss => run(suites::k8s_quorum_loss::run(quick)),
         Suite::K8sUpgrade => run(suites::k8s_upgrade::run(quick)),
         Suite::K8sOperator(arguments) => run(suites::k8s_operator::run(&arguments, quick)),
-        Suite::Accident => run(suites::accident::run(quick)),
         Suite::ClientDriver => return suites::client_driver::run(),
         Suite::ConfigFlow => run(suites::config_flow::run(quick)),
         Suite::Undo(arguments) => run(suites::undo::run(&arguments, quick)),
         Suite::NoisyClient => run(suites::noisy_client::run(quick)),
-        Suite::K8sFailover(arguments) => run(suites::k8s_failover::run(&arguments, quick)),
     };
     conclude(name, outcome)
 }

@@ -26,6 +26,15 @@ impl Verdict {
             Verdict::Missed(format!("{}: {figures}", misses.join("; ")))
         }
     }
+
+    /// Combines the verdicts of two parts of a suite.
+    pub(crate) fn and(self, other: Verdict) -> Verdict {
+        match (self, other) {
+            (Verdict::Pass(one), Verdict::Pass(other)) => Verdict::Pass(format!("{one}; {other}")),
+            (Verdict::Missed(missed), Verdict::Pass(rest) | Verdict::Missed(rest))
+            | (Verdict::Pass(rest), Verdict::Missed(missed)) => Verdict::Missed(format!("{missed}; {rest}")),
+        }
+    }
 }
 
 impl From<String> for Verdict {
@@ -98,6 +107,7 @@ mod tests {
         };
         assert_eq!(of(1, 2), Verdict::Pass("1 and 2".into()));
         assert_eq!(of(1, 7), Verdict::Missed("other is 7: 1 and 7".into()));
+        assert_eq!(of(1, 2).and(of(1, 7)), Verdict::Missed("other is 7: 1 and 7; 1 and 2".into()));
         assert_eq!(of(6, 7), Verdict::Missed("one is 6; other is 7: 6 and 7".into()));
     }
 

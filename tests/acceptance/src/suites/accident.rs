@@ -1,4 +1,4 @@
-//! The `accident` test: a user clears all keys, many writes follow, and all nodes restart. The runbook's commands must find
+//! Part of `undo`: a user clears all keys, many writes follow, and all nodes restart. The runbook's commands must find
 //! and revert the clear. Then all disks are lost, and the scheduled backups must give the keys from just before it.
 
 use balsa_client::Client;
@@ -19,7 +19,7 @@ const ROLES: &str =
 /// The number of cleared keys that are written again before the revert.
 const REWRITTEN: usize = 100;
 
-/// Runs the `accident` test, and returns its measurements.
+/// Runs the scenario, and returns its measurements.
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
     // Both forms exceed the 120,000 revisions at which history is compacted by count.
     let (keys, writes) = if quick { (10_000, 130_000) } else { (100_000, 300_000) };

@@ -1,4 +1,4 @@
-//! `failover` and `handover`: the client crate's failover test, which stops the leader many times under load.
+//! `failover`: the client crate's failover test, which stops the leader many times under load.
 //!
 //! No acknowledged write may be lost, none applied twice, and no operation may fail within its deadline. The time without
 //! writes after the leader is stopped must stay within the limits.
@@ -18,16 +18,27 @@ const KILL_GAP_MAX: Duration = Duration::from_millis(1_500);
 /// The limit for the write outage after SIGTERM.
 const TERMINATE_GAP_MAX: Duration = Duration::from_millis(100);
 
-/// The arguments of `failover` and `handover`.
+/// The arguments of `failover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// The number of times to stop the leader [default: 20, quick: 5]
     #[arg(long, visible_alias = "kills")]
     stops: Option<u32>,
+    /// Leave out the handovers after SIGTERM, whose limit is for an optimized build.
+    #[arg(long)]
+    only_kills: bool,
 }
 
-/// Runs the `failover` or `handover` test, and returns its measurements.
-pub(crate) async fn run(how: StopMethod, arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+/// Runs the `failover` test, and returns its measurements.
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+    let killed = run_with(StopMethod::Kill, arguments, quick).await?;
+    if arguments.only_kills {
+        return Ok(killed);
+    }
+    Ok(killed.and(run_with(StopMethod::Terminate, arguments, quick).await?))
+}
+
+async fn run_with(how: StopMethod, arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &[]).await?;
     let plan = Plan { strikes: arguments.stops.unwrap_or(if quick { 5 } else { 20 }), ..plan(&cluster) };
@@ -58,7 +69,7 @@ fn evaluate(report: &Report, how: StopMethod) -> Verdict {
     };
     let (median, longest) = (report.gap_median(), report.gap_longest);
     let figures = format!(
-        "{} strikes, {} writes, 0 lost, 0 twice, 0 errors, gap median {} ms, longest {} ms, longest operation {} ms",
+        "{how:?}: {} strikes, {} writes, 0 lost, 0 twice, 0 errors, gap median {} ms, longest {} ms, longest operation {} ms",
         report.gaps.len(),
         report.writes.ok,
         median.as_millis(),

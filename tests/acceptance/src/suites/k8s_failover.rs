@@ -1,16 +1,16 @@
-//! The `k8s-failover` test: under load, repeatedly kills the leader's process with SIGKILL and then repeatedly
+//! Part of `k8s-heal`: under load, repeatedly kills the leader's process with SIGKILL and then repeatedly
 //! force-deletes its Pod. No acknowledged write may be lost, the median write outage must stay within its limit, and
 //! two processes must never write to the same data directory.
 
 use crate::verdict::median;
 use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Failure, Outcome, ensure};
-use balsa_harness::k8s::{Load, LoadReport, Namespace, Pod, Release, Steady, process};
+use balsa_harness::k8s::{Load, LoadReport, Pod, Release, Steady, process};
 use balsa_wire::cluster::ClusterAnswer;
 use rustix::process::Signal;
 use std::time::{Duration, SystemTime};
 
-/// The arguments of `k8s-failover`.
+/// The arguments of `k8s-heal`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// The number of kills [default: 10, quick: 2]
@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
     deletions: Option<u32>,
 }
 
-/// Options of the `k8s-failover` test.
+/// The numbers of strikes.
 #[derive(Debug, Clone)]
 struct Options {
     /// How many times to kill the leader's process.
@@ -49,20 +49,13 @@ const REPLACED_LIMIT: Duration = Duration::from_secs(30);
 const CALM_WRITES: u64 = 200;
 const MEMBERS: u32 = 3;
 
-/// Runs the `k8s-failover` test, and returns its measurements.
-pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
-    let options = &Options::new(arguments, quick);
-    Namespace::with("balsa-failover", async |namespace| strike_and_evaluate(namespace, options).await).await
-}
-
-async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcome<String> {
-    let release = Release::install(namespace, &[]).await?;
-    release.wait_until_healthy(MEMBERS, HEAL_LIMIT).await?;
-
+/// Strikes the leaders of a healthy release, and returns the measurements.
+pub(super) async fn run(release: &Release<'_>, arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let (namespace, options) = (release.namespace(), Options::new(arguments, quick));
     let load = Load::start(namespace, "load-kill", &Steady::default()).await?;
     let mut strikes = Vec::new();
     for _ in 0..options.kills {
-        strikes.push(kill(&release).await?);
+        strikes.push(kill(release).await?);
     }
     release.wait_for_writes(CALM_WRITES, REPLACED_LIMIT).await?;
     let killed = load.finish().await?;
@@ -80,7 +73,7 @@ async fn strike_and_evaluate(namespace: &Namespace, options: &Options) -> Outcom
     let load = Load::start(namespace, "load-delete", &Steady::default()).await?;
     let mut strikes = Vec::new();
     for _ in 0..options.deletions {
-        strikes.push(delete(&release).await?);
+        strikes.push(delete(release).await?);
     }
     release.wait_for_writes(CALM_WRITES, REPLACED_LIMIT).await?;
     let deleted = load.finish().await?;

@@ -5,6 +5,8 @@
 //! that runs cluster DNS). No acknowledged write may be lost. Finally, the last remaining member loses its volume, and
 //! must not silently bootstrap an empty cluster.
 
+use super::k8s_failover::{self, Arguments};
+use super::k8s_scale;
 use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Failure, Outcome, ensure};
 use balsa_harness::k8s::{Load, LoadReport, NAME, NODE_PODS, Namespace, Release, Steady};
@@ -21,15 +23,17 @@ const WATCHED: Duration = Duration::from_secs(10);
 const MEMBERS: u32 = 3;
 
 /// Runs the `k8s-heal` test, and returns its measurements. With `quick`, only lost volumes are tested.
-pub(crate) async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-heal", async |namespace| heal_and_evaluate(namespace, quick).await).await
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    Namespace::with("balsa-heal", async |namespace| heal_and_evaluate(namespace, arguments, quick).await)
+        .await
 }
 
-async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
+async fn heal_and_evaluate(namespace: &Namespace, arguments: &Arguments, quick: bool) -> Outcome<String> {
     let release = Release::install(namespace, &[]).await?;
     release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     let cluster = cluster_id(&release).await?;
-    let mut figures = Vec::new();
+    let mut figures = vec![k8s_failover::run(&release, arguments, quick).await?];
+    release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
     for slot in [2, 0] {
         let name = format!("volume-{slot}");
         let report = under_load(&release, &name, None, async || {
@@ -53,6 +57,7 @@ async fn heal_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
         }
         figures.push(format!("all Pods at once, a drain, {} cut nodes: 0 lost", nodes.len()));
     }
+    figures.push(k8s_scale::run(&release, quick).await?);
     last_volume(&release).await?;
     figures.push("the last volume lost: no empty cluster".into());
     Ok(figures.join("; "))

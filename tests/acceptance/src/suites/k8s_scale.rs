@@ -1,4 +1,4 @@
-//! The `k8s-scale` test: runs `kubectl scale` up and down under load, including onto retained volumes and to zero and
+//! Part of `k8s-heal`: runs `kubectl scale` up and down under load, including onto retained volumes and to zero and
 //! back.
 //!
 //! No acknowledged write may be lost, no operation may fail within its deadline, and the membership must match the
@@ -19,17 +19,12 @@ const INITIAL_MEMBERS: u32 = 3;
 /// The largest number of members that the test scales to.
 const MOST: u32 = 5;
 
-/// Runs the `k8s-scale` test, and returns its measurements.
-pub(crate) async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-scale", async |namespace| scale_and_evaluate(namespace, quick).await).await
-}
-
-async fn scale_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {
-    let release = Release::install(namespace, &[&format!("replicaCount={INITIAL_MEMBERS}")]).await?;
-    release.wait_until_healthy(INITIAL_MEMBERS, WAIT_TIMEOUT).await?;
+/// Scales a healthy release, and leaves it at its initial size. Returns the measurements.
+pub(super) async fn run(release: &Release<'_>, quick: bool) -> Outcome<String> {
+    let namespace = release.namespace();
     // Scaling from 5 to 1 removes a majority, possibly including the leader. Later scale-ups reuse the retained
     // volumes.
-    let sizes: &[u32] = if quick { &[5, 1, 3] } else { &[5, 1, 3, 5, 3, 5] };
+    let sizes: &[u32] = if quick { &[5, 1, 3] } else { &[5, 1, 3, 5, 3, 5, 3] };
     let load = Load::start(namespace, "load", &Steady { members: MOST, ..Steady::default() }).await?;
     release.wait_for_writes(CALM_WRITES, WAIT_TIMEOUT).await?;
     let mut walked = INITIAL_MEMBERS.to_string();
@@ -49,7 +44,7 @@ async fn scale_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<Strin
         report.pauses.iter().map(|pause| pause.ms).collect::<Vec<_>>()
     );
     report.ensure_no_failures()?;
-    let slept = scale_to_zero_and_back(&release).await?;
+    let slept = scale_to_zero_and_back(release).await?;
     Ok(format!(
         "{walked}, {} writes, 0 lost, 0 twice, 0 errors, longest gap {} ms; 0 and back in {:.0} s with all data and members",
         report.writes.ok,

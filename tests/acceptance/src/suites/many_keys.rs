@@ -1,4 +1,4 @@
-//! `million-keys` and `ten-million-keys`: memory, disk space, speed and recovery time of nodes that hold many keys.
+//! `million-keys`: memory, disk space, speed and recovery time of nodes that hold many keys.
 //!
 //! Memory and restart time must not grow with the data, and the disk space must stay near the size of the data. Writing
 //! among ten million keys must be nearly as fast as among ten thousand. These two loads take turns, so that disturbances on
@@ -44,15 +44,23 @@ const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The arguments of `million-keys`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct MillionArguments {
+pub(crate) struct Arguments {
     /// The number of keys [default: 1000000, quick: 50000]
     #[arg(long)]
     keys: Option<u64>,
+    /// The number of keys in the second part [default: 10000000, quick: 200000]
+    #[arg(long)]
+    more_keys: Option<u64>,
 }
 
 /// Runs the `million-keys` test with this number of keys, and returns its measurements.
-pub(crate) async fn million(arguments: &MillionArguments, quick: bool) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
     let keys = arguments.keys.unwrap_or(if quick { 50_000 } else { 1_000_000 });
+    let more_keys = arguments.more_keys.unwrap_or(if quick { 200_000 } else { 10_000_000 });
+    Ok(million(keys).await?.and(ten_million(more_keys, quick).await?))
+}
+
+async fn million(keys: u64) -> Outcome<Verdict> {
     let mut cluster = start().await?;
     let outcome = million_on(&mut cluster, keys).await;
     cluster.explain(outcome)
@@ -95,18 +103,8 @@ async fn million_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
     Ok(Verdict::of(figures, late(back)))
 }
 
-/// The arguments of `ten-million-keys`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct TenMillionArguments {
-    /// The number of keys [default: 10000000, quick: 200000]
-    #[arg(long)]
-    keys: Option<u64>,
-}
-
-/// Runs the `ten-million-keys` test with this number of keys, and returns its measurements. `burst` is the duration of
-/// each run of the baseline workload with few keys.
-pub(crate) async fn ten_million(arguments: &TenMillionArguments, quick: bool) -> Outcome<Verdict> {
-    let keys = arguments.keys.unwrap_or(if quick { 200_000 } else { 10_000_000 });
+/// Compares many keys with few. `burst` is the duration of each run of the baseline workload with few keys.
+async fn ten_million(keys: u64, quick: bool) -> Outcome<Verdict> {
     let burst = Duration::from_secs(if quick { 1 } else { 5 });
     let few = start().await?;
     let mut many = start().await?;

@@ -24,6 +24,9 @@ pub(crate) struct Arguments {
     /// The number of clients, each with one request in flight.
     #[arg(long, default_value_t = 8)]
     clients: usize,
+    /// Let keys expire instead of overwriting them. `tests/run soak` does both.
+    #[arg(long, hide = true)]
+    expiring: bool,
 }
 
 /// Options of the `soak` test.
@@ -89,6 +92,9 @@ type Sample = [[u64; 3]; NODES];
 
 /// Runs the `soak` test, and returns its measurements.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    if arguments.expiring {
+        return super::ttl_churn::run(quick).await;
+    }
     let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let settings: &[&str] = if options.small { &SMALL } else { &[] };

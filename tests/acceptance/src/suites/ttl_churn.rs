@@ -1,4 +1,4 @@
-//! The `ttl-churn` test: checks that expired keys do not leak memory on any node.
+//! Part of `soak`: checks that expired keys do not leak memory on any node.
 //!
 //! The same keys expire in each round, so a node's resident memory must not grow between rounds. Before each
 //! measurement, the test waits until no lease is left and makes each node flush its store. The remaining memory varies
@@ -7,7 +7,7 @@
 
 use super::leases::gone;
 use super::soak;
-use crate::verdict::{Verdict, mib, miss, thousands};
+use crate::verdict::{mib, thousands};
 use balsa_harness::cluster::Cluster;
 use balsa_harness::disk;
 use balsa_harness::failure::{Context, Outcome, ensure};
@@ -31,24 +31,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request, and for memory to settle.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The arguments of `ttl-churn`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
-    /// The number of keys in each of three rounds [default: 1000000, quick: 100000]
-    #[arg(long)]
-    keys: Option<u64>,
-}
-
-/// Runs the `ttl-churn` test with `keys` expiring keys per round, and returns its measurements.
-pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
-    let keys = arguments.keys.unwrap_or(if quick { 100_000 } else { 1_000_000 });
+/// Lets keys expire in several rounds, and returns the measurements.
+pub(crate) async fn run(quick: bool) -> Outcome<String> {
+    let keys = if quick { 100_000 } else { 1_000_000 };
     disk::require_real()?;
     let mut cluster = Cluster::start(NODES, &soak::SMALL).await?;
     let outcome = run_on(&mut cluster, keys).await;
     cluster.explain(outcome)
 }
 
-async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
+async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<String> {
     let addresses = cluster.addresses();
     let mut rounds = Vec::new();
     for round in 1..=ROUNDS {
@@ -71,8 +63,8 @@ async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<Verdict> {
     let median = growth[NODES / 2];
     let grew = format!("after the last round, a node uses {} more (median)", mib(median));
     let figures = format!("{ROUNDS} times {} keys ended; {grew}", thousands(keys));
-    let grew = miss(median <= GROWTH_BYTES_MAX, || format!("{grew}, not {} at most", mib(GROWTH_BYTES_MAX)));
-    Ok(Verdict::of(figures, [grew]))
+    ensure(median <= GROWTH_BYTES_MAX, || format!("{grew}, not {} at most", mib(GROWTH_BYTES_MAX)))?;
+    Ok(figures)
 }
 
 /// Makes each node flush its store and truncate its log by starting a backup. The flushed memory is freed by the next

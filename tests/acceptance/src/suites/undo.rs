@@ -25,6 +25,9 @@ pub(crate) struct Arguments {
     /// The seed for the operations and the faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Leave out the runbook's scenario, which needs over 100,000 writes.
+    #[arg(long)]
+    only_random: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -57,8 +60,11 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     for percent in [random.between(15, 35), random.between(50, 75)] {
         undo_near_the_quota(&mut random, percent).await.context(format!("at {percent}% of the quota"))?;
     }
-    let summary =
+    let mut summary =
         format!("{rounds} operations were undone exactly, although {stopped} commands stopped halfway");
+    if !arguments.only_random {
+        summary += &format!("; {}", super::accident::run(quick).await?);
+    }
     if quick { Ok(summary) } else { Ok(format!("{summary}; {}", measure_growth().await?)) }
 }
 
