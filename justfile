@@ -83,6 +83,11 @@ gate *args:
 ci-full *args:
     .ci/full "$@"
 
+# Compare the packaged build with etcd; try --help
+[group('verify')]
+benchmark *args:
+    tests/benchmark "$@"
+
 # Build the container image without Docker
 [group('release')]
 image *args:

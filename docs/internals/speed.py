@@ -22,18 +22,19 @@ def text(x: float, y: float, content: str, attributes: str = "") -> str:
 def draw(table: list[list[str]]) -> str:
     (_, _, etcd, _), _, *rows = table
     height, etcd_x = TOP + len(rows) * ROW_HEIGHT + 8, BARS_LEFT + ETCD_WIDTH
+    width = max(WIDTH, round(BARS_LEFT + ETCD_WIDTH * max(float(row[3]) for row in rows)) + 50)
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" font-family="sans-serif" font-size="13" fill="#222">',
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" font-family="sans-serif" font-size="13" fill="#222">',
         '<rect width="100%" height="100%" rx="6" fill="#fff"/>',
         text(12, 22, f"Balsa relative to {etcd}, under the load of a Kubernetes cluster (shorter is better)", 'font-weight="bold"'),
         text(etcd_x, TOP - 8, "etcd", 'text-anchor="middle"'),
         f'<path d="M{etcd_x} {TOP - 4}V{height - 8}" stroke="#888" stroke-dasharray="4"/>',
     ]
     for nth, (name, _, _, ratio) in enumerate(rows):
-        y, width = TOP + nth * ROW_HEIGHT, float(ratio) * ETCD_WIDTH
+        y, length = TOP + nth * ROW_HEIGHT, float(ratio) * ETCD_WIDTH
         parts.append(text(BARS_LEFT - 10, y + 13, name, 'text-anchor="end"'))
-        parts.append(f'<rect x="{BARS_LEFT}" y="{y}" width="{width:.0f}" height="17" fill="#b9823f"/>')
-        parts.append(text(BARS_LEFT + width + 6, y + 13, ratio))
+        parts.append(f'<rect x="{BARS_LEFT}" y="{y}" width="{length:.0f}" height="17" fill="#b9823f"/>')
+        parts.append(text(BARS_LEFT + length + 6, y + 13, ratio))
     return "\n".join([*parts, "</svg>\n"])
 
 

@@ -63,9 +63,7 @@ enum Suite {
     Nemesis(suites::nemesis::Arguments),
     /// Compares the throughput of puts and gets with that of a plain HTTP server and of etcd.
     ///
-    /// Exit code 4 means that the machine is too slow or too busy for a verdict. If etcd is not on the PATH, set
-    /// `BALSA_ETCD` to its binary. The quick form uses shorter loads, does not require etcd, and fails only on failed
-    /// requests and elections.
+    /// If etcd is not on the PATH, set `BALSA_ETCD` to its binary. The quick form uses shorter loads, and does not require etcd.
     BenchRatio(suites::bench_ratio::Arguments),
     /// Measures throughput while one follower is dead, and while its disk stalls. Quick: shorter rounds.
     SlowFollower(suites::slow_follower::Arguments),
@@ -156,7 +154,7 @@ fn main() -> ExitCode {
         Suite::DiskGrowth(arguments) => run(suites::disk_growth::run(&arguments, quick)),
         Suite::Membership(arguments) => run(suites::membership::run(&arguments, quick)),
         Suite::Nemesis(arguments) => run(suites::nemesis::run(&arguments, quick)),
-        Suite::BenchRatio(arguments) => return suites::bench_ratio::run(&arguments, quick),
+        Suite::BenchRatio(arguments) => suites::bench_ratio::run(&arguments, quick).map(Verdict::from),
         Suite::SlowFollower(arguments) => run(suites::slow_follower::run(&arguments, quick)),
         Suite::Leases(arguments) => run(suites::leases::run(&arguments, quick)),
         Suite::Histories => suites::histories::run(),
@@ -219,8 +217,9 @@ mod tests {
         let mut existing: BTreeSet<String> =
             scripts.map(|script| script.unwrap().file_name().into_string().unwrap()).collect();
         existing.extend(Args::command().get_subcommands().map(|suite| suite.get_name().to_owned()));
-        existing.remove("kubeconfig");
-        existing.remove("client-driver");
+        for other in ["kubeconfig", "client-driver", "bench-ratio", "bench-secure", "etcd-bench"] {
+            existing.remove(other);
+        }
         assert_eq!(listed.symmetric_difference(&existing).collect::<Vec<_>>(), [""; 0]);
     }
 

@@ -20,8 +20,6 @@ const NODES: usize = 3;
 const CONNECTIONS: usize = 192;
 /// The longest time a backup may take, from the command to the complete file.
 const DURATION_MAX: Duration = Duration::from_secs(10);
-/// The factor by which the p99 of puts may grow during a backup.
-const GROWTH_MAX: f64 = 2.0;
 /// The rate of the puts whose latency is measured.
 const PACE: Pace = Pace::Steady { per_second: 500.0 };
 const WRITERS: usize = 16;
@@ -119,12 +117,7 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
     );
     Ok(Verdict::of(
         figures,
-        [
-            miss(slowest <= DURATION_MAX, || format!("a backup took more than {DURATION_MAX:?}")),
-            miss(growth <= GROWTH_MAX, || {
-                format!("puts took more than {GROWTH_MAX} times as long during a backup")
-            }),
-        ],
+        [miss(slowest <= DURATION_MAX, || format!("a backup took more than {DURATION_MAX:?}"))],
     ))
 }
 

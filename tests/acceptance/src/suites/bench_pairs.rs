@@ -5,7 +5,6 @@
 //! within a pair is evaluated. A cluster's CPU time includes its background work during the other cluster's turns.
 
 use super::bench_ratio::{GET_64, NODES, PUT_64, runtime, target};
-use crate::verdict::{Verdict, miss};
 use balsa_client::bench::cpu::used_by_all;
 use balsa_client::bench::{self, Load, Plan, Target, median};
 use balsa_harness::binary;
@@ -15,10 +14,6 @@ use balsa_harness::failure::{Context, Outcome, ensure};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The minimum throughput relative to the baseline build, for puts and for gets. `COST_MAX` is the maximum relative CPU
-/// time.
-const RATIO_MIN: [f64; 2] = [0.97, 0.95];
-const COST_MAX: [f64; 2] = [1.03, 1.08];
 const LOADS: [(&str, Load); 2] = [("puts", PUT_64), ("gets", GET_64)];
 /// The number of measured time slices for each cluster in a paired measurement, after one warm-up slice.
 const TURNS: usize = 10;
@@ -31,7 +26,7 @@ struct Measured {
 }
 
 /// Runs `pairs` paired measurements of this build and the baseline build, whose `balsa-node` is `before`.
-pub(crate) fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
+pub(crate) fn run(before: PathBuf, pairs: u32) -> Outcome<String> {
     disk::require_real()?;
     let runtime = runtime()?;
     let start = |binary| runtime.block_on(Cluster::start_build(binary, Disks::Normal, NODES, &[]));
@@ -62,14 +57,7 @@ pub(crate) fn run(before: PathBuf, pairs: u32) -> Outcome<Verdict> {
         "medians of {pairs} pairs: puts {puts:.2}, gets {gets:.2} of the other build, for {cost_of_puts:.2} and {cost_of_gets:.2} \
          of its processor time"
     );
-    let evaluate = |at: usize, ratio, cost| {
-        let (name, least, most) = (LOADS[at].0, RATIO_MIN[at], COST_MAX[at]);
-        [
-            miss(ratio >= least, || format!("{name} reach less than {least} of the other build")),
-            miss(cost <= most, || format!("{name} take more than {most} of its processor time")),
-        ]
-    };
-    Ok(Verdict::of(figures, [evaluate(0, puts, cost_of_puts), evaluate(1, gets, cost_of_gets)].concat()))
+    Ok(figures)
 }
 
 fn measure(targets: [&Target; 2], load: Load) -> Outcome<[Measured; 2]> {

@@ -1,12 +1,11 @@
-//! The `bench-secure` test: measures the overhead of token authentication and TLS, and checks that a cluster key does
-//! not slow down failover.
+//! The `bench-secure` test: measures the overhead of token authentication and TLS, and their effect on failover.
 //!
 //! Each authentication mode has its own cluster, because a store that has received more writes has more to compact.
 //! Each round starts new clusters, because two identical clusters differ by a few percent for their whole lifetime. The
 //! load generators alternate several times a second, so that noise on the machine affects all modes equally. Only
 //! ratios within a round are evaluated.
 
-use crate::verdict::{Verdict, miss};
+use crate::support::manual;
 use balsa_client::bench::median;
 use balsa_client::failover::{self, Plan};
 use balsa_harness::cluster::Cluster;
@@ -23,12 +22,6 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// The minimum throughput with token authentication, relative to anonymous requests. `TLS_MIN` is the equivalent for
-/// puts and gets over TLS.
-const TOKENS_MIN: f64 = 0.97;
-const TLS_MIN: [f64; 2] = [0.85, 0.75];
-/// The amount by which a cluster key may lengthen the median write outage during failover: one heartbeat interval.
-const GAP_MORE_MAX: Duration = Duration::from_millis(50);
 /// The time slice of each load generator. A cycle of four slices divides a second evenly.
 const TURN: Duration = Duration::from_millis(125);
 
@@ -61,8 +54,8 @@ impl Options {
     }
 }
 
-/// Runs the `bench-secure` test, and returns the verdict on the overhead of authentication and TLS.
-pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+/// Runs the benchmark. It fails only if a request does.
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let options = &Options::new(arguments, quick);
     disk::require_real()?;
     let files = KeyFiles::new()?;
@@ -101,22 +94,17 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
     let [token_puts, token_gets, tls_puts, tls_gets] = ratios.map(|ratios| median(ratios.into_iter()));
     let open = gap(Cluster::start(3, &[]).await?, options.strikes).await?;
     let gaps = [open, gap(with_key(&key).await?.0, options.strikes).await?];
-    let figures = format!(
-        "medians of {}: tokens leave {token_puts:.2} of puts and {token_gets:.2} of gets, TLS with tokens {tls_puts:.2} and {tls_gets:.2}; \
-         the median gap after kill -9 is {} ms with a key and {} ms without",
-        options.rounds,
-        gaps[1].as_millis(),
-        gaps[0].as_millis()
-    );
-    Ok(Verdict::of(
-        figures,
-        [
-            miss(token_puts.min(token_gets) >= TOKENS_MIN, || format!("tokens leave less than {TOKENS_MIN}")),
-            miss(tls_puts >= TLS_MIN[0], || format!("TLS leaves less than {} of puts", TLS_MIN[0])),
-            miss(tls_gets >= TLS_MIN[1], || format!("TLS leaves less than {} of gets", TLS_MIN[1])),
-            miss(gaps[1] <= gaps[0] + GAP_MORE_MAX, || "the failover is slower".to_owned()),
-        ],
-    ))
+    let rows = [
+        "configuration | compared with | put throughput | get throughput".to_owned(),
+        format!(
+            "token authentication | no token, on a cluster with a cluster key | {token_puts:.2} | {token_gets:.2}"
+        ),
+        format!(
+            "token authentication, and TLS for clients and peers | a cluster without a cluster key | {tls_puts:.2} | {tls_gets:.2}"
+        ),
+    ];
+    manual::publish("bench-secure", options.rounds as usize, &rows)?;
+    Ok(format!("the median gap after kill -9 is {:.0?} with a key, and {:.0?} without", gaps[1], gaps[0]))
 }
 
 /// Starts a cluster with this cluster key, and returns it with a bearer token. Anonymous clients get the token's

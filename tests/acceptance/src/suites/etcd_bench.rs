@@ -3,8 +3,8 @@
 //! both systems.
 
 use crate::support::etcd::{self, Etcd};
+use crate::support::manual;
 use crate::support::servers::Servers;
-use crate::verdict::{Verdict, miss};
 use balsa_client::bench::cpu::used_by_all;
 use balsa_client::bench::median;
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS};
@@ -13,37 +13,32 @@ use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use std::path::Path;
 use tokio::process::Command;
 
-/// A workload and the speedup over etcd that Balsa must reach.
+/// A workload.
 struct Row {
     name: &'static str,
     arguments: &'static [&'static str],
     /// The number of requests in one benchmark run.
     total: u64,
-    ratio_min: f64,
 }
 
 const ROWS: [Row; 6] = [
-    Row { name: "put", arguments: &["put", "--val-size", "256"], total: 20_000, ratio_min: 2.0 },
-    Row { name: "txn-put", arguments: &["txn-put", "--val-size", "256"], total: 20_000, ratio_min: 2.0 },
-    Row { name: "range", arguments: &["range", "key"], total: 40_000, ratio_min: 2.0 },
+    Row { name: "put", arguments: &["put", "--val-size", "256"], total: 20_000 },
+    Row { name: "txn-put", arguments: &["txn-put", "--val-size", "256"], total: 20_000 },
+    Row { name: "range", arguments: &["range", "key"], total: 40_000 },
     Row {
         name: "txn-mixed",
         arguments: &["txn-mixed", "a", "--val-size", "256", "--key-space-size", "1000", "--limit", "10"],
         total: 15_000,
-        ratio_min: 1.5,
     },
-    Row { name: "lease-keepalive", arguments: &["lease-keepalive"], total: 20_000, ratio_min: 1.5 },
+    Row { name: "lease-keepalive", arguments: &["lease-keepalive"], total: 20_000 },
     Row {
         name: "watch-latency",
         // One writer and 100 watchers. The put rate is set very high, because Balsa and etcd would show the same
         // throughput at a rate that both keep up with.
         arguments: &["watch-latency", "--put-rate", "100000"],
         total: 1_500,
-        ratio_min: 1.5,
     },
 ];
-/// The maximum CPU time that Balsa may use, as a fraction of etcd's.
-const COST_MAX: f64 = 0.6;
 
 /// The results of one benchmark run.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +58,7 @@ pub(crate) struct Arguments {
 }
 
 /// Runs the `etcd-bench` test. `scale` is the length of each benchmark run as a percentage of the full length.
-pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let rounds = arguments.rounds.unwrap_or(if quick { 1 } else { 7 });
     let scale: u64 = if quick { 50 } else { 100 };
     disk::require_real()?;
@@ -80,7 +75,8 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
     let mut cluster = Cluster::start(3, &["--etcd-listen", OWN_ADDRESS]).await?;
     let (ours, theirs) = (Servers::of_balsa(&mut cluster), Servers::of_etcd(&etcd));
 
-    let (mut lines, mut misses) = (Vec::new(), Vec::new());
+    let heading = "workload | throughput (higher is better) | p99 latency (lower is better) | server CPU time per request (lower is better)";
+    let mut rows = vec![heading.to_owned()];
     for row in &ROWS {
         let total = row.total * scale / 100;
         let mut pairs = Vec::new();
@@ -99,16 +95,10 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
             median(pairs.iter().map(|(own, other)| figure(own) / figure(other)))
         };
         let (ratio, p99, cost) = (of(|it| it.per_second), of(|it| it.p99_ms), of(|it| it.cost_us));
-        lines.push(format!("{} {ratio:.2} (p99 {p99:.2}, processor {cost:.2})", row.name));
-        misses.push(miss(ratio >= row.ratio_min, || {
-            format!("{} reaches {ratio:.2}, not {}", row.name, row.ratio_min)
-        }));
-        misses.push(miss(p99 <= 1.0, || format!("{} has {p99:.2} of etcd's p99", row.name)));
-        misses.push(miss(cost <= COST_MAX, || {
-            format!("{} takes {cost:.2} of etcd's processor time", row.name)
-        }));
+        rows.push(format!("{} | {ratio:.1} | {p99:.2} | {cost:.2}", row.name));
     }
-    Ok(Verdict::of(format!("of etcd's throughput, medians of {rounds} pairs: {}", lines.join(", ")), misses))
+    manual::publish("etcd-bench", rounds, &rows)?;
+    Ok("no failed request".to_owned())
 }
 
 /// Runs the load generator with 64 clients.

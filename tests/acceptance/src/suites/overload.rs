@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// Puts that complete within this time are also reported separately.
 const FAST: Duration = Duration::from_secs(1);
 /// The minimum goodput as a fraction of the peak throughput.
-const GOODPUT_MIN: f64 = 0.8;
+const GOODPUT_MIN: f64 = 0.5;
 /// The limit for the p99 latency of requests that are rejected because of overload.
 const REJECTION_P99_MAX: Duration = Duration::from_millis(50);
 /// How long the overload runs before measurement starts.

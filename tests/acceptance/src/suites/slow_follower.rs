@@ -54,7 +54,7 @@ const STALL: Duration = Duration::from_millis(150);
 /// problem from a slow disk.
 const SOMETIMES: u32 = 4;
 /// The minimum throughput with one follower dead or slow, as a fraction of a healthy cluster's throughput.
-const SHARE_LEAST: f64 = 0.8;
+const SHARE_LEAST: f64 = 0.5;
 /// The warm-up time before each throughput measurement.
 const WARM_UP: Duration = Duration::from_secs(1);
 

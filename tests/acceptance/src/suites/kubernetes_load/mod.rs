@@ -18,8 +18,9 @@ mod watch;
 mod workload;
 
 use crate::support::etcd::{self, Etcd};
+use crate::support::manual;
 use crate::support::servers::Servers;
-use crate::verdict::{Verdict, thousands};
+use crate::verdict::thousands;
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS};
 use balsa_harness::disk;
 use balsa_harness::failure::{Failure, Outcome};
@@ -48,6 +49,9 @@ pub(crate) struct Arguments {
     /// The duration of the measurement. History is compacted after each fifth of it [default: 300, quick: 15]
     #[arg(long, value_parser = value_parser!(u64).range(5..))]
     seconds: Option<u64>,
+    /// The number of times that each system is measured.
+    #[arg(long, default_value_t = 1, conflicts_with = "endpoints", value_parser = value_parser!(u8).range(1..))]
+    rounds: u8,
     /// The seed for the values.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -73,7 +77,7 @@ enum System {
 }
 
 /// Runs the `kubernetes-load` test.
-pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let workload = Workload {
         nodes: arguments.nodes.unwrap_or(if quick { 1_000 } else { 5_000 }),
         pods_per_node: arguments.pods_per_node.unwrap_or(if quick { 2 } else { 30 }),
@@ -94,11 +98,13 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
         disk::require_real()?;
         // Look for etcd first, so that a missing binary is reported before Balsa's long run.
         let etcd = (arguments.only != Some(System::Balsa)).then(find_etcd).transpose()?;
-        if arguments.only != Some(System::Etcd) {
-            results.push(measure_balsa(workload).await?);
-        }
-        if let Some(binary) = etcd {
-            results.push(measure_etcd(&binary, workload).await?);
+        for _ in 0..arguments.rounds {
+            if arguments.only != Some(System::Etcd) {
+                results.push(measure_balsa(workload).await?);
+            }
+            if let Some(binary) = &etcd {
+                results.push(measure_etcd(binary, workload).await?);
+            }
         }
     } else {
         let servers = Servers {
@@ -109,8 +115,9 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
         };
         results.push(measure::run(&servers, workload).await?);
     }
-    println!("\n{}", report::table(&results));
-    report::verdict(&results)
+    let verdict = report::verdict(&results)?;
+    manual::publish("kubernetes-load", arguments.rounds.into(), &report::table(&results))?;
+    Ok(verdict)
 }
 
 fn find_etcd() -> Outcome<PathBuf> {

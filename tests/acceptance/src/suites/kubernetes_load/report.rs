@@ -1,12 +1,10 @@
 //! The results of a run, the table that compares them, and the verdict.
 
 use crate::support::servers::PeakMemory;
-use crate::verdict::{Verdict, miss};
+use crate::verdict::median;
 use balsa_harness::failure::{Outcome, ensure};
+use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// The fraction of the scheduled write rate that a system must achieve.
-const RATE_MIN: f64 = 0.95;
 
 /// The results for one system. A figure is `None` if it could not be measured.
 pub(super) struct Figures {
@@ -35,43 +33,22 @@ pub(super) struct Percentiles {
     p99: Option<Duration>,
 }
 
-struct Row {
-    label: &'static str,
-    figure: fn(&Figures) -> Option<f64>,
-    /// The highest ratio of Balsa's figure to etcd's that meets the target.
-    target: Option<f64>,
-}
+/// A label, a unit, and the figure.
+type Row = (&'static str, &'static str, fn(&Figures) -> Option<f64>);
 
-/// The memory target applies to anonymous memory. etcd's total also counts its mapped database, which the kernel can evict.
-const ROWS: [Row; 12] = [
-    Row { label: "writes per second", figure: |run| Some(run.achieved_per_second), target: None },
-    Row {
-        label: "CPU time per write, all members (ms)",
-        figure: |run| run.cpu_per_write.map(ms),
-        target: Some(0.5),
-    },
-    Row { label: "write p50 (ms)", figure: |run| run.write_latency.p50.map(ms), target: None },
-    Row { label: "write p99 (ms)", figure: |run| run.write_latency.p99.map(ms), target: Some(1.0) },
-    Row { label: "watch lag p50 (ms)", figure: |run| run.watch_lag.p50.map(ms), target: None },
-    Row { label: "watch lag p99 (ms)", figure: |run| run.watch_lag.p99.map(ms), target: Some(1.0) },
-    Row {
-        label: "peak anonymous RSS (MiB)",
-        figure: |run| run.memory.anonymous_bytes.map(mib),
-        target: Some(0.5),
-    },
-    Row { label: "peak total RSS (MiB)", figure: |run| run.memory.resident_bytes.map(mib), target: None },
-    Row {
-        label: "anonymous RSS at the end (MiB)",
-        figure: |run| run.final_anonymous_bytes.map(mib),
-        target: None,
-    },
-    Row { label: "disk at the end (MiB)", figure: |run| run.disk_bytes.map(mib), target: None },
-    Row { label: "initial list (s)", figure: |run| Some(run.list_duration.as_secs_f64()), target: None },
-    Row {
-        label: "initial list, peak anonymous RSS (MiB)",
-        figure: |run| run.list_memory.anonymous_bytes.map(mib),
-        target: None,
-    },
+/// Lower is better in every row.
+const ROWS: [Row; 11] = [
+    ("CPU time per write, summed over all members", "ms", |run| run.cpu_per_write.map(ms)),
+    ("write latency, median", "ms", |run| run.write_latency.p50.map(ms)),
+    ("write latency, p99", "ms", |run| run.write_latency.p99.map(ms)),
+    ("watch lag, median", "ms", |run| run.watch_lag.p50.map(ms)),
+    ("watch lag, p99", "ms", |run| run.watch_lag.p99.map(ms)),
+    ("duration of the initial lists", "s", |run| Some(run.list_duration.as_secs_f64())),
+    ("peak anonymous memory during those lists", "MiB", |run| run.list_memory.anonymous_bytes.map(mib)),
+    ("peak anonymous memory of a member", "MiB", |run| run.memory.anonymous_bytes.map(mib)),
+    ("peak resident memory of a member", "MiB", |run| run.memory.resident_bytes.map(mib)),
+    ("anonymous memory of a member at the end", "MiB", |run| run.final_anonymous_bytes.map(mib)),
+    ("disk space of a member at the end", "MiB", |run| run.disk_bytes.map(mib)),
 ];
 
 impl Percentiles {
@@ -83,54 +60,45 @@ impl Percentiles {
 }
 
 impl Figures {
-    /// Returns the figures that have a target, in one line.
     pub(super) fn summary(&self) -> String {
-        let rows = ROWS.iter().filter(|row| row.target.is_some());
-        let figures = rows.filter_map(|row| Some(format!("{} {:.2}", row.label, (row.figure)(self)?)));
-        format!("{}: {}", self.name, figures.collect::<Vec<_>>().join(", "))
+        format!(
+            "{}: {:.0} of {:.0} writes per second",
+            self.name, self.achieved_per_second, self.scheduled_per_second
+        )
     }
 }
 
-/// Formats one column for each system. With two systems, it adds the ratio of the first to the second, and the targets.
-pub(super) fn table(results: &[Figures]) -> String {
-    let mut text = format!("{:<40}", "");
-    for figures in results {
-        text += &format!("{:>11}", figures.name);
-    }
-    if results.len() == 2 {
-        text += "   ratio  target";
-    }
-    for row in &ROWS {
-        text += &format!("\n{:<40}", row.label);
-        let cells: Vec<Option<f64>> = results.iter().map(row.figure).collect();
+/// Returns a table with the medians of each system. With two systems, it adds the ratio of the first to the second.
+pub(super) fn table(results: &[Figures]) -> Vec<String> {
+    let names = Vec::from_iter(results.iter().map(|run| run.name).collect::<BTreeSet<_>>());
+    let mut rows = vec![format!(
+        "measurement | {}{}",
+        names.join(" | "),
+        if names.len() == 2 { " | ratio" } else { "" }
+    )];
+    for (label, unit, figure) in ROWS {
+        let of = |name: &&str| median(results.iter().filter(|run| run.name == *name).map(figure));
+        let Some(cells) = names.iter().map(of).collect::<Option<Vec<f64>>>() else { continue };
+        let mut row = label.to_owned();
         for cell in &cells {
-            text += &cell.map_or_else(|| format!("{:>11}", "-"), |figure| format!("{figure:>11.2}"));
+            row += &format!(" | {cell:.*} {unit}", if *cell < 10.0 { 2 } else { 0 });
         }
-        if let [Some(balsa), Some(etcd)] = cells[..] {
-            let ratio = balsa / etcd;
-            text += &format!("{ratio:>8.2}");
-            if let Some(target) = row.target {
-                text += &format!("  at most {target:.1}: {}", if ratio <= target { "met" } else { "missed" });
-            }
+        if let [balsa, etcd] = cells[..] {
+            row += &format!(" | {:.2}", balsa / etcd);
         }
+        rows.push(row);
     }
-    text + "\nMemory and disk are those of the largest member. The targets do not affect the verdict."
+    rows
 }
 
-/// Fails if any system had a problem, and reports a miss if one did not keep up with the schedule.
-pub(super) fn verdict(results: &[Figures]) -> Outcome<Verdict> {
+/// Fails if any system had a problem, and otherwise returns the write rates.
+pub(super) fn verdict(results: &[Figures]) -> Outcome<String> {
     let problems: Vec<String> = results
         .iter()
         .flat_map(|run| run.problems.iter().map(|problem| format!("{}: {problem}", run.name)))
         .collect();
     ensure(problems.is_empty(), || problems.join("\n"))?;
-    let misses = results.iter().map(|run| {
-        let (achieved, scheduled) = (run.achieved_per_second, run.scheduled_per_second);
-        miss(achieved >= RATE_MIN * scheduled, || {
-            format!("{} achieved only {achieved:.0} of {scheduled:.0} writes per second", run.name)
-        })
-    });
-    Ok(Verdict::of(results.iter().map(Figures::summary).collect::<Vec<_>>().join("; "), misses))
+    Ok(results.iter().map(Figures::summary).collect::<Vec<_>>().join("; "))
 }
 
 fn ms(duration: Duration) -> f64 {
