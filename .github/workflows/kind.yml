@@ -17,7 +17,7 @@ concurrency:
 
 jobs:
   kind:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6

@@ -332,15 +332,14 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_write_only_directory_takes_a_file() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir_in("/tmp").unwrap(); // a private TMPDIR would be out of another user's reach
         let set_mode = |mode| std::fs::set_permissions(&directory, Permissions::from_mode(mode)).unwrap();
         let destination = directory.path().join("file");
         set_mode(0o333);
         let writer = std::thread::spawn(move || {
             // Permissions do not apply to root. The call affects only this thread, and fails for other users.
             let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65_534));
-            // A private temporary directory may be out of reach for that user.
-            AtomicFile::create(&destination).map_or(Ok(()), AtomicFile::finish)
+            AtomicFile::create(&destination).and_then(AtomicFile::finish)
         });
         let finished = writer.join().unwrap();
         set_mode(0o700);

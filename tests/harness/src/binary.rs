@@ -147,9 +147,8 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
         command.arg("--profile").arg(profile);
     }
     if profile.is_none() && !name.ends_with(".so") {
-        // `--workspace` enables the same features as `cargo test --workspace`, so the binary's dependencies are not
-        // compiled again.
-        command.args(["--workspace", "--bin", name]);
+        // With a test among the targets, the features are those of `cargo test --workspace`, whose build is then reused.
+        command.args(["--workspace", "--bin", name, "--test", "system"]);
     } else {
         command.args(["--package", package]);
     }

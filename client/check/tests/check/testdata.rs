@@ -5,11 +5,9 @@ use balsa_check::{Verdict, check, foreign};
 use std::path::PathBuf;
 
 #[test]
+#[ignore = "needs BALSA_TESTDATA; see tests/README.md"]
 fn verdicts_of_others() {
-    let Some(folder) = std::env::var_os("BALSA_TESTDATA") else {
-        println!("skipped: BALSA_TESTDATA does not name a directory with histories");
-        return;
-    };
+    let folder = std::env::var_os("BALSA_TESTDATA").expect("BALSA_TESTDATA is set");
     let folder = PathBuf::from(folder).join("histories");
     let verdicts = std::fs::read_to_string(folder.join("verdicts.tsv")).expect("verdicts.tsv");
     let mut judged = 0;

@@ -38,11 +38,9 @@ const DIFFERENT: [(&str, &str); 4] = [
 ];
 
 #[test]
+#[ignore = "needs BALSA_TESTDATA; see tests/README.md"]
 fn etcd_interaction_scripts_give_the_same_results() {
-    let Some(folder) = std::env::var_os("BALSA_TESTDATA") else {
-        println!("skipped: BALSA_TESTDATA names no folder with interaction scripts");
-        return;
-    };
+    let folder = std::env::var_os("BALSA_TESTDATA").expect("BALSA_TESTDATA is set");
     let folder = PathBuf::from(folder).join("raft-tables/testdata");
     let mut names: Vec<String> = std::fs::read_dir(&folder)
         .expect("the folder of scripts")

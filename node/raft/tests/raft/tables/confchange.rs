@@ -57,8 +57,9 @@ fn print_error(error: ChangeError, command: &str) -> &'static str {
 }
 
 #[test]
+#[ignore = "needs BALSA_TESTDATA; see tests/README.md"]
 fn memberships_change_as_in_the_tables() {
-    let Some(tables) = read_tables("raft-tables/confchange/testdata") else { return };
+    let tables = read_tables("raft-tables/confchange/testdata");
     let mut count = 0;
     for (_, cases) in &tables {
         let mut membership = Membership::default();

@@ -4,7 +4,6 @@
 mod confchange;
 mod quorum;
 
-use std::io::Write as _;
 use std::path::PathBuf;
 
 /// One test case from etcd's tables: a command and its expected result.
@@ -29,15 +28,9 @@ impl Case {
     }
 }
 
-/// Reads the test cases of each file in a test data directory. Prints a notice and returns `None` if `BALSA_TESTDATA`
-/// is not set.
-fn read_tables(folder: &str) -> Option<Vec<(String, Vec<Case>)>> {
-    let Some(root) = std::env::var_os("BALSA_TESTDATA") else {
-        // Write to stdout directly, because the test harness would capture `println!` and hide the notice.
-        let word = format!("skipped: {folder}, because BALSA_TESTDATA is not set\n");
-        std::io::stdout().write_all(word.as_bytes()).expect("a standard output");
-        return None;
-    };
+/// Reads the test cases of each file in a test data directory.
+fn read_tables(folder: &str) -> Vec<(String, Vec<Case>)> {
+    let root = std::env::var_os("BALSA_TESTDATA").expect("BALSA_TESTDATA is set");
     let folder = PathBuf::from(root).join(folder);
     let listing = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut paths: Vec<PathBuf> = listing.map(|entry| entry.expect("a readable folder").path()).collect();
@@ -50,7 +43,7 @@ fn read_tables(folder: &str) -> Option<Vec<(String, Vec<Case>)>> {
         let cases = parse(&name, &text);
         (name, cases)
     };
-    Some(paths.into_iter().map(read).collect())
+    paths.into_iter().map(read).collect()
 }
 
 fn parse(name: &str, text: &str) -> Vec<Case> {

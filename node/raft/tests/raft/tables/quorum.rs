@@ -61,8 +61,9 @@ fn check(case: &Case) {
 }
 
 #[test]
+#[ignore = "needs BALSA_TESTDATA; see tests/README.md"]
 fn quorums_are_as_in_the_tables() {
-    let Some(tables) = read_tables("raft-tables/quorum/testdata") else { return };
+    let tables = read_tables("raft-tables/quorum/testdata");
     let mut count = 0;
     for case in tables.iter().flat_map(|(_, cases)| cases) {
         check(case);
