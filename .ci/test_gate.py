@@ -45,12 +45,12 @@ class GateTest(unittest.TestCase):
             ("", "false", "failed", (1, "a"), (1, "a")),
             ("", "exit 3", "failed", (1, "a"), (1, "a")),
             ("", "kill -9 $$", "failed", (1, "a"), (1, "a")),
-            ("", "echo skipped: a part; echo PASS", "skipped", (1, "a"), (0, "a")),
+            ("", "echo skipped: a part; echo PASS", "skipped", (1, "a"), (1, "a")),
             ("", "echo a: SKIPPED; false", "failed", (1, "a"), (1, "a")),
             ("speed = true,", "true", "passed passed", (0, "a"), (0, "a")),
-            ("speed = true,", "exit 3", "passed missed", (0, "a"), (1, "a a a")),
+            ("speed = true,", "exit 3", "passed missed", (1, "a a a"), (1, "a a a")),
             ("speed = true,", "false", "failed", (1, "a"), (1, "a")),
-            ("needs = ['testdata'],", "true", "skipped", (1, ""), (0, "")),
+            ("needs = ['testdata'],", "true", "skipped", (1, ""), (1, "")),
             ("needs = ['misspelled'],", "true", "failed", (1, ""), (1, "")),
         ]:
             with self.subTest(fields=fields, command=command):
@@ -70,6 +70,28 @@ class GateTest(unittest.TestCase):
         for change in ["echo 1 >new", "echo 2 >new", "ln -s tests link", "echo other >>.gitignore"]:
             self.shell(change)
             self.assertEqual(self.gate("--resume"), (0, "a b"), change)
+
+    def test_ci_accepts_a_skipped_suite_beside_one_that_passed(self):
+        self.define(a="echo skipped: one; echo skipped: two", b="true")
+        self.assertEqual(self.gate("--form ci"), (0, "a b"))
+        self.assertIn("skipped: one; skipped: two", self.output)
+        self.assertEqual(self.gate("--form ci --resume"), (0, "a"))
+
+    def test_a_result_is_kept_until_its_inputs_change(self):
+        self.define(plain="true", docs="true", lint="true")
+        self.shell("""sed -i '/^docs/s/{/{ inputs = ["*.md"],/; /^lint/s/{/{ inputs = ["*"],/' .ci/suites.toml""")
+        self.gate()
+        for change, expected in [
+            ("echo 1 >page.md", "docs lint"),
+            ("git add . && git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit -qm next", ""),
+            ("rm page.md", "docs lint"),
+            ("mkdir -p tests/acceptance/scripts && touch tests/acceptance/scripts/plain", "plain lint"),
+            ("sed -i '/^docs/s/true/:/' .ci/suites.toml", "docs lint"),
+            ("touch code", "plain docs lint"),
+            ("chmod +x code", "plain docs lint"),
+        ]:
+            self.shell(change).check_returncode()
+            self.assertEqual(self.gate("--resume"), (0, expected), change)
 
     def test_the_cause_of_a_failure_is_near_the_end_of_the_ci_output(self):
         for output in ["echo the cause; echo FAIL", "echo ---- a_test stdout ----; echo the cause; seq 1000"]:
@@ -107,7 +129,10 @@ class GateTest(unittest.TestCase):
 
     def test_a_result_does_not_count_if_the_sources_changed_meanwhile(self):
         self.define(a="touch new", b="true")
-        self.assertEqual(self.gate(), (1, "a"))
+        self.assertEqual(self.gate(), (1, "a b"))
+        self.define(a="true", b="touch newer")
+        self.gate()
+        self.assertIn("0 passed", self.output)
 
     def test_a_subset_is_reported_as_one(self):
         self.define(a1="true", a2="false", b="false")
