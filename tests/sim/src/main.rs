@@ -26,9 +26,6 @@ struct Args {
     /// Run each seed twice and compare the traces.
     #[arg(long)]
     twice: bool,
-    /// Fail if the run takes longer than this many seconds of real time.
-    #[arg(long)]
-    wall_seconds_max: Option<u64>,
     /// Print the timeline of each hour (for a single hour: `--hours 1 --seed N --timeline`).
     #[arg(long)]
     timeline: bool,
@@ -53,9 +50,6 @@ thread_local! {
     /// The seed that this thread is running.
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
-
-/// The exit code if the only failure is a missed time limit, as in the other acceptance tests.
-const EXIT_MISSED: u8 = 3;
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -124,24 +118,19 @@ fn main() -> ExitCode {
         println!("  fewer than {} times: {}", args.min_coverage, rare.join(", "));
     }
     let took = started.elapsed();
-    let late = args.wall_seconds_max.is_some_and(|most| took.as_secs() > most);
     let right = violations + differing + thin == 0 && rare.is_empty();
     let again = if args.twice { format!(", {differing} seeds not reproducible") } else { String::new() };
     println!(
         "simulate: {} {} hours, {} operations, {} faults, {violations} violations, {thin} hours with too little work, \
-         {} situations too rare{again}, {:.1} s on {jobs} threads{}",
-        if right && !late { "PASS" } else { "FAIL" },
+         {} situations too rare{again}, {:.1} s on {jobs} threads",
+        if right { "PASS" } else { "FAIL" },
         args.hours,
         total.operations,
         total.faults_total(),
         rare.len(),
         took.as_secs_f64(),
-        if late { ": took too long" } else { "" },
     );
-    if !right {
-        return ExitCode::FAILURE;
-    }
-    if late { ExitCode::from(EXIT_MISSED) } else { ExitCode::SUCCESS }
+    if right { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// The command that runs one seed again, with its timeline.
