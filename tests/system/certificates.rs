@@ -83,8 +83,16 @@ impl Files {
     }
 }
 
+async fn lacks_curl() -> bool {
+    let missing = Command::new("curl").arg("--version").output().await;
+    missing.inspect_err(|_| eprintln!("skipped: curl is not installed")).is_err()
+}
+
 #[tokio::test]
 async fn the_last_valid_certificate_is_served_until_it_expires() -> Outcome<()> {
+    if lacks_curl().await {
+        return Ok(());
+    }
     let files = Files(KeyFiles::new()?);
     let (old, new) = (files.authority("old"), files.authority("new"));
     files.issue("tls", &old, 3000);
@@ -188,6 +196,9 @@ async fn the_client_accepts_a_server_certificate_that_is_itself_trusted() -> Out
 
 #[tokio::test]
 async fn a_client_certificate_must_be_unexpired_and_from_a_configured_ca() -> Outcome<()> {
+    if lacks_curl().await {
+        return Ok(());
+    }
     let files = Files(KeyFiles::new()?);
     let (old, new) = (files.authority("old"), files.authority("new"));
     for (name, issuer, last_year) in [("of-old", &old, 3000), ("of-new", &new, 3000), ("ended", &old, 2001)] {
@@ -239,6 +250,9 @@ async fn a_client_certificate_must_be_unexpired_and_from_a_configured_ca() -> Ou
 
 #[tokio::test]
 async fn all_certificates_of_a_ca_can_share_a_principal() -> Outcome<()> {
+    if lacks_curl().await {
+        return Ok(());
+    }
     let files = Files(KeyFiles::new()?);
     let (ours, foreign) = (files.authority("clients"), files.authority("foreign"));
     for (name, issuer) in [("node-1", &ours), ("root", &ours), ("outsider", &foreign)] {

@@ -105,11 +105,11 @@ async fn a_node_keeps_working_when_its_log_output_fails() -> Outcome<()> {
     let [clients, peers] = [free_address()?, free_address()?];
     let script = "\
         $node serve --data data --listen $clients --peer-listen $peers --initial-peers 0=$peers 2>/dev/full & pid=$!
-        until curl -sf http://$clients/readyz; do kill -0 $pid || exit 1; sleep 0.05; done
+        until $balsa --endpoints $clients put a 1; do kill -0 $pid || exit 1; sleep 0.05; done
         [ $(cat data/balsa.pid) = $pid ] && kill $pid && wait $pid && [ ! -e data/balsa.pid ]";
     let mut command = tokio::process::Command::new("bash");
     command.args(["-c", script]).current_dir(folder.path()).env("node", binary::node()?);
-    command.env("clients", clients).env("peers", peers).kill_on_drop(true);
+    command.env("balsa", binary::cli()?).env("clients", clients).env("peers", peers).kill_on_drop(true);
     let ended = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await.context("wait for a node")?;
     let ended = ended.context("run bash")?;
     ensure(ended.status.success(), || format!("{ended:?}"))

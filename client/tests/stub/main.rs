@@ -3,6 +3,7 @@
 
 mod exit_codes;
 mod leases;
+mod mirror;
 mod server;
 
 use balsa_client::wire::problem::{Code, Outcome};

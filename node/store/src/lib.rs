@@ -74,6 +74,8 @@ mod store;
 
 #[cfg(feature = "model")]
 pub mod model;
+#[cfg(feature = "model")]
+pub use read::page_size::shrink_pages;
 
 pub use access::{Access, Rights, Token};
 pub use config::StoreConfig;

@@ -191,12 +191,59 @@ mod tests {
         );
     }
 
+    /// Takes a backup every six hours, each with the next number of keys. Returns the numbers of the backups that remain.
+    fn remaining(policy: &str, counts: &[Option<u64>]) -> Vec<u64> {
+        const INTERVAL_MS: u64 = 6 * 3_600_000;
+        let retention: Retention = format!("last=1,hourly=0,daily=0,weekly=0,{policy}").parse().unwrap();
+        let mut backups: Vec<Backup> = Vec::new();
+        for number in 0..counts.len() as u64 {
+            let name = backup(OWN, number * INTERVAL_MS);
+            backups.insert(0, Backup { name, bytes: 1, is_verified: true, held_until_ms: None });
+            let plan = retention.plan(&backups, name, |name| counts[(name.time_ms / INTERVAL_MS) as usize]);
+            for hold in plan.holds {
+                let held = backups.iter_mut().find(|backup| backup.name.time_ms == hold.time_ms).unwrap();
+                held.held_until_ms = Some(hold.until_ms);
+            }
+            backups.retain(|backup| !plan.expired.contains(&backup.name));
+        }
+        backups.iter().rev().map(|backup| backup.name.time_ms / INTERVAL_MS).collect()
+    }
+
+    #[test]
+    fn each_rule_about_drops_holds_exactly_up_to_its_boundary() {
+        let cases: [(&str, &[u64], &[u64]); 9] = [
+            ("half of the keys is no drop, but the fullest backup stays", &[100, 50, 50], &[0, 2]),
+            ("the fullest backup stays for less than a day", &[100, 50, 50, 50], &[0, 3]),
+            ("and then goes", &[100, 50, 50, 50, 50], &[4]),
+            ("a drop keeps both of its backups", &[101, 50, 50], &[0, 1, 2]),
+            ("until one backup is a day later", &[101, 50, 50, 50, 50, 50], &[0, 1, 5]),
+            ("but not two", &[101, 50, 50, 50, 50, 50, 50], &[6]),
+            ("a slow deletion is a drop too", &[100, 70, 45, 45, 45], &[0, 1, 4]),
+            ("the fullest backup since a drop stays", &[100, 10, 40, 30], &[0, 1, 2, 3]),
+            ("growth keeps nothing", &[1, 10, 100], &[2]),
+        ];
+        for (rule, counts, expected) in cases {
+            assert_eq!(
+                remaining("drop_days=1", &Vec::from_iter(counts.iter().copied().map(Some))),
+                expected,
+                "{rule}"
+            );
+        }
+        assert_eq!(
+            remaining("drop_days=1", &[None, None, Some(1), Some(1)]),
+            [1, 3],
+            "the newest unreadable backup stays"
+        );
+        assert_eq!(remaining("drop_days=0", &[Some(100), Some(1)]), [1]);
+    }
+
     #[test]
     fn omitted_numbers_keep_their_defaults() {
         assert_eq!(
             "Daily = 30, last=1,".parse(),
             Ok(Retention { daily: 30, last: 1, ..Retention::default() })
         );
+        assert_eq!(format!("{:?}", Retention::default()), "last=3,hourly=24,daily=7,weekly=5,drop_days=7");
         for text in ["7", "last=0", "daily=7d", "monthly=1", "last=-1"] {
             assert!(text.parse::<Retention>().is_err(), "{text}");
         }

@@ -10,6 +10,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::history::{HistoryError, Scan};
+use super::page_size::page_size;
 use super::view::View;
 use crate::command::{
     CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdDeleteDone, EtcdOp, EtcdOpKind,
@@ -155,7 +156,7 @@ impl<'a> Pages<'a> {
     fn next(&mut self, values: Values, keys_max: usize) -> Result<Vec<(Bytes, Value)>, HistoryError> {
         let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
         let scan = Scan { values, ..Scan::new(start.as_ref().map(|key| &key[..]), *end) };
-        let page = self.view.page_at(self.revision, scan, keys_max.min(PAGE_KEYS), PAGE_BYTES)?;
+        let page = self.view.page_at(self.revision, scan, keys_max.min(page_size(PAGE_KEYS)), PAGE_BYTES)?;
         let last =
             page.items.last().filter(|_| page.more).map(|(key, _)| (Bound::Excluded(key.clone()), *end));
         self.left = last;

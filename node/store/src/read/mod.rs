@@ -8,6 +8,7 @@ pub(crate) mod etcd_txn;
 pub(crate) mod history;
 pub(crate) mod leases;
 mod live_scan;
+pub(crate) mod page_size;
 pub(crate) mod range_cursor;
 mod related;
 pub(crate) mod revert;

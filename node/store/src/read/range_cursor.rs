@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::etcd_txn::{EtcdTxnError, PAGE_BYTES, PAGE_KEYS, has_filter, is_by_key, passes_filter};
 use super::history::{Order, Scan};
+use super::page_size::page_size;
 use super::view::View;
 use crate::command::{Select, SortBy, SortOrder, Value};
 use crate::mvcc::layers::Values;
@@ -98,8 +99,11 @@ impl RangeCursor {
             order,
             values: self.values,
         };
-        let keys_max =
-            if has_filter(select) { PAGE_KEYS } else { PAGE_KEYS.min(self.items_left.saturating_add(1)) };
+        let keys_max = page_size(if has_filter(select) {
+            PAGE_KEYS
+        } else {
+            PAGE_KEYS.min(self.items_left.saturating_add(1))
+        });
         // Placeholders take no memory, but rows of older releases have no length and are read whole.
         let bytes_max = if self.values == Values::Lengths { 4 * PAGE_BYTES } else { STREAMED_PAGE_BYTES };
         let page = self.view.page_at(revision, scan, keys_max, bytes_max)?;

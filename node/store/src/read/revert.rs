@@ -11,6 +11,7 @@ use std::ops::{Bound, RangeInclusive};
 use bytes::Bytes;
 
 use super::history::HistoryError;
+use super::page_size::page_size;
 use super::versions::Version;
 use super::view::View;
 use crate::command::{
@@ -148,7 +149,7 @@ impl Planner<'_> {
         for range in only.as_ref().map_or(revisions, |only| only) {
             let mut next = from.revision.max(*range.start());
             while next <= *range.end() {
-                if self.steps >= BATCH_STEPS {
+                if self.steps >= page_size(BATCH_STEPS) {
                     return Ok(Some((next, Bytes::new())));
                 }
                 let is_begun = next == from.revision && !from.key.is_empty();
@@ -163,7 +164,7 @@ impl Planner<'_> {
                         let (key, before) = change?;
                         // A copy does not keep the key's block in memory.
                         let key = Bytes::copy_from_slice(&key);
-                        if self.steps >= BATCH_STEPS || !self.add(revision, &key, before)? {
+                        if self.steps >= page_size(BATCH_STEPS) || !self.add(revision, &key, before)? {
                             return Ok(Some((revision, key)));
                         }
                         (self.batch.changes, self.steps) = (self.batch.changes + 1, self.steps + 1);
@@ -178,10 +179,11 @@ impl Planner<'_> {
     /// Returns the first of `revisions` that may have changed the keys, and the last revision that was searched.
     fn search(&mut self, revisions: RangeInclusive<u64>) -> Result<(Vec<u64>, u64), HistoryError> {
         let (after, last) = (revisions.start() - 1, *revisions.end());
-        let page = self.view.changes_until(after, last, self.revert.keys, SEARCH_CHANGES, BATCH_BYTES)?;
+        let size = page_size(SEARCH_CHANGES);
+        let page = self.view.changes_until(after, last, self.revert.keys, size, BATCH_BYTES)?;
         let mut found: Vec<u64> = page.items.iter().map(|change| change.revision).collect();
         found.dedup();
-        self.steps += SEARCH_CHANGES - found.len().min(SEARCH_CHANGES);
+        self.steps += size.saturating_sub(found.len());
         Ok((found, page.through))
     }
 
@@ -219,7 +221,7 @@ impl Planner<'_> {
         } else {
             (2 * key.len() + value_bytes, TXN_OPS_MAX, BATCH_BYTES)
         };
-        if self.batch.keys.len() == keys_max || self.bytes > 0 && self.bytes + bytes > bytes_max {
+        if self.batch.keys.len() == page_size(keys_max) || self.bytes > 0 && self.bytes + bytes > bytes_max {
             return Ok(false);
         }
         if matches!(action, RevertAction::Put | RevertAction::Delete) && !self.add_write(key, before, now) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::changes::{Change, Changed};
 use super::history::{HistoryError, Scan};
+use super::page_size::page_size;
 use super::view::View;
 use crate::format::rows::KeyRange;
 use crate::format::stamps::Stamp;
@@ -63,7 +64,7 @@ impl View {
             if from >= last {
                 break;
             }
-            let window = self.changes_until(from, last, keys, WINDOW_CHANGES, WINDOW_BYTES)?;
+            let window = self.changes_until(from, last, keys, page_size(WINDOW_CHANGES), WINDOW_BYTES)?;
             if window.through < last {
                 width = (last - from).div_ceil(4);
                 continue;
@@ -71,7 +72,7 @@ impl View {
             for changes in window.items.chunk_by(|one, other| one.revision == other.revision).rev() {
                 let summary = self.summarize(changes, keys)?;
                 clears += usize::from(matches!(changes[0].what, Changed::Clear));
-                let was_costly = clears == PAGE_CLEARS || summary.deleted > WINDOW_CHANGES as u64;
+                let was_costly = clears == page_size(PAGE_CLEARS) || summary.deleted > WINDOW_CHANGES as u64;
                 last = summary.revision - 1;
                 if !summary.keys.is_empty() && wanted(&summary) {
                     items.push(Summary { stamp: self.stamp_via(summary.revision, &mut block)?, ..summary });

@@ -2,6 +2,7 @@
 
 use super::changes::{Change, Changed};
 use super::history::HistoryError;
+use super::page_size::page_size;
 use super::view::View;
 use crate::command::Unchanged;
 use crate::error::StoreError;
@@ -25,7 +26,7 @@ impl View {
             |change: &Change| matches!(&change.what, Changed::Put { value, .. } if value.lease == 0);
         self.check_readable(checked)?;
         while checked < self.revision() {
-            let page = self.changes(checked, keys, PAGE_CHANGES, PAGE_BYTES)?;
+            let page = self.changes(checked, keys, page_size(PAGE_CHANGES), PAGE_BYTES)?;
             for changes in page.items.chunk_by(|one, next| one.revision == next.revision) {
                 let revision = changes[0].revision;
                 if changes.iter().any(is_unleased_put) {

@@ -21,6 +21,7 @@ fn a_store_in_memory_matches_the_model() {
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     let operations = Cell::new(0u64);
     let tried = TestRunner::new(config).run(&prop::collection::vec(any_step(), 1..160), |steps| {
+        balsa_store::shrink_pages([1, 2, 3, usize::MAX][steps.len() % 4]);
         let mut rig = Rig::new(small_config(), MemoryDisk(MemoryRows::new()));
         for step in steps {
             operations.set(operations.get() + u64::from(matches!(step, Step::Apply { .. })));
@@ -33,6 +34,7 @@ fn a_store_in_memory_matches_the_model() {
     if let Err(error) = tried {
         panic!("{error}");
     }
+    assert!(operations.get() >= 30 * u64::from(cases), "the histories are too short");
 }
 
 proptest! {

@@ -247,7 +247,12 @@ fn check_stamps(view: &View, model: &Model) {
     let after = model.compacted.max(model.revision.saturating_sub(6));
     let keys = (Bound::Excluded(&b"a"[..]), Bound::Unbounded);
     let changes = model.changes_above(after);
-    let mut summaries = view.summaries(after, model.revision, keys, 100, |_| true).unwrap().items;
+    let (mut summaries, mut next) = (Vec::new(), Some(model.revision));
+    while let Some(last) = next {
+        let page = view.summaries(after, last, keys, 1 + last as usize % 4, |_| true).unwrap();
+        summaries.extend(page.items);
+        next = page.next;
+    }
     for revision in after + 1..=model.revision {
         let stamp = model.stamps.get(&revision);
         assert_eq!(view.stamp(revision).unwrap().as_ref(), stamp);
