@@ -207,7 +207,7 @@ async fn a_burst_of_calls_uses_a_bounded_number_of_connections() -> Outcome<()> 
     let mut puts = tokio::task::JoinSet::new();
     for number in 0..900 {
         let client = client.clone();
-        puts.spawn(async move { client.put(&format!("burst/{number}"), &number).await });
+        puts.spawn(async move { client.put(format!("burst/{number}"), &number).await });
     }
     for result in puts.join_all().await {
         result.context("put")?;

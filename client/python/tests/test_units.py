@@ -63,6 +63,7 @@ class Structures(unittest.TestCase):
             self.assertEqual([own.read("one"), own.read("two"), other.read(None)], [{"x": b"1", "y": None}, None, None])
 
 
+@mock.patch.dict("os.environ", clear=True)
 class Retries(unittest.TestCase):
     def put(self, *script):
         """Writes to a server that responds with the given error codes, or hangs up for `None`, and then succeeds."""

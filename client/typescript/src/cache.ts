@@ -4,9 +4,10 @@ import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { mkdir, open, readFile, realpath, rename, rm, stat } from 'node:fs/promises';
 import { dirname, resolve } from 'node:path';
+import { setImmediate } from 'node:timers/promises';
 import { types } from 'node:util';
 import { messageOf } from './errors.js';
-import { type Snapshot, changed } from './snapshot.js';
+import { type Snapshot, changed, partsOf } from './snapshot.js';
 
 interface State {
   cluster: string | null;
@@ -19,6 +20,7 @@ interface State {
 export class CacheFile {
   readonly #path: string;
   readonly #header: string;
+  #isFailing = false;
 
   constructor(path: string, prefix: string) {
     this.#path = resolve(path);
@@ -39,38 +41,50 @@ export class CacheFile {
     }
   }
 
-  /** Replaces the file atomically. Only its owner can read it. */
-  async write(snapshot: Snapshot, cluster: string | null): Promise<void> {
-    const entries = [...snapshot];
-    const values = Object.fromEntries(entries.filter(([, value]) => !types.isUint8Array(value)));
-    const bytes = Object.fromEntries(
-      entries.flatMap(([key, value]) => (types.isUint8Array(value) ? [[key, Buffer.from(value).toString('base64')]] : [])),
-    );
+  /** Replaces the file atomically, and returns whether that has worked. Only its owner can read it. */
+  async write(snapshot: Snapshot, cluster: string | null): Promise<boolean> {
     const path = await realpath(this.#path).catch(() => this.#path);
     const temporary = `${path}.${randomUUID()}`;
     try {
+      const text = this.#header + (await encodeState(snapshot, cluster));
       if (existsSync(path)) await this.#readState();
       await mkdir(dirname(path), { recursive: true });
       const file = await open(temporary, 'wx', 0o600);
       try {
-        await file.writeFile(
-          this.#header + JSON.stringify({ cluster, revision: snapshot.revision, values, bytes } satisfies State),
-        );
+        await file.writeFile(text);
         await file.sync();
       } finally {
         await file.close();
       }
       await rename(temporary, path);
+      this.#isFailing = false;
     } catch (error) {
-      process.emitWarning(`cannot write the cache file ${path}: ${messageOf(error)}`, 'BalsaWarning');
+      if (!this.#isFailing) process.emitWarning(`cannot write the cache file ${path}: ${messageOf(error)}`, 'BalsaWarning');
       await rm(temporary).catch(() => {}); // it may not have been created
+      this.#isFailing = true;
     }
+    return !this.#isFailing;
   }
 
   async #readState(): Promise<string> {
     if (!(await stat(this.#path)).isFile()) throw new Error('it is not a regular file');
     const text = await readFile(this.#path, 'utf8');
+    if (!/[^\0]/.test(text)) return ''; // a crash can leave zeros
     if (this.#header.startsWith(text.slice(0, this.#header.length))) return text.slice(this.#header.length);
     throw new Error('it is not a cache of this prefix; delete it, or choose another name');
   }
+}
+
+/** Encodes a `State`, and lets other work run meanwhile. */
+async function encodeState(snapshot: Snapshot, cluster: string | null): Promise<string> {
+  const values: string[] = [];
+  const bytes: string[] = [];
+  for (const part of partsOf(snapshot)) {
+    for (const [key, value] of part) {
+      if (types.isUint8Array(value)) bytes.push(`${JSON.stringify(key)}:"${Buffer.from(value).toString('base64')}"`);
+      else values.push(`${JSON.stringify(key)}:${JSON.stringify(value)}`);
+    }
+    await setImmediate();
+  }
+  return `{"cluster":${JSON.stringify(cluster)},"revision":${snapshot.revision},"values":{${values.join()}},"bytes":{${bytes.join()}}}`;
 }

@@ -18,7 +18,7 @@ import { Lease, Registration, leaseId } from './leases.js';
 import { Lock } from './locks.js';
 import { Mirror, type MirrorOptions } from './mirror.js';
 import { checkOptions } from './options.js';
-import { Queue } from './queue.js';
+import { Queues } from './queue.js';
 import { type Range, readRange } from './ranges.js';
 import type { Resource } from './resource.js';
 import { type ConnectOptions, Settings } from './settings.js';
@@ -92,7 +92,7 @@ export class Client implements AsyncDisposable {
   readonly #transport: Transport;
   readonly #resources = new Set<Resource>();
   /** The updates of each contended key. */
-  readonly #updates = new Map<string, Queue>();
+  readonly #updates = new Queues(1);
   #isClosing = false;
 
   constructor(options: ConnectOptions) {
@@ -184,17 +184,11 @@ export class Client implements AsyncDisposable {
     checkOptions('update', 'write', options, ['fence', 'signal']);
     const { fence, signal } = options;
     const deadline = performance.now() + this.#transport.settings.timeoutMs;
-    let turn: Queue | undefined;
+    let endTurn: (() => void) | undefined;
     try {
       for (let pause = 0; performance.now() < deadline;) {
         // After a conflict, this client's updates of the key take turns, so that they do not defeat each other.
-        if (!turn && (pause > 0 || this.#updates.has(key))) {
-          signal?.throwIfAborted();
-          const queue = this.#updates.get(key) ?? new Queue(1);
-          this.#updates.set(key, queue);
-          if (!(await queue.enter(deadline - performance.now(), signal))) break;
-          turn = queue;
-        }
+        if (pause > 0 || this.#updates.has(key)) endTurn ??= await this.#updates.enter(key, deadline - performance.now(), signal);
         const started = performance.now();
         const value = await this.#tryUpdate(key, change, { fence, signal });
         if (value !== undefined) return value;
@@ -202,8 +196,7 @@ export class Client implements AsyncDisposable {
         await sleep(Math.random() * 2 * pause, signal);
       }
     } finally {
-      turn?.leave();
-      if (turn?.isIdle) this.#updates.delete(key);
+      endTurn?.();
     }
     signal?.throwIfAborted();
     throw new Conflict(`other updates of "${key}" kept coming first until the timeout`, 'precondition_failed');
@@ -238,7 +231,7 @@ export class Client implements AsyncDisposable {
 
   /** Grants a lease, and renews it in the background. */
   async lease(options: LeaseOptions = {}): Promise<Lease> {
-    checkOptions('lease', 'write', options, ['ttlMs', 'signal']);
+    checkOptions('lease', 'hold', options, ['ttlMs', 'signal']);
     return this.#open(new Lease(this.#transport, options.ttlMs ?? TTL_MS), options.signal);
   }
 
@@ -252,7 +245,7 @@ export class Client implements AsyncDisposable {
 
   /** Acquires a lock, in order of arrival. `signal` cancels only the wait, because the caller may still be using the lock. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
-    checkOptions('lock', 'write', options, ['ttlMs', 'waitMs', 'signal']);
+    checkOptions('lock', 'hold', options, ['ttlMs', 'waitMs', 'signal']);
     return this.#open(new Lock(this.#transport, name, options.ttlMs ?? TTL_MS, options.waitMs), options.signal);
   }
 

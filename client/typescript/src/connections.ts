@@ -5,7 +5,7 @@ import * as https from 'node:https';
 import type { Settings } from './settings.js';
 
 /** A class of calls with its own queue and connections, so that no other class can delay it. */
-export type Lane = 'ordinary' | 'renewal' | 'upkeep' | 'lasting';
+export type Lane = 'ordinary' | 'renewal' | 'waiterRenewal' | 'upkeep' | 'lasting';
 
 /** A failure to connect, which proves that the request was not sent. */
 export class NotConnected extends Error {}

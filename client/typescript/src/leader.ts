@@ -1,13 +1,11 @@
 /** The leader loop: campaigns, works while it leads, and campaigns again after a loss. */
 
-import { BalsaError, LeaseLost, LockLost, OutcomeUnknown, Unavailable, hasCode, messageOf } from './errors.js';
+import { LeaseLost, LockLost, OutcomeUnknown, Unavailable, hasCode, messageOf } from './errors.js';
 import type { Lock } from './locks.js';
 import { Resource } from './resource.js';
 import { sleep } from './time.js';
 
 const CAMPAIGN_PAUSE_MS = 500;
-/** How long closing waits for the work to stop. The work itself may be what is closing the client. */
-const STOP_WAIT_MS = 1_000;
 
 /** Closing it ends the loop. The lock is released only after the work has stopped. */
 export class Candidate extends Resource {
@@ -29,11 +27,10 @@ export class Candidate extends Resource {
           lock.signal.throwIfAborted();
           return result;
         } catch (error) {
-          const wasStopped = lock.isLost && (error instanceof BalsaError || (error as Error | undefined)?.name === 'AbortError');
           const isOutage =
             [Unavailable, OutcomeUnknown, LockLost, LeaseLost].some(kind => error instanceof kind) ||
             hasCode(error, 'storage_full');
-          if (!wasStopped && !isOutage) throw error;
+          if (!lock.isLost && !isOutage) throw error;
           if (!this.closing.aborted)
             process.emitWarning(`campaigning for "${lock.name}" again: ${messageOf(error)}`, 'BalsaWarning');
         } finally {
@@ -50,7 +47,8 @@ export class Candidate extends Resource {
 
   protected async release(): Promise<void> {
     if (!this.#lock?.token) return this.#lock?.close();
-    this.#lock.markLost();
-    await sleep(STOP_WAIT_MS, this.#ended.signal);
+    this.#lock.resign();
+    // The wait is limited, because the work itself may be what is closing the client.
+    await sleep(this.#lock.ttlMs, this.#ended.signal);
   }
 }

@@ -22,6 +22,10 @@ const REGISTER_PAUSE_MS = 500;
 export class Lease extends Resource {
   id = 0;
   readonly #lost = sharedController();
+  /** Ends the renewals. */
+  readonly #ended = sharedController();
+  /** Whether this is the lease of a lock that is not held yet. */
+  protected isWaiting = false;
   #renewed = new Moment();
 
   /** @internal */
@@ -54,6 +58,12 @@ export class Lease extends Resource {
 
   /** @internal */
   markLost(): Error {
+    this.#ended.abort();
+    return this.resign();
+  }
+
+  /** @internal Tells the holder to stop, but keeps renewing until it has. */
+  resign(): Error {
     if (!this.#lost.signal.aborted) this.#lost.abort(this.lossError());
     return this.#lost.signal.reason as Error;
   }
@@ -109,23 +119,25 @@ export class Lease extends Resource {
       method: 'POST',
       path: `/v1/leases/${id}/keepalive`,
       timeoutMs,
-      lane: 'renewal',
-      signal: this.#lost.signal,
+      lane: this.isWaiting ? 'waiterRenewal' : 'renewal',
+      isCleanup: true,
+      signal: this.#ended.signal,
     });
     return sent;
   }
 
   async #keepAlive(): Promise<void> {
     const untilDue = () => this.ttlMs / RENEWALS_PER_TTL - this.#renewed.elapsedMs;
-    while (!this.isLost) {
-      await sleep(untilDue(), this.signal);
+    const { signal } = this.#ended;
+    while (!signal.aborted && this.#leftMs > 0) {
+      await sleep(untilDue(), signal);
       try {
         const sent = await this.#renew(this.id, this.#leftMs);
-        if (!this.isLost) this.#renewed = sent;
+        if (this.#leftMs > 0) this.#renewed = sent;
         await this.afterRenewal?.(untilDue());
       } catch (error) {
         if (error instanceof LeaseLost) this.markLost();
-        await sleep(RETRY_PAUSE_MS, this.signal);
+        await sleep(RETRY_PAUSE_MS, signal);
       }
     }
   }

@@ -34,6 +34,8 @@ export class Lock extends Lease {
   /** @internal */
   override async start(): Promise<void> {
     const end = performance.now() + Math.min(this.waitMs, WAIT_MAX_MS);
+    const endTurn = await this.transport.waiters.enter(this.name, this.waitMs, this.closing);
+    this.isWaiting = true;
     try {
       await super.start();
       const wait = Math.max(end - performance.now(), 0);
@@ -45,6 +47,7 @@ export class Lock extends Lease {
       );
       call.headers = { ...call.headers, 'balsa-owner': encodeURIComponent(`${hostname().slice(0, 64)}: ${process.pid}`) };
       this.token = (await this.transport.json<{ token: number }>(wait ? { ...call, timeoutMs: wait + GRACE_MS } : call)).token;
+      this.isWaiting = false;
       this.signal.throwIfAborted();
     } catch (error) {
       // The outcome is always known, because the caller ends the lease.
@@ -55,6 +58,8 @@ export class Lock extends Lease {
         throw new LeaseLost(`the lease was lost while waiting for the lock "${this.name}"`, 'lease_not_found');
       }
       throw error instanceof OutcomeUnknown ? error.cause : error;
+    } finally {
+      endTurn();
     }
   }
 

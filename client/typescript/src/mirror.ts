@@ -231,9 +231,10 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   }
 
   #save(): Promise<void> {
-    if (!this.#isSaved) this.#saving = this.#saving.then(() => this.#cache?.write(this.#state, this.#cluster));
-    this.#isSaved = true;
-    return this.#saving;
+    return (this.#saving = this.#saving.then(async () => {
+      const state = this.#state;
+      if (!this.#isSaved && (await this.#cache?.write(state, this.#cluster))) this.#isSaved = state === this.#state;
+    }));
   }
 
   async #keepSaved(): Promise<void> {

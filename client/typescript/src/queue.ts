@@ -1,5 +1,7 @@
 /** Limits on concurrent work. */
 
+import { TIMER_MAX_MS } from './time.js';
+
 /** Admits a limited number of callers at a time, in order. */
 export class Queue {
   readonly #waiting = new Set<() => void>();
@@ -27,7 +29,7 @@ export class Queue {
       };
       const admit = () => end(true);
       const giveUp = () => end(false);
-      const timer = setTimeout(giveUp, Math.max(timeoutMs, 0));
+      const timer = setTimeout(giveUp, Math.min(Math.max(timeoutMs, 0), TIMER_MAX_MS));
       signal?.addEventListener('abort', giveUp);
       this.#waiting.add(admit);
     });
@@ -37,5 +39,28 @@ export class Queue {
     const [admitNext] = this.#waiting;
     if (admitNext) admitNext();
     else this.#admitted--;
+  }
+}
+
+/** A queue for each name that is in use. */
+export class Queues {
+  readonly #queues = new Map<string, Queue>();
+
+  constructor(private readonly limit: number) {}
+
+  has(name: string): boolean {
+    return this.#queues.has(name);
+  }
+
+  /** Waits for a turn, but no longer than the timeout. Returns the function that ends the turn. */
+  async enter(name: string, timeoutMs: number, signal?: AbortSignal): Promise<() => void> {
+    signal?.throwIfAborted();
+    const queue = this.#queues.get(name) ?? new Queue(this.limit);
+    this.#queues.set(name, queue);
+    if (!(await queue.enter(timeoutMs, signal))) return () => {};
+    return () => {
+      queue.leave();
+      if (queue.isIdle) this.#queues.delete(name);
+    };
   }
 }

@@ -19,6 +19,11 @@ export function changed<T>(
   return copy.size > PLAIN_SIZE_MAX ? new Sharded<T>(undefined, copy, revision) : Object.assign(copy, { revision });
 }
 
+/** Splits a snapshot into small parts, in no order. */
+export function partsOf<T>(snapshot: Snapshot<T>): ReadonlyMap<string, T>[] {
+  return snapshot instanceof Sharded ? (snapshot as Sharded<T>).parts() : [snapshot];
+}
+
 function apply<T>(map: Map<string, T>, key: string, value: T | undefined): void {
   if (value === undefined) map.delete(key);
   else map.set(key, value);
@@ -33,6 +38,8 @@ function shardOf(key: string): number {
 class Sharded<T> implements ReadonlyMap<string, T> {
   readonly size: number;
   readonly #shards: Map<string, T>[];
+  /** As a property, this also makes `structuredClone` fail instead of returning no values. */
+  readonly parts = (): Map<string, T>[] => this.#shards;
   #sorted: Map<string, T> | undefined;
 
   constructor(

@@ -2,7 +2,7 @@
 
 import { setMaxListeners } from 'node:events';
 
-const TIMER_MAX_MS = 2 ** 31 - 1;
+export const TIMER_MAX_MS = 2 ** 31 - 1;
 
 /** A moment by two clocks, because the monotonic one stops while the machine is suspended, and the other can be set back. */
 export class Moment {

@@ -21,7 +21,7 @@ import {
   messageOf,
 } from './errors.js';
 import { encode } from './items.js';
-import { Queue } from './queue.js';
+import { Queue, Queues } from './queue.js';
 import { Session } from './session.js';
 import { type Settings, protectsTokens } from './settings.js';
 import { linked, sleep, unlessAborted } from './time.js';
@@ -47,6 +47,8 @@ export interface Call {
   lane?: Lane | undefined;
   /** Whether the call is sent even if the client is closed. */
   isCleanup?: boolean;
+  /** The limit for the first attempt, if it is shorter than usual. It doubles with each retry. */
+  firstLimitMs?: number;
   signal?: AbortSignal | undefined;
   /** Whether an attempt may have been applied. */
   isInDoubt?: boolean;
@@ -78,8 +80,16 @@ export const post = (kind: Call['kind'], path: string, data: unknown, signal?: A
 const laneOf = ({ lane, kind }: Call): Lane => lane ?? (kind === 'stream' || kind === 'wait' ? 'lasting' : 'ordinary');
 
 export class Transport {
+  /** The callers that wait for each lock. One that waits in the cluster costs a socket and renewals, so most wait here. */
+  readonly waiters = new Queues(32);
   readonly #connections: Connections;
-  readonly #queues = { ordinary: new Queue(64), renewal: new Queue(128), upkeep: new Queue(16), lasting: new Queue(Infinity) };
+  readonly #queues = {
+    ordinary: new Queue(64),
+    renewal: new Queue(128),
+    waiterRenewal: new Queue(32),
+    upkeep: new Queue(16),
+    lasting: new Queue(Infinity),
+  };
   #isClosed = false;
   #preferred: number;
   #cluster: string | null = null;
@@ -196,7 +206,7 @@ export class Transport {
           call,
           { ...call.headers, ...writeId?.() },
           token,
-          Math.max(Math.min(limit, deadline - started), 50),
+          Math.max(Math.min(limit, (call.firstLimitMs ?? Infinity) * 2 ** retries, deadline - started), 50),
         );
       } catch (error) {
         call.signal?.throwIfAborted();

@@ -8,6 +8,8 @@ import { test } from 'node:test';
 import { OutcomeUnknown, SettingsError, Txn, Unavailable, connect } from 'balsa-client';
 import { changed } from '../dist/esm/snapshot.js';
 
+for (const name in process.env) if (name.startsWith('BALSA_')) delete process.env[name];
+
 /** Connects to a server that sends the given bodies in turn, or hangs up for `null`. A body with a `code` is an error. */
 async function scripted(context, ...bodies) {
   const requests = [];
@@ -78,7 +80,19 @@ test('no write ignores what looks like a guard', async context => {
 });
 
 test('connect rejects what looks like the choice of a cluster, and warns about the rest', async () => {
-  for (const name of ['endpoint', 'endPoints', 'enpoints', 'url', 'hosts', 'contxt', 'expectedCluster', 'token_file']) {
+  for (const name of [
+    'endpoint',
+    'endPoints',
+    'enpoints',
+    'url',
+    'hosts',
+    'adress',
+    'serverUrl',
+    'dsn',
+    'contxt',
+    'expectedCluster',
+    'token_file',
+  ]) {
     assert.throws(() => connect({ [name]: 'a' }), SettingsError, name);
   }
   connect({ endpoints: '127.0.0.1:1', retries: 3 });

@@ -152,11 +152,14 @@ class Cases(unittest.TestCase):
         self.assertEqual(self.db.item("signals/b").version, 200)
 
     def test_a_burst_is_bounded_and_keeps_the_lock(self):
+        async def take(db):
+            await (await db.lock("wanted", ttl=60)).aclose()
+
         async def burst():
             async with balsa.connect_async(timeout=90) as db, db.lock("burst", ttl=5):
-                work = asyncio.gather(*(db.put(f"burst/{number}", 1) for number in range(1_500)))
+                work = asyncio.gather(*(db.put(f"burst/{number}", 1) if number % 5 else take(db) for number in range(1_500)))
                 while not (await asyncio.wait([work], timeout=0.05))[0]:
-                    self.assertLess(len(sockets()), 100)
+                    self.assertLess(len(sockets()), 200)
                 await work
 
         asyncio.run(burst())
@@ -184,6 +187,19 @@ class Cases(unittest.TestCase):
     def test_update_gives_up_at_its_timeout(self):
         with balsa.connect(timeout=2) as db:
             self.assertRaises(balsa.Conflict, db.update, "contended", lambda _: self.db.put("contended", 1))
+
+    def test_a_leader_keeps_its_lock_until_its_work_has_stopped(self):
+        def work(lock):
+            db.close()
+            self.assertTrue(lock.is_lost)
+            with contextlib.suppress(balsa.LockBusy):
+                return self.db.lock("stopping", wait=4)
+            kept.append(True)
+
+        db, kept = balsa.connect(), []
+        db.lead("stopping", 1, work, ttl=3)
+        self.assertEqual(kept, [True])
+        self.db.lock("stopping", wait=0)
 
     def test_a_watch_continues_a_range(self):
         items, revision = self.db.range("continued/"), self.db.put("continued/a", 1)

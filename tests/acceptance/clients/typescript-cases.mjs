@@ -22,6 +22,14 @@ await fence.close();
 await assert.rejects(db.txn(new Txn().put('fenced', 'lost'), { fence }), LockLost);
 assert.equal(await db.get('fenced'), 'held');
 
+const stop = new AbortController();
+let rival;
+await db.lead('stopping', 1, async () => {
+  stop.abort();
+  rival = await db.lock('stopping', { waitMs: 4_000 }).catch(error => error);
+}, { ttlMs: 3_000, signal: stop.signal });
+assert.equal(rival.code, 'lock_busy');
+
 const impatient = connect({ timeoutMs: 2_000 });
 await assert.rejects(impatient.update('contended', () => db.put('contended', 1)), Conflict);
 await impatient.close();
@@ -40,6 +48,7 @@ await down.close();
 const openFiles = () => readdirSync('/proc/self/fd').length;
 const busy = connect({ timeoutMs: 90_000 }), held = await busy.lock('burst', { ttlMs: 5_000 });
 await Promise.all(Array.from({ length: 3_000 }, (_, number) => busy.put(`burst/${number}`, 1).then(() => assert.ok(openFiles() < 150))));
+await Promise.all(Array.from({ length: 300 }, () => busy.lock('wanted').then(lock => (assert.ok(openFiles() < 250), lock.close()))));
 assert.equal(held.isLost, false);
 await busy.close();
 

@@ -16,6 +16,7 @@ class CacheFile:
 
     def __init__(self, path: FilePath, prefix: str) -> None:
         self._path = Path(path).resolve()
+        self._is_failing = False
         self._header = json.dumps(["balsa-mirror", 1, prefix], ensure_ascii=False, separators=(",", ":")).encode() + b"\n"
 
     def read(self, expected_cluster: str | None) -> Snapshot | None:
@@ -32,8 +33,8 @@ class CacheFile:
             log.warning("cannot use the cache file %s: %s", self._path, error)
             return None
 
-    def write(self, snapshot: Snapshot, cluster: str | None) -> None:
-        """Replaces the file atomically. Only its owner can read it."""
+    def write(self, snapshot: Snapshot, cluster: str | None) -> bool:
+        """Replaces the file atomically, and returns whether that has worked. Only its owner can read it."""
         values = {key: value for key, value in snapshot.items() if not isinstance(value, bytes)}
         binary = {key: base64.b64encode(snapshot[key]).decode() for key in snapshot.keys() - values.keys()}
         try:
@@ -51,11 +52,16 @@ class CacheFile:
             finally:
                 Path(temporary).unlink(missing_ok=True)
         except Exception as error:
-            log.warning("cannot write the cache file %s: %s", self._path, error)
+            if not self._is_failing:
+                log.warning("cannot write the cache file %s: %s", self._path, error)
+            self._is_failing = True
+        else:
+            self._is_failing = False
+        return not self._is_failing
 
     def _check_header(self) -> None:
         if self._path.exists() and not self._path.is_file():
             raise ValueError("it is not a regular file")
-        with self._path.open("rb") as file:
-            if not self._header.startswith(file.read(len(self._header))):
-                raise ValueError("it is not a cache of this prefix; delete it, or choose another name")
+        content = self._path.read_bytes().rstrip(b"\0")  # a crash can leave zeros
+        if not self._header.startswith(content[: len(self._header)]):
+            raise ValueError("it is not a cache of this prefix; delete it, or choose another name")

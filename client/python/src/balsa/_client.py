@@ -140,7 +140,9 @@ class AsyncClient(Owner):
         queues, turn = self._transport.local.updates, self._transport.event()
         queue = queues.get(key)
         try:
-            while queue is None or await queue.enter(turn, deadline - now()):
+            while True:
+                if queue:
+                    await queue.enter(turn, deadline - now())  # at the deadline, one last attempt is made out of turn
                 started, old = now(), await self.item(key)
                 if old and old.content_type == UNPARSED:
                     raise NotApplied(f"Python cannot parse the value of {key!r}; replace it with `put`")

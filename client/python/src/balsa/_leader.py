@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -22,26 +23,30 @@ class Candidate(Resource):
         super().__init__(transport)
         self._name, self._value, self._ttl = name, value, ttl
         self._lock: Lock | None = None
+        self._thread, self._ended = threading.get_ident(), transport.event()
 
     async def run(self, work: Callable[[Lock], Any]) -> Any:
-        while self._is_open_here():
-            lock = self._lock = Lock(self._transport, self._name, self._ttl)
-            try:
-                async with lock:
+        try:
+            while self._is_open_here():
+                lock = self._lock = Lock(self._transport, self._name, self._ttl)
+                try:
                     await lock._acquire(None, {"key": self._name, "value": self._value})
                     if self._is_open_here():
                         result = await self._work(work, lock)
                         lock._check_on_exit()
                         return result
-            except BalsaError as error:
-                if self._closed.is_set():
-                    break
-                is_outage = isinstance(error, Unavailable | OutcomeUnknown) or error.code == "storage_full"
-                if not (is_outage or isinstance(error, LockLost | LeaseLost)):
-                    raise
-                log.warning("campaigning for %r again: %s", self._name, error)
-            await self._closed.wait_for(_CAMPAIGN_PAUSE_SECONDS)
-        return None
+                except Exception as error:
+                    if self._closed.is_set() and isinstance(error, BalsaError):
+                        break
+                    if not (_is_temporary(error) or (lock.token and lock.is_lost)):
+                        raise
+                    log.warning("the campaign or the work for %r has ended: %r", self._name, error)
+                finally:
+                    await lock.aclose()
+                await self._closed.wait_for(_CAMPAIGN_PAUSE_SECONDS)
+            return None
+        finally:
+            self._ended.set()
 
     async def _work(self, work: Callable[[Lock], Any], lock: Lock) -> Any:
         result = work(lock)
@@ -69,6 +74,16 @@ class Candidate(Resource):
 
     async def _release(self) -> None:
         if self._lock and self._lock.token:
-            self._lock._lost.set()
+            self._lock._resign()
+            # The work cannot stop while a signal handler has interrupted it.
+            if not (self._is_inherited() or (self._transport.blocks and threading.get_ident() == self._thread)):
+                await self._ended.wait_for(self._ttl)
         elif self._lock:
             await self._lock.aclose()
+
+
+def _is_temporary(error: BaseException) -> bool:
+    if isinstance(error, BalsaError):
+        return isinstance(error, Unavailable | OutcomeUnknown | LockLost | LeaseLost) or error.code == "storage_full"
+    group = getattr(error, "exceptions", None)  # as a task group raises it
+    return isinstance(group, tuple) and all(map(_is_temporary, group))

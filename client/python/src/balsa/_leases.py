@@ -33,6 +33,8 @@ class Lease(Resource):
         self.ttl = ttl
         self._mutex = threading.RLock()
         self._valid_until = 0.0
+        self._lane = Lane.RENEWAL
+        self._is_resigning = False
         self._lost = transport.event()
         self._at_exit = transport.runtime.at_exit if ends_at_exit else set()
 
@@ -58,6 +60,14 @@ class Lease(Resource):
         """The blocking form of `await_lost`."""
         return self._block(lambda: self.await_lost(timeout))
 
+    def _resign(self) -> None:
+        """Tells the holder to stop, but keeps renewing until it has."""
+        self._is_resigning = True
+        self._lost.set()
+
+    def _is_renewed(self) -> bool:
+        return not self.is_lost or (self._is_resigning and self._is_open_here() and now() < self._valid_until)
+
     async def _grant(self) -> None:
         sent = now()
         self.id = (await self._transport.json(post(Kind.WRITE, "/v1/leases", {"ttl": duration(self.ttl)})))["lease"]
@@ -71,12 +81,15 @@ class Lease(Resource):
 
     async def _renew(self, timeout: float) -> None:
         path = f"/v1/leases/{self.id}/keepalive"
-        call = Call(Kind.READ, "POST", path, timeout=timeout, lane=Lane.RENEWAL, is_abandoned=self._lost.is_set)
+        call = Call(Kind.READ, "POST", path, timeout=timeout, lane=self._lane, is_cleanup=True, is_abandoned=self._closed.is_set)
         await self._transport.send(call)
 
     async def _keep_alive(self, sent: float) -> None:
         due = sent + self.ttl / _RENEWALS_PER_TTL
-        while not await self.await_lost(due - now()):
+        while self._is_renewed():
+            if now() < due:
+                await self._closed.wait_for(min(due - now(), 1))
+                continue
             sent = now()
             try:
                 await self._renew(self._valid_until - sent)

@@ -13,11 +13,13 @@ from ._items import duration, path
 from ._leases import Lease
 from ._runtime import Lane
 from ._transport import Call, Kind, Transport, post
-from ._waiting import now
+from ._waiting import Queue, now
 
 _WAIT_MAX_SECONDS = 365 * 86_400
 # The time after the end of a wait in which the node's response can still arrive.
 _GRACE_SECONDS = 1
+# How many of a client's callers wait in the cluster for one lock. Each costs a socket and renewals, so the others wait here.
+_WAITERS_MAX = 32
 
 
 class Lock(Lease):
@@ -31,12 +33,17 @@ class Lock(Lease):
         #: The fencing token, which is greater than that of every earlier holder.
         self.token = 0
         self._path = path("locks", name)
+        self._lane, self._turn = Lane.WAITER_RENEWAL, transport.event()
 
     async def _acquire(self, wait: float | None, shown: dict[str, Any]) -> Lock:
         wait = _WAIT_MAX_SECONDS if wait is None else min(wait, _WAIT_MAX_SECONDS)
         end = now() + wait
+        queue = self._transport.local.waiters.setdefault(self.name, Queue(_WAITERS_MAX))
         try:
-            await self._grant()
+            if wait:
+                await queue.enter(self._turn, wait)
+            if not self._closed.is_set():
+                await self._grant()
             if self._closed.is_set():
                 return self
             wait = max(end - now(), 0)
@@ -45,11 +52,18 @@ class Lock(Lease):
             call.lane = Lane.LASTING if wait else Lane.ORDINARY
             call.timeout, call.is_abandoned = wait + _GRACE_SECONDS if wait else None, lambda: self.is_lost
             self.token = (await self._transport.json(call))["token"]
+            self._lane = Lane.RENEWAL
             if self.is_lost:
                 raise LockLost(f"the lock {self.name!r} was lost before it could be used", "lock_lost")
             return self
         except BalsaError as error:
             raise self._not_acquired(error, self.id != 0 and self.is_lost, end) from None
+        finally:
+            queue.leave(self._turn)
+
+    async def _release(self) -> None:
+        self._turn.set()
+        await super()._release()
 
     def _not_acquired(self, error: BalsaError, was_lost: bool, end: float) -> BalsaError:
         """Restates an error. The outcome is always known, because the lease has ended or is about to."""

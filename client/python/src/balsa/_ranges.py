@@ -9,6 +9,8 @@ from ._runtime import Lane
 from ._transport import Call, Kind, Transport
 
 _PAGE_ITEMS_MAX = 1000
+# A mirror moves on from a hung node before its readers stop waiting.
+_MIRROR_FIRST_SECONDS = 0.5
 
 
 class Range(list[Item]):
@@ -30,7 +32,10 @@ async def read_range(
     while True:
         if limit is not None:
             query = {**query, "limit": min(limit - len(found), _PAGE_ITEMS_MAX)}
-        response = await transport.send(Call(Kind.READ, "GET", "/v1/kv", query, lane=lane))
+        call = Call(Kind.READ, "GET", "/v1/kv", query, lane=lane)
+        if lane is Lane.UPKEEP and "cursor" not in query and len(transport.settings.endpoints) > 1:
+            call.first_limit = _MIRROR_FIRST_SECONDS
+        response = await transport.send(call)
         page, cluster = decode(response.content), response.headers.get("balsa-cluster")
         if "cursor" not in query:
             found.revision, found._cluster = page["revision"], cluster

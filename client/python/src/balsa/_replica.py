@@ -38,7 +38,9 @@ class Replica:
         self._stopped, self._settled = transport.event(), transport.event()
         self._advanced_at = now()
         self._cancels: list[Callable[[], object]] = []
-        self._unsaved: Snapshot | None = None
+        # The last state that has come from the cluster, and the one in the cache file.
+        self._live: Snapshot | None = None
+        self._saved: Snapshot | None = None
         self._saving = threading.RLock()
 
     def start(self) -> None:
@@ -77,16 +79,16 @@ class Replica:
             raise NotApplied(f"the endpoints belong to cluster {cluster}, not {expected}; after a restore, accept it and restart")
         self._stream = Stream(self._transport, {"prefix": self._prefix}, items.revision, cluster)
         self._cluster, self._target = cluster, None
-        self.state = self._unsaved = Snapshot({item.key[len(self._prefix) :]: item.value for item in items}, items.revision)
+        self.state = self._live = Snapshot({item.key[len(self._prefix) :]: item.value for item in items}, items.revision)
         self.confirmed_at, self.error = started, None
         self._settled.set()
         self._on_change()
 
     def save(self, _deadline: float = 0) -> None:
         with self._saving:
-            state, self._unsaved = self._unsaved, None
-            if self._cache and state is not None:
-                self._cache.write(state, self._cluster)
+            state = self._live
+            if self._cache and state is not None and state is not self._saved and self._cache.write(state, self._cluster):
+                self._saved = state
 
     def _advance(self) -> None:
         self._advanced_at = now()
@@ -157,13 +159,13 @@ class Replica:
 
     def _apply(self, changes: list[Change]) -> None:
         values = ((change.key[len(self._prefix) :], change.item.value if change.item else DELETED) for change in changes)
-        self.state = self._unsaved = self.state._changed(values, changes[-1].revision)
+        self.state = self._live = self.state._changed(values, changes[-1].revision)
         self._on_change()
 
     async def _keep_saved(self) -> None:
         while self._is_active():
             started = now()
-            if self._unsaved is not None:
+            if self._live is not self._saved:
                 await self.runtime.offload(self.save)
             # A large mirror spends at most a twentieth of the time on saving.
             await self._stopped.wait_for(max(_SAVE_PAUSE_SECONDS, 20 * (now() - started)))

@@ -24,21 +24,26 @@ class Resource:
         self._transport = transport
         self._process = process_id()
         self._closed = transport.event()
+        self._is_released = False
         self._cancel: Callable[[], object] = lambda: None
         self._on_close: Callable[[], object] = lambda: None
 
     async def aclose(self) -> None:
-        self._on_close()
-        if not self._closed.is_set():
-            self._closed.set()
+        self._closed.set()
+        if not self._is_released:
             await self._end()
 
     def close(self) -> None:
         self._block(self.aclose)
 
     async def _end(self) -> None:
+        async def release() -> None:
+            await self._release()
+            self._on_close()  # only now, so that closing the client repeats an interrupted release
+            self._is_released = True
+
         self._cancel()
-        await self._transport.runtime.shield(self._release())
+        await self._transport.runtime.shield(release())
 
     def _is_inherited(self) -> bool:
         """Returns true in a forked process, which must neither renew nor release its parent's locks."""

@@ -5,7 +5,9 @@ import asyncio
 import atexit
 import contextlib
 import enum
+import functools
 import math
+import multiprocessing.util
 import ssl
 import threading
 import weakref
@@ -13,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, TypeVar
 
 from ._connections import Connection, TaskConnection, ThreadConnection
-from ._process import process_id
+from ._process import ProcessId, process_id
 from ._waiting import Queue, call_in, now, run
 
 T = TypeVar("T")
@@ -28,11 +30,12 @@ class Lane(enum.Enum):
 
     ORDINARY = enum.auto()
     RENEWAL = enum.auto()
+    WAITER_RENEWAL = enum.auto()  # for locks that are not held yet
     UPKEEP = enum.auto()  # releases, checks of locks, and reads for mirrors
     LASTING = enum.auto()  # streams, and waits for locks
 
 
-_CALLS_MAX = {Lane.ORDINARY: 64, Lane.RENEWAL: 128, Lane.UPKEEP: 16, Lane.LASTING: math.inf}
+_CALLS_MAX = {Lane.ORDINARY: 64, Lane.RENEWAL: 128, Lane.WAITER_RENEWAL: 32, Lane.UPKEEP: 16, Lane.LASTING: math.inf}
 
 
 class Runtime(abc.ABC):
@@ -44,6 +47,7 @@ class Runtime(abc.ABC):
         self._idle: dict[Lane, list[Connection]] = {lane: [] for lane in Lane}
         self._is_closed = False
         _all.add(weakref.ref(self, _all.discard))
+        _prepare_exit(self._process)
 
     def is_running(self) -> bool:
         """Returns whether the background work still runs, and does so in this process."""
@@ -135,8 +139,9 @@ class TaskRuntime(Runtime):
         await super().close()
         # A task that waits here must not be waited for.
         self._tasks -= {asyncio.current_task()}
-        while self._tasks:
-            await asyncio.wait(self._tasks)
+        deadline = now() + _EXIT_SECONDS
+        while self._tasks and now() < deadline:
+            await asyncio.wait(self._tasks, timeout=deadline - now())
 
     def _connect(self) -> Connection:
         connection = TaskConnection(self._tls, self._start)
@@ -173,3 +178,15 @@ def _exit() -> None:
     for reference in _all.copy():
         if runtime := reference():
             runtime.exit(deadline)
+
+
+@functools.cache
+def _prepare_exit(_: ProcessId) -> None:
+    """A process of `multiprocessing` skips `atexit`. Its own hook runs before its threads have ended, which may hold locks."""
+
+    def exit_if_alone() -> None:
+        if sum(not thread.daemon for thread in threading.enumerate()) == 1:
+            _exit()
+
+    if multiprocessing.parent_process():
+        multiprocessing.util.Finalize(None, exit_if_alone, exitpriority=-1)

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import copy
 import enum
+import math
 import random
 import secrets
 import ssl
@@ -57,6 +58,8 @@ class Call:
     lane: Lane = Lane.ORDINARY
     # Whether the call is sent even if the client is closed.
     is_cleanup: bool = False
+    # The limit for the first attempt, if it is shorter than usual. It doubles with each retry.
+    first_limit: float = math.inf
     # Ends the retries early.
     is_abandoned: Callable[[], bool] = lambda: False
     # Whether an attempt may have been applied.
@@ -82,6 +85,8 @@ class Local:
         self.idle_sessions: list[Session] = []
         # The updates of each contended key.
         self.updates: weakref.WeakValueDictionary[str, Queue] = weakref.WeakValueDictionary()
+        # The callers that wait for each lock.
+        self.waiters: weakref.WeakValueDictionary[str, Queue] = weakref.WeakValueDictionary()
 
     def runtime(self, loop: asyncio.AbstractEventLoop | None) -> Runtime:
         with self.mutex:
@@ -219,7 +224,8 @@ class Transport:
                 call.headers["balsa-session"] = session_header()
             started, token = now(), self.settings.token.current()
             try:
-                return await self._attempt(endpoints[place], call, token, max(min(limit, deadline - started), 0.05))
+                seconds = min(limit, call.first_limit * 2 ** min(retries, 10), deadline - started)
+                return await self._attempt(endpoints[place], call, token, max(seconds, 0.05))
             except Denied as error:
                 if error.code == "forbidden" or self.settings.token.reread() == token:
                     raise
