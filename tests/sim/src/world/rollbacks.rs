@@ -15,15 +15,19 @@ pub(super) enum Lost {
 }
 
 impl World {
-    /// Copies a voter's disk, and returns the node to that copy after `time`. Often another node is down meanwhile, so that the
-    /// two could form a quorum that lacks the writes in between.
+    /// Copies a voter's disk, and returns the node to that copy after `time`. Often a minority is down meanwhile, so that together they
+    /// could form a quorum that lacks the writes in between.
     pub(super) fn plan_rollback(&mut self, slot: Slot, time: Micros, lost: Lost) -> Result<bool, Violation> {
         if !self.may_roll_back(slot) {
             return Ok(false);
         }
         let image = self.nodes[slot].image();
-        let other = self.random.below(self.nodes.len() as u64) as Slot;
-        if other != slot && self.is_running_member(other) {
+        let mut others = Vec::from_iter(
+            (0..self.nodes.len()).filter(|other| *other != slot && self.is_running_member(*other)),
+        );
+        let minority = if self.random.chance(800) { others.len() / 2 } else { 0 };
+        for _ in 0..minority {
+            let other = others.swap_remove(self.random.below(others.len() as u64) as usize);
             self.take_down(other, false, time + SECOND)?;
         }
         self.ends_after(time, move |world| world.roll_back(slot, image, lost))?;
@@ -74,8 +78,14 @@ impl World {
             store.durable_index()
         };
         let downtime = self.random.between(MILLI, SECOND);
-        if self.random.chance(500) {
-            self.take_all_down(downtime)?;
+        if self.random.chance(600) {
+            // The nodes that have the forgotten writes often come back last.
+            for running in 0..self.nodes.len() {
+                if self.nodes[running].process.is_some() {
+                    let delay = if running == slot { 0 } else { self.random.below(12 * SECOND) };
+                    self.take_down(running, true, downtime + delay)?;
+                }
+            }
         } else {
             self.take_down(slot, true, downtime)?;
         }
