@@ -205,7 +205,7 @@ impl Watch {
         self.last.filter(|_| self.ready.is_empty())
     }
 
-    /// Returns the ID of the cluster whose revisions the watch follows.
+    /// Returns the ID of the cluster that the watch follows.
     pub(crate) fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
     }

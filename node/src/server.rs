@@ -13,7 +13,7 @@
 //!   joins as a new member only after a restart. In a StatefulSet that still includes its Pod, it rejoins immediately,
 //!   because nothing else would restart it.
 //!
-//! A node whose data a majority contradicts also sets that data aside, and rejoins.
+//! A node that has diverged from a majority also sets its data aside, and rejoins.
 
 mod background;
 mod certificates;

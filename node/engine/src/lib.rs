@@ -133,7 +133,7 @@ pub struct EngineConfig {
     pub handover_ms: u64,
     /// How long a starting node waits for reports from all other voters, in ms. 0 skips the roll call.
     pub voter_wait_ms: u64,
-    /// How long a starting node whose log has no other voter waits for voters that it may have forgotten, in ms.
+    /// How long a starting node with no other voter in its log waits for voters that it may have forgotten, in ms.
     pub sole_voter_wait_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Background checks of this node's identity and data directory, whose results reach every member's status as
+//! Background checks of this node's identity and data directory. Their results reach every member's status as
 //! [notices](balsa_engine::evidence::Notice).
 
 use crate::data_dir::set_aside;
@@ -53,7 +53,7 @@ pub(super) async fn check_removed_data(folder: DiskDir, member: Member, handle: 
     report_set_aside_data(folder, notices).await;
 }
 
-/// Reports a member under whose ID two processes connect to this node.
+/// Reports two processes that connect to this node with one member's ID.
 pub(super) async fn report_duplicates(inbound: Inbound, handle: Handle, notices: Notices) {
     loop {
         sleep(INTERVAL).await;

@@ -147,7 +147,7 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
         command.arg("--profile").arg(profile);
     }
     if profile.is_none() && !name.ends_with(".so") {
-        // With a test among the targets, the features are those of `cargo test --workspace`, whose build is then reused.
+        // With a test among the targets, the features are those of `cargo test --workspace`, so that build is reused.
         command.args(["--workspace", "--bin", name, "--test", "system"]);
     } else {
         command.args(["--package", package]);

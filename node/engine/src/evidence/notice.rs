@@ -6,7 +6,7 @@ pub struct Notice {
     /// The [`NoticeKind`].
     #[prost(enumeration = "NoticeKind", tag = "1")]
     pub kind: i32,
-    /// The details, whose meaning depends on the kind.
+    /// The details. Their meaning depends on the kind.
     #[prost(string, tag = "2")]
     pub detail: String,
 }

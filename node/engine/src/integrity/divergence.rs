@@ -1,6 +1,6 @@
-//! Divergence: members whose committed logs or state digests differ.
+//! Divergence: members with different committed logs or state digests.
 //!
-//! Every difference becomes a notice. Members whose logs have forked exchange nothing but reports, so that neither overwrites
+//! Every difference becomes a notice. Members with forked logs exchange nothing but reports, so that neither overwrites
 //! the other. A node leaves the cluster only if a majority of the voters contradicts it, and agrees with each other.
 
 use super::Peer;

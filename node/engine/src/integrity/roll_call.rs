@@ -187,7 +187,7 @@ impl<T: Tickets> Engine<T> {
         voters
     }
 
-    /// Returns the reports of the peers whose logs have not forked from this node's.
+    /// Returns the reports of the peers that have not forked from this node.
     fn consistent_reports(&self) -> impl Iterator<Item = (NodeId, &StateReport)> {
         let consistent = self.integrity.peers.iter().filter(|(_, peer)| !peer.has_forked());
         consistent.filter_map(|(id, peer)| Some((*id, peer.report.as_ref()?)))

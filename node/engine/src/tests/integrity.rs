@@ -10,7 +10,7 @@ fn noop(term: u64, index: u64) -> Entry {
     Entry { index: Index(index), term: Term(term), kind: EntryKind::Noop, data: Bytes::new() }
 }
 
-/// Returns a core in `term` whose log has the bootstrap entry, and then entries with the given terms.
+/// Returns a core in `term` with the bootstrap entry, and then entries with the given terms.
 fn core(term: u64, vote: Option<NodeId>, terms: &[u64]) -> Raft {
     let mut entries = vec![Raft::bootstrap_entry(&membership())];
     entries.extend(terms.iter().zip(2..).map(|(term, index)| noop(*term, index)));
@@ -35,7 +35,7 @@ fn report(term: u64, last_term: u64, last_index: u64) -> StateReport {
     }
 }
 
-/// A restarted node whose log writes complete at once.
+/// A restarted node with instant log writes.
 struct Node {
     engine: Engine<Numbers>,
     now_ms: u64,

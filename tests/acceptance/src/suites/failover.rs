@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
     /// The number of times to stop the leader [default: 20, quick: 5]
     #[arg(long, visible_alias = "kills")]
     stops: Option<u32>,
-    /// Leave out the handovers after SIGTERM, whose limit is for an optimized build.
+    /// Leave out the handovers after SIGTERM. Their limit is for an optimized build.
     #[arg(long)]
     only_kills: bool,
 }
