@@ -94,7 +94,7 @@ class GateTest(unittest.TestCase):
             self.assertEqual(self.gate("--resume"), (0, expected), change)
 
     def test_the_cause_of_a_failure_is_near_the_end_of_the_ci_output(self):
-        for output in ["echo the cause; echo FAIL", "echo ---- a_test stdout ----; echo the cause; seq 1000"]:
+        for output in ["echo the cause; echo FAIL", "echo failures:; echo; echo ---- a_test stdout ----; echo the cause; echo failures:; seq 1000"]:
             self.define(a=f"{output}; false", b="seq 1000")
             self.assertEqual(self.gate("--form ci"), (1, "a b"))
             self.assertIn("the cause", self.output.splitlines()[-20:])
