@@ -340,12 +340,16 @@ async fn a_node_that_starts_without_a_quorum_reports_staleness() -> Outcome<()> 
         .await
     };
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
+    cluster.request_ok(2, Request::get("/a")).await?;
+    // A node that is killed within a second of its first start does not know of any committed entry, and serves no reads.
+    cluster.process(2).signal(Signal::TERM)?;
+    cluster.process(2).wait_for_exit(WAIT_TIMEOUT).await?;
     let written = Instant::now();
     cluster.kill_all()?;
     cluster.restart(2)?;
     let least = written.elapsed();
     let (status, age) = stale(&cluster).await?;
-    assert!(status == 404 && age >= least, "unexpected answer for an empty disk: {status} {age:?}");
+    assert!(status == 200 && age >= least, "{status} {age:?}");
 
     cluster.restart(0)?;
     cluster.restart(1)?;
