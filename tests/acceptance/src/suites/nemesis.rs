@@ -208,8 +208,9 @@ async fn run_era(
     let clients = Clients::start(cluster.network()?, options.rate, &mut era.clients)?;
     let outcome = async {
         let mut injector = Injector::new(&mut cluster, &clients);
-        for round in &era.rounds {
-            if began.elapsed() >= options.duration || clients.failed() {
+        for (number, round) in era.rounds.iter().enumerate() {
+            // Without any fault, the clients would stop before their first write, and leave nothing to check.
+            if (number > 0 && began.elapsed() >= options.duration) || clients.failed() {
                 break;
             }
             let injected = injector.inject(round).await?;
