@@ -11,7 +11,7 @@
 //!   rejoins as a new member in the same process.
 //! - If it was removed while running, the removal was intentional. The node keeps running without being ready, and
 //!   joins as a new member only after a restart. In a StatefulSet that still includes its Pod, it rejoins immediately,
-//!   because nothing else would restart it.
+//!   because nothing else would restart it. It also rejoins if its data turns out to contradict the cluster's.
 //!
 //! A node that has diverged from a majority also sets its data aside, and rejoins.
 
@@ -137,7 +137,7 @@ async fn serve_as_member(
         () = shutdown => Ok(MemberExit::Stopped),
         why = membership::wrong_cluster(member.cluster, member.slot, settings, handle) => Err(ServeError::Member(why)),
         why = membership::wait_until_abandoned(member.cluster, api) => Err(ServeError::Member(why)),
-        recorded = removal::returned(config, folder, &mut node.removed, handle, api) => recorded.map(|()| MemberExit::Returned),
+        recorded = removal::returned(config, folder, settings, &mut node.removed, handle) => recorded.map(|()| MemberExit::Returned),
     };
     if !matches!(outcome, Ok(MemberExit::Returned)) {
         systemd::stopping();
@@ -187,6 +187,7 @@ async fn lock_and_become_member(
     };
     let member = tokio::select! {
         member = membership::become_member(&folder, &settings, calls, &callers, &waiting) => member,
+        never = membership::check_set_aside_data(&folder, &settings) => match never {},
         () = telling => unreachable!("it is held until the wait ends"),
     };
     let member = member.map_err(|error| ServeError::Member(error.to_string()))?;
@@ -272,11 +273,13 @@ async fn start(
     listeners.identity.send_replace(Some(identity));
     let mut background = JoinSet::new();
     let client_address = settings.client_address.clone();
+    let (report_former_member, former_members) = mpsc::channel(1);
     background.spawn(background::serve_control_requests(
         queues.control,
         folder.clone(),
         member.slot,
         client_address,
+        report_former_member,
     ));
 
     let (told_removed, removed) = mpsc::unbounded_channel();
@@ -330,6 +333,7 @@ async fn start(
         handle.clone(),
         notices.clone(),
     ));
+    background.spawn(notices::report_former_members(former_members, notices.clone()));
     background.spawn(notices::report_duplicates(listeners.inbound.clone(), handle.clone(), notices.clone()));
     background.spawn(notices::report_other_cluster(
         member.clone(),

@@ -6,7 +6,7 @@ use balsa_harness::failure::Outcome;
 use balsa_harness::http::Request;
 use balsa_harness::keys::KeyFiles;
 use balsa_harness::volume::MARK;
-use balsa_wire::verdict::{Finding, INTEGRITY, Tone};
+use balsa_wire::verdict::{Finding, INTEGRITY, Step, Tone};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::os::unix::fs::FileExt;
@@ -55,18 +55,47 @@ fn zero_the_end_of_the_log(cluster: &mut Cluster, node: usize) {
 
 /// Makes nodes 0 and 1 continue without the keys `prefix/` that node 2 has. Node 2 stays stopped.
 async fn fork(cluster: &mut Cluster, prefix: &str) -> Outcome<()> {
+    fork_with(cluster, prefix, async |cluster| stop(cluster, 2).await).await
+}
+
+/// Makes nodes 0 and 1 continue without the keys `prefix/` that node 2 has, after `isolate` has taken node 2 away.
+async fn fork_with(
+    cluster: &mut Cluster,
+    prefix: &str,
+    isolate: impl AsyncFnOnce(&mut Cluster) -> Outcome<()>,
+) -> Outcome<()> {
     let older = [cluster.snapshot_volume(0).await?, cluster.snapshot_volume(1).await?];
     cluster.wait_for_voters(2, 3).await?;
     put_keys(cluster, 2, prefix).await?;
     assert_eq!(count(cluster, 2, prefix).await?, KEYS);
-    stop(cluster, 2).await?;
-    cluster.kill_all()?;
+    isolate(cluster).await?;
+    cluster.kill(0)?;
+    cluster.kill(1)?;
     for (node, snapshot) in older.iter().enumerate() {
         cluster.restore_volume(node, snapshot)?;
         cluster.restart(node)?;
     }
     cluster.wait_until_ready(0).await?;
     put_keys(cluster, 0, "after").await
+}
+
+/// Runs the advised steps for diverged data, and returns its differences from the cluster.
+async fn export_and_clear(cluster: &Cluster, steps: &[Step]) -> Outcome<String> {
+    let directory = tempfile::tempdir().unwrap();
+    let mut outputs = Vec::new();
+    for step in steps {
+        outputs.push(shell(cluster, 0, &step.run, &[])?.current_dir(&directory).output().await.unwrap());
+    }
+    assert!(outputs[0].status.success() && outputs[2].status.success(), "{outputs:?}");
+    Ok(String::from_utf8_lossy(&outputs[1].stdout).into_owned())
+}
+
+/// Removes the member `id` from slot 2, and gives that slot to a new node.
+async fn replace_slot_2(cluster: &mut Cluster, id: &str) -> Outcome<()> {
+    cluster.wait_until_ready(1).await?;
+    cluster.remove(0, id).await?;
+    cluster.join_as(0, 2, &free_address()?)?;
+    cluster.wait_for_voters(0, 3).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,14 +176,8 @@ async fn diverged_data_is_set_aside_once_and_its_keys_can_be_exported() -> Outco
     let stale = cluster.request(2, Request::get("/v1/kv/second/0?consistency=stale")).await.unwrap();
     assert!(!stale.is_success());
 
-    let directory = tempfile::tempdir().unwrap();
-    let mut outputs = Vec::new();
-    for step in &steps {
-        outputs.push(shell(&cluster, 0, &step.run, &[])?.current_dir(&directory).output().await.unwrap());
-    }
-    assert!(outputs[0].status.success() && outputs[2].status.success(), "{outputs:?}");
-    let differences = String::from_utf8_lossy(&outputs[1].stdout);
-    assert!(differences.contains("first/29") && !differences.contains("second/"), "{outputs:?}");
+    let differences = export_and_clear(&cluster, &steps).await?;
+    assert!(differences.contains("first/29") && !differences.contains("second/"), "{differences}");
 
     cluster.wait_for_voters(0, 3).await?;
     cluster.wait_until_ready(2).await?;
@@ -304,4 +327,39 @@ async fn diverged_data_is_kept_if_its_member_was_removed_meanwhile() -> Outcome<
     cluster.restart(2)?;
     assert!(finding(&cluster, 0, "set its old data aside").await?.sentence.contains("/diverged-"));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_data_is_reported_although_another_node_has_taken_its_slot() -> Outcome<()> {
+    let keys = KeyFiles::new()?;
+    let key = keys.key();
+    let settings = [&SETTINGS[..], &["--cluster-key", key.to_str().unwrap()]].concat();
+    let mut cluster = Cluster::start(3, &settings).await?;
+    let id = cluster.identity(2).await?;
+    fork(&mut cluster, "only").await?;
+    replace_slot_2(&mut cluster, &id).await?;
+    cluster.restart(2)?;
+    for node in [0, 1, 3] {
+        let found = finding(&cluster, node, "a former member").await?;
+        assert!(found.sentence.contains(&cluster.argument(2, "--peer-listen")?), "{found:?}");
+        assert_eq!(outlook(&cluster, node).await.unwrap().findings.len(), 1);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_data_is_reported_if_its_member_was_removed_while_it_was_frozen() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    let id = cluster.identity(2).await?;
+    fork_with(&mut cluster, "only", async |cluster| {
+        cluster.restart_gracefully(2).await?; // Brings the mark up to date.
+        cluster.wait_until_ready(2).await?;
+        cluster.process(2).signal(Signal::STOP)
+    })
+    .await?;
+    replace_slot_2(&mut cluster, &id).await?;
+    cluster.process(2).signal(Signal::CONT)?;
+    let steps = finding(&cluster, 0, "a former member").await?.steps;
+    assert!(export_and_clear(&cluster, &steps).await?.contains("only/29"));
+    wait_until_healthy(&cluster, 0).await
 }

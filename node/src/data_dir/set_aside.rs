@@ -96,6 +96,17 @@ pub fn find_removed(folder: &DiskDir, cluster: ClusterId) -> Option<(NodeId, Com
     kept.iter().filter_map(|path| history_in(folder, path, cluster)).max_by_key(|(_, history)| history.last())
 }
 
+/// Returns whether the directory keeps the data of any former member.
+pub fn has_any(folder: &DiskDir) -> bool {
+    [PREFIX, DIVERGED_PREFIX].iter().any(|prefix| list(folder, prefix).is_ok_and(|kept| !kept.is_empty()))
+}
+
+/// Returns the history in the mark of a member's directory, unless that mark is missing or torn.
+pub fn read_history(folder: &DiskDir, cluster: ClusterId, node: NodeId) -> Option<CommitHistory> {
+    let (_, mark) = MarkFile::open(folder, LogIdentity { cluster: cluster.0, node: node.0 });
+    Some(mark?.history)
+}
+
 fn list(folder: &DiskDir, prefix: &str) -> io::Result<Vec<PathBuf>> {
     let names = folder.disk.list(&folder.path)?;
     Ok(names.iter().filter(|name| name.starts_with(prefix)).map(|name| folder.path.join(name)).collect())
@@ -103,10 +114,9 @@ fn list(folder: &DiskDir, prefix: &str) -> io::Result<Vec<PathBuf>> {
 
 /// Returns the ID and the history of the member whose data was set aside in `path`.
 fn history_in(folder: &DiskDir, path: &Path, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
-    let node = u64::from_str_radix(path.file_name()?.to_str()?.rsplit_once('-')?.1, 16).ok()?;
+    let node = NodeId(u64::from_str_radix(path.file_name()?.to_str()?.rsplit_once('-')?.1, 16).ok()?);
     let kept = DiskDir { disk: folder.disk.clone(), path: path.to_owned() };
-    let (_, mark) = MarkFile::open(&kept, LogIdentity { cluster: cluster.0, node });
-    Some((NodeId(node), mark?.history))
+    Some((node, read_history(&kept, cluster, node)?))
 }
 
 /// Protects the data of the removed member `node` from automatic deletion, because it has turned out to be diverged.
@@ -114,7 +124,13 @@ pub fn keep_as_diverged(folder: &DiskDir, node: NodeId) -> Result<(), IdentityEr
     let kept = kept_in(folder, node)?;
     if let Some(own) = identity::load(&kept)? {
         identity::save(&kept, &Identity { removed: false, ..own })?;
-        folder.disk.rename(&kept.path, &subdirectory(folder, DIVERGED_PREFIX, node))?;
+        let path = subdirectory(folder, DIVERGED_PREFIX, node);
+        folder.disk.rename(&kept.path, &path)?;
+        tracing::error!(
+            %node, kept_in = %path.display(),
+            "the data of this removed member contradicts the cluster, and may hold acknowledged writes that the cluster \
+             lacks; `balsa status` at a member says how to export it"
+        );
     }
     Ok(folder.disk.sync_dir(&folder.path)?)
 }

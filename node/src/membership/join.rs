@@ -146,6 +146,15 @@ pub(super) async fn identify(
     Ok((ClusterId(parse_id(&cluster)?), NodeId(parse_id(&node)?)))
 }
 
+/// Returns the peer addresses of all members, according to the member at `url`.
+pub(super) async fn list_peer_addresses(
+    url: &str,
+    settings: &MembershipSettings,
+) -> Result<Vec<String>, JoinError> {
+    let response: ClusterAnswer = call(url, Method::GET, "/v1/cluster", Vec::new(), settings).await?;
+    Ok(response.members.into_iter().map(|member| member.peer_address).collect())
+}
+
 /// Returns whether this node's advertised `address` is a loopback address although the join `url` names another
 /// machine, which then cannot reach this node.
 fn is_unreachable_from(url: &str, address: &str) -> bool {

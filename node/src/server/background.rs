@@ -23,16 +23,25 @@ const ANNOUNCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a request to update this node's addresses, and the delay after a failed one.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves control requests (cluster discovery and bootstrap) after this node has become a member.
+/// Serves control requests after this node has become a member. Former members' reports of diverged data go to `reports`.
 pub(super) async fn serve_control_requests(
     mut calls: mpsc::Receiver<ControlCall>,
     folder: DiskDir,
     slot: u32,
     client_address: String,
+    reports: mpsc::Sender<String>,
 ) {
     while let Some((question, reply_to)) = calls.recv().await {
         let response = match identity::load(&folder) {
-            Ok(Some(identity)) => membership::respond_as_member(&identity, slot, &client_address, &question),
+            Ok(Some(identity)) => match membership::respond_to_former_member(&folder, &identity, &question) {
+                Some(action) => {
+                    if let Some(diverged) = action.diverged {
+                        let _ = reports.send(diverged).await;
+                    }
+                    action.response
+                }
+                None => membership::respond_as_member(&identity, slot, &client_address, &question),
+            },
             _ => Bytes::new(),
         };
         let _ = reply_to.send(response);

@@ -10,12 +10,14 @@ use balsa_log::DiskDir;
 use balsa_peer::Inbound;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The interval to which the checks of the configured peers slow down.
 const PEER_INTERVAL_MAX: Duration = Duration::from_secs(16);
+/// How long status shows a former member's report after its last repetition.
+const REPORT_TTL: Duration = Duration::from_secs(10);
 
 /// Passes the results of checks to the engine.
 #[derive(Clone)]
@@ -51,6 +53,20 @@ pub(super) async fn check_removed_data(folder: DiskDir, member: Member, handle: 
         sleep(INTERVAL).await;
     }
     report_set_aside_data(folder, notices).await;
+}
+
+/// Reports the diverged data of one former member at a time, for as long as that node repeats its report.
+pub(super) async fn report_former_members(mut reports: mpsc::Receiver<String>, notices: Notices) {
+    while let Some(shown) = reports.recv().await {
+        notices.set(NoticeKind::FormerMemberDiverged, Some(shown.clone())).await;
+        let mut deadline = Instant::now() + REPORT_TTL;
+        while let Ok(Some(report)) = timeout_at(deadline, reports.recv()).await {
+            if report == shown {
+                deadline = Instant::now() + REPORT_TTL;
+            }
+        }
+        notices.set(NoticeKind::FormerMemberDiverged, None).await;
+    }
 }
 
 /// Reports two processes that connect to this node with one member's ID.

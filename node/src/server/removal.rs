@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::data_dir::identity::{self, Identity, IdentityError};
 use crate::data_dir::set_aside;
 use crate::kubernetes;
+use crate::membership::{self, MembershipSettings};
 use crate::shell::{Departure, Handle};
 use balsa_engine::status::Status;
 use balsa_log::DiskDir;
@@ -19,25 +20,33 @@ const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn returned(
     config: &Config,
     folder: &DiskDir,
+    settings: &MembershipSettings,
     told: &mut mpsc::UnboundedReceiver<Departure>,
     handle: &Handle,
-    kubernetes_api: Option<&kubernetes::Api>,
 ) -> Result<(), ServeError> {
-    while let Some(departure) = told.recv().await {
-        if departure == Departure::Diverged {
-            reserve_directory(config, folder).await;
-        }
-        let status = handle.status();
-        record_removal(folder, &status).map_err(|error| ServeError::Member(error.to_string()))?;
-        if departure != Departure::Removed {
-            return Ok(());
-        }
-        if let Some(api) = kubernetes_api {
-            kubernetes::wanted_again(api, status.slot).await;
-            return Ok(());
-        }
+    let Some(departure) = told.recv().await else {
+        return std::future::pending().await; // the engine has stopped, and reports its error through `Fatal`
+    };
+    if departure == Departure::Diverged {
+        reserve_directory(config, folder).await;
     }
-    std::future::pending().await // the engine has stopped, and reports its error through `Fatal`
+    let status = handle.status();
+    record_removal(folder, &status).map_err(|error| ServeError::Member(error.to_string()))?;
+    if departure != Departure::Removed {
+        return Ok(());
+    }
+    let wanted_again = async {
+        match &settings.kubernetes {
+            Some(api) => kubernetes::wanted_again(api, status.slot).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        () = wanted_again => {}
+        // The node was cut off while a majority went back in time and removed it.
+        () = membership::wait_until_contradicted(folder, settings) => {}
+    }
+    Ok(())
 }
 
 /// Waits until the diverged data has a directory. That may need an operator, who must first free space, or delete earlier

@@ -1,9 +1,10 @@
 //! Converts the members' [notices](Notice) to health findings, with the commands that resolve them.
 
-use balsa_engine::evidence::{Notice, NoticeKind};
-use balsa_engine::status::Status;
+use balsa_engine::evidence::{DivergedData, Notice, NoticeKind};
+use balsa_engine::status::{Phase, Status};
 use balsa_wire::verdict::{AT_RISK, Finding, INTEGRITY, Place, Step, Tone, Verdict};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Adds a finding for each notice, and replaces a verdict that is better than the worst of them.
@@ -21,9 +22,8 @@ pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findi
         !is_about_silence || !finding.slots.iter().all(is_explained)
     });
     let is_verdict_explained = findings.len() < count;
-    let is_decided = status.notices.iter().any(|(_, notice)| notice.kind() == NoticeKind::Diverged);
-    let shown =
-        status.notices.iter().filter(|(_, notice)| !is_decided || notice.kind() != NoticeKind::Contradiction);
+    let shown = without_redundant(&status.notices);
+    let shown = shown.iter().copied();
     let added = shown.clone().map(|(slot, notice)| Finding {
         code: INTEGRITY.to_owned(),
         tone: tone(notice),
@@ -47,7 +47,23 @@ pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findi
         worst.filter(|(_, notice)| is_verdict_explained && tone(notice) == verdict.tone)
     {
         verdict.title = format!("Slot {slot} {}.", headline(notice));
+    } else if status.phase == Phase::Removed && has(status.slot, NoticeKind::Diverged) {
+        verdict.title = "This node has diverged from the majority.".to_owned();
     }
+}
+
+/// Returns the notices that say something which no other notice says.
+fn without_redundant(notices: &[(u32, Notice)]) -> Vec<&(u32, Notice)> {
+    let of_kind = |kind| notices.iter().map(|(_, notice)| notice).filter(move |notice| notice.kind() == kind);
+    let is_decided = of_kind(NoticeKind::Diverged).next().is_some();
+    // A former member tells every member of its diverged data, and reports that data itself once it has joined again.
+    let mut paths: BTreeSet<&str> = of_kind(NoticeKind::SetAside).map(|notice| &notice.detail[..]).collect();
+    let shown = notices.iter().filter(|(_, notice)| match notice.kind() {
+        NoticeKind::Contradiction => !is_decided,
+        NoticeKind::FormerMemberDiverged => paths.insert(DivergedData::parse(&notice.detail).path),
+        _ => true,
+    });
+    shown.collect()
 }
 
 /// Returns the number of unresolved problems that this node has found itself.
@@ -76,6 +92,10 @@ pub(crate) fn sentence(slot: u32, notice: &Notice) -> String {
             "It sets its data aside and rejoins, once it has free space and any earlier diverged data is deleted.".to_owned()
         }
         NoticeKind::SetAside => format!("{detail} may hold acknowledged writes that the cluster lacks."),
+        NoticeKind::FormerMemberDiverged => {
+            let DivergedData { peer_address, path } = DivergedData::parse(detail);
+            format!("On the node at {peer_address}, {path} may hold acknowledged writes that the cluster lacks.")
+        }
         NoticeKind::DuplicateId => format!(
             "Both connect as {detail}. One data directory is a copy of the other: stop the copy, usually the process that \
              started later, and do not start it again."
@@ -99,6 +119,9 @@ fn headline(notice: &Notice) -> &'static str {
         NoticeKind::Contradiction => "has found that the members have diverged",
         NoticeKind::Diverged => "has diverged from the majority, and serves no requests",
         NoticeKind::SetAside => "had diverged from the majority, and has set its old data aside",
+        NoticeKind::FormerMemberDiverged => {
+            "has heard from a former member that had diverged from the cluster"
+        }
         NoticeKind::DuplicateId => "sees two processes with the identity of one member",
         NoticeKind::OtherCluster => "is configured for another cluster",
         NoticeKind::UnfinishedJoin => "has not finished joining the cluster",
@@ -116,13 +139,11 @@ fn tone(notice: &Notice) -> Tone {
 }
 
 fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
-    let step = |text: &str, run: String| Step { text: text.to_owned(), run };
-    let (exec, recover) = match place {
-        Place::Machines => (String::new(), "balsa-node recover --data DIR".to_owned()),
-        Place::Kubernetes { namespace, stateful_set } => (
-            format!("kubectl -n {namespace} exec {stateful_set}-{slot} -- /"),
-            format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover --rolled-back"),
-        ),
+    let recover = match place {
+        Place::Machines => "balsa-node recover --data DIR".to_owned(),
+        Place::Kubernetes { namespace, stateful_set } => {
+            format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover --rolled-back")
+        }
     };
     let is_on_machines = *place == Place::Machines;
     match notice.kind() {
@@ -134,26 +155,17 @@ fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
             vec![step(&text, recover)]
         }
         NoticeKind::SetAside => {
-            let kept = Path::new(&notice.detail);
-            let machine =
-                if is_on_machines { format!(" on the machine of slot {slot}") } else { String::new() };
-            vec![
-                step(
-                    &format!("Export its keys{machine}:"),
-                    format!("{exec}balsa export '' --format items --from {} > diverged.jsonl", quoted(kept)),
-                ),
-                step(
-                    "Compare them with the cluster, and put back those that you need:",
-                    "balsa diff '' --file diverged.jsonl".to_owned(),
-                ),
-                step(
-                    "Then delete the old data:",
-                    format!(
-                        "{exec}balsa-node clear-aside --data {} --yes",
-                        quoted(kept.parent().unwrap_or(kept))
-                    ),
-                ),
-            ]
+            let host = match place {
+                Place::Machines => format!("slot {slot}"),
+                Place::Kubernetes { stateful_set, .. } => format!("{stateful_set}-{slot}"),
+            };
+            steps_to_export(Path::new(&notice.detail), &host, place)
+        }
+        NoticeKind::FormerMemberDiverged => {
+            let DivergedData { peer_address, path } = DivergedData::parse(&notice.detail);
+            // A Pod's address begins with its name.
+            let pod = peer_address.split(['.', ':']).next().unwrap_or_default();
+            steps_to_export(Path::new(path), if is_on_machines { peer_address } else { pod }, place)
         }
         NoticeKind::OtherCluster if is_on_machines => vec![step(
             "Otherwise, choose the cluster to keep. Stop each node of the other one, set its data aside, and start it again:",
@@ -163,7 +175,36 @@ fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
     }
 }
 
-fn quoted(path: &Path) -> String {
-    // Quoting fails only for a NUL byte, which no path has.
-    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
+/// Returns the steps that get the keys out of the diverged data in `kept`. `host` describes its machine, or names its Pod.
+fn steps_to_export(kept: &Path, host: &str, place: &Place) -> Vec<Step> {
+    let (machine, exec) = match place {
+        Place::Machines => (format!(" on the machine of {host}"), String::new()),
+        Place::Kubernetes { namespace, .. } => {
+            (String::new(), format!("kubectl -n {namespace} exec {} -- /", quoted(host)))
+        }
+    };
+    let (data, kept) = (kept.parent().unwrap_or(kept).to_string_lossy(), kept.to_string_lossy());
+    vec![
+        step(
+            &format!("Export its keys{machine}:"),
+            format!("{exec}balsa export '' --format items --from {} > diverged.jsonl", quoted(&kept)),
+        ),
+        step(
+            "Compare them with the cluster, and put back those that you need:",
+            "balsa diff '' --file diverged.jsonl".to_owned(),
+        ),
+        step(
+            "Then delete the old data:",
+            format!("{exec}balsa-node clear-aside --data {} --yes", quoted(&data)),
+        ),
+    ]
+}
+
+fn step(text: &str, run: String) -> Step {
+    Step { text: text.to_owned(), run }
+}
+
+fn quoted(word: &str) -> String {
+    // Quoting fails only for a NUL byte, which no path or address has.
+    shlex::try_quote(word).unwrap_or_default().into_owned()
 }

@@ -11,7 +11,7 @@ mod notice;
 pub use digests::Digests;
 pub use history::CommitHistory;
 pub use mark::{MARK_FILE, Mark, MarkFile};
-pub use notice::{Notice, NoticeKind};
+pub use notice::{DivergedData, Notice, NoticeKind};
 
 use balsa_raft::{EntryId, Index, Term};
 

@@ -1,5 +1,7 @@
 //! Notices: problems that one node knows of, and that the status of every member shows.
 
+use std::fmt;
+
 /// A problem with a node's data or identity. A node has at most one notice of each kind.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Notice {
@@ -34,4 +36,29 @@ pub enum NoticeKind {
     DamagedFiles = 8,
     /// A majority contradicts the node, which serves no requests until it has set its data aside.
     Diverged = 9,
+    /// A node that is no longer a member keeps diverged data. The detail is a [`DivergedData`].
+    FormerMemberDiverged = 10,
+}
+
+/// The location of a former member's diverged data, as the detail of a notice.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DivergedData<'a> {
+    /// The former member's peer address, which has no spaces.
+    pub peer_address: &'a str,
+    /// The directory with the data.
+    pub path: &'a str,
+}
+
+impl<'a> DivergedData<'a> {
+    /// Parses the detail of a notice.
+    pub fn parse(detail: &'a str) -> DivergedData<'a> {
+        let (peer_address, path) = detail.split_once(' ').unwrap_or((detail, ""));
+        DivergedData { peer_address, path }
+    }
+}
+
+impl fmt::Display for DivergedData<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.peer_address, self.path)
+    }
 }
