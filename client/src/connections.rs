@@ -12,10 +12,11 @@ use crate::error::{Cause, SetupError};
 #[cfg(feature = "tls")]
 use crate::trust::{TrustRoots, tls_config};
 use balsa_wire::address::host_of;
+use parking_lot::Mutex;
 use reqwest::{Client, Method, RequestBuilder, Url};
 use std::collections::HashMap;
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower::layer::layer_fn;
@@ -161,7 +162,7 @@ impl Connections {
     }
 
     fn pool(&self, endpoint: &str) -> Arc<Pool> {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(endpoint) {
             return pool.clone();
         }

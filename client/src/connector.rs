@@ -5,8 +5,8 @@
 //! and is divided among the addresses of a name. Here one address may use all of it, and the retry starts with the next address.
 
 use crate::dns::Dns;
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -96,7 +96,7 @@ impl Connector {
     }
 
     fn backoff(&self) -> MutexGuard<'_, Backoff> {
-        self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backoff.lock()
     }
 }
 

@@ -7,12 +7,13 @@ use crate::trust::TrustRoots;
 use balsa_wire::problem::Problem;
 use balsa_wire::secrets;
 use balsa_wire::setting::bare;
+use parking_lot::Mutex;
 use std::env;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// The directory in which a Kubernetes Pod has its token and the cluster's CA certificates mounted.
@@ -85,8 +86,7 @@ impl Token {
             Token::File(path, read) => {
                 // A pipe, as in `<(pass show balsa)`, can be read only once.
                 let token = Some(token_in(path)?);
-                *read.lock().unwrap_or_else(PoisonError::into_inner) =
-                    CachedToken { at: Some(Instant::now()), token, changed_at: None };
+                *read.lock() = CachedToken { at: Some(Instant::now()), token, changed_at: None };
                 Ok(())
             }
             Token::None | Token::Given(_) => Ok(()),
@@ -100,7 +100,7 @@ impl Token {
             Token::None => None,
             Token::Given(token) => Some(token.clone()),
             Token::File(path, read) => {
-                let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut read = read.lock();
                 if read.at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
                     read.reread(path);
                 }
@@ -122,14 +122,14 @@ impl Token {
     /// Rereads the token file after a 401, because it may have been rotated.
     pub(crate) fn rejected(&self) {
         if let Token::File(path, read) = self {
-            read.lock().unwrap_or_else(PoisonError::into_inner).reread(path);
+            read.lock().reread(path);
         }
     }
 
     /// Returns whether another token has been read from the file after `since`.
     pub(crate) fn has_changed(&self, since: Instant) -> bool {
         let Token::File(_, read) = self else { return false };
-        read.lock().unwrap_or_else(PoisonError::into_inner).changed_at.is_some_and(|at| at > since)
+        read.lock().changed_at.is_some_and(|at| at > since)
     }
 }
 

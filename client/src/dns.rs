@@ -4,12 +4,13 @@
 //! lookups of a name are therefore merged, and the result is cached for a second. If a lookup is slow or fails, the
 //! last known addresses are used.
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -79,7 +80,7 @@ impl Dns {
     }
 
     fn hosts(&self) -> MutexGuard<'_, HashMap<String, Host>> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hosts.lock()
     }
 
     async fn addresses(self, host: String) -> io::Result<Vec<SocketAddr>> {

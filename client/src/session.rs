@@ -7,14 +7,15 @@
 //!
 //! Dropping a [`Ticket`] finishes its number, so cancellation is safe.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// A client session that the cluster has opened.
 #[derive(Debug)]
 pub struct Session {
     number: u64,
-    // A std `Mutex` suffices for the window of sequence numbers, because the lock is never held across an `.await`.
+    // A blocking `Mutex` suffices for the window of sequence numbers, because the lock is never held across an `.await`.
     window: Mutex<Window>,
 }
 
@@ -51,7 +52,7 @@ impl Session {
 
     // Ignoring mutex poisoning is safe, because no update of the window of sequence numbers can panic halfway.
     fn with<T>(&self, change: impl FnOnce(&mut Window) -> T) -> T {
-        change(&mut self.window.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.window.lock())
     }
 }
 

@@ -21,9 +21,10 @@ use balsa_wire::header;
 use balsa_wire::kv::SessionAnswer;
 use balsa_wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further, so that a
@@ -93,7 +94,7 @@ pub(crate) struct Transport {
     connections: Connections,
     calls: tokio::sync::Semaphore,
     token: Token,
-    // A std `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
+    // A blocking `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
     endpoints: Mutex<Endpoints>,
     exactly_once: ExactlyOnce,
     session: OpenSession,
@@ -574,7 +575,7 @@ impl Transport {
 
     // Ignoring mutex poisoning is safe, because no update of the endpoints can panic halfway.
     fn with_endpoints<T>(&self, act: impl FnOnce(&mut Endpoints) -> T) -> T {
-        act(&mut self.endpoints.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.endpoints.lock())
     }
 }
 

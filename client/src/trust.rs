@@ -4,6 +4,7 @@
 
 use crate::error::{InvalidCa, SetupError};
 use balsa_wire::{base64, ca_variables, secrets};
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
@@ -13,7 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The CA certificates, in PEM format, that server certificates are verified against.
 #[derive(Clone, Debug)]
@@ -84,7 +85,7 @@ struct ReloadingVerifier {
 
 impl ReloadingVerifier {
     fn now(&self) -> Arc<WebPkiServerVerifier> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let read = self
             .file
             .as_ref()
@@ -102,7 +103,7 @@ impl ReloadingVerifier {
 
     /// Returns whether exactly this certificate is in the trust store.
     fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         let text = secrets::text_of(&known.0);
         CertificateDer::pem_slice_iter(text.as_bytes()).flatten().any(|trusted| trusted == *certificate)
     }

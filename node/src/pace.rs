@@ -1,6 +1,6 @@
 //! A rate limiter for bulk transfers, so that snapshots and backups leave bandwidth for the node's other work.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// A rate limit in bytes per second, shared by all concurrent senders.
@@ -19,7 +19,7 @@ impl Pace {
 
     /// Reserves bandwidth for `bytes`, and returns the time at which the caller may send them.
     pub(crate) fn reserve(&self, bytes: usize) -> Instant {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         let at = (*next).max(Instant::now());
         *next = at + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.max(1) as f64);
         at

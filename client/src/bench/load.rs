@@ -8,10 +8,11 @@ use super::cpu;
 use super::requests::{Kind, Op, Prepared, headers, prepare};
 use super::{Failure, Load, Plan, Target};
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The latency histogram covers one microsecond to one minute, with three significant digits.
@@ -73,7 +74,7 @@ pub(super) async fn run(
     for ended in loops {
         ended.await.map_err(|error| Failure(format!("a connection's task failed: {error}")))?;
     }
-    let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tally = tally.lock();
     Ok(Measured {
         latencies: tally.latencies.clone(),
         errors: tally.errors,
@@ -185,7 +186,7 @@ async fn close_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, 
         };
         let ended = Instant::now();
         let broken = outcome.as_ref().is_err_and(|rejected| rejected.status.is_none());
-        if !tally.lock().unwrap_or_else(PoisonError::into_inner).note(began, ended, outcome) {
+        if !tally.lock().note(began, ended, outcome) {
             return;
         }
         began = ended;

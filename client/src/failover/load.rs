@@ -7,7 +7,8 @@ use super::record::{Read, ReadResult, Records, Write, WriteResult};
 use super::{Failure, Plan};
 use crate::Client;
 use balsa_wire::kv::Item;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -28,11 +29,11 @@ struct AcknowledgedWrites(Mutex<Vec<Acknowledged>>);
 
 impl AcknowledgedWrites {
     fn put(&self, acknowledged: Acknowledged) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(acknowledged);
+        self.0.lock().push(acknowledged);
     }
 
     fn any(&self) -> Option<Acknowledged> {
-        let acknowledged_writes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let acknowledged_writes = self.0.lock();
         let at = crate::transport::random() as usize;
         (!acknowledged_writes.is_empty()).then(|| acknowledged_writes[at % acknowledged_writes.len()].clone())
     }

@@ -5,7 +5,8 @@
 
 use crate::error::LogError;
 use crate::segments::{Plan, Segment};
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// A handle for creating a log's next segment on another thread.
 ///
@@ -28,7 +29,7 @@ impl NextSegment {
     /// Creates the next log segment, unless it has already been created. Returns only fatal errors, not a full disk.
     /// The log reports the same error when it collects the segment.
     pub fn make(&self) -> Result<(), String> {
-        let mut preparation = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut preparation = self.0.lock();
         preparation.make();
         match &preparation.made {
             Some(Err(error)) if !matches!(error, LogError::Full { .. }) => Err(error.to_string()),
@@ -39,14 +40,14 @@ impl NextSegment {
     /// Takes the new segment or its creation error. Creates the segment first if no thread has started to, or waits for
     /// the thread that is creating it.
     pub(crate) fn finish(&self) -> Option<Result<Segment, LogError>> {
-        let mut preparation = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut preparation = self.0.lock();
         preparation.make();
         preparation.made.take()
     }
 
     /// Takes the new segment or its creation error without blocking, if creation has finished.
     pub(crate) fn take_made(&self) -> Option<Result<Segment, LogError>> {
-        self.0.try_lock().ok()?.made.take()
+        self.0.try_lock()?.made.take()
     }
 }
 

@@ -22,13 +22,14 @@ use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -71,12 +72,12 @@ pub(super) struct LastGoodAddress(Arc<Mutex<Option<(String, SocketAddr)>>>);
 
 impl LastGoodAddress {
     fn get(&self, name: &str) -> Option<SocketAddr> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.0.lock();
         last.as_ref().filter(|(of, _)| of == name).map(|&(_, address)| address)
     }
 
     fn set(&self, name: &str, address: SocketAddr) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((name.to_owned(), address));
+        *self.0.lock() = Some((name.to_owned(), address));
     }
 }
 

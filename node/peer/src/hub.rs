@@ -6,10 +6,11 @@ use super::{Inbound, Inbox, LaneKind, LocalIdentity, PeerConfig, PeerStats};
 use arc_swap::ArcSwap;
 use balsa_raft::NodeId;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -133,7 +134,7 @@ impl PeerHub {
     pub fn set_peers(&self, wanted: Vec<(NodeId, String)>) {
         let mut wanted: BTreeMap<NodeId, String> = wanted.into_iter().collect();
         wanted.remove(&self.local.node);
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock();
         let Peers { current, leaving } = &mut *peers;
         leaving.retain(|_, tasks| !tasks.iter().all(JoinHandle::is_finished));
         for (node, peer) in current.extract_if(.., |node, _| !wanted.contains_key(node)) {
@@ -229,7 +230,7 @@ impl PeerHub {
 
     /// Returns each peer's connection state and counters, sorted by node ID.
     pub fn stats(&self) -> Vec<PeerStats> {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock();
         let lane_stats = |node, lane: &Lane| {
             let mut stats = lane.stats();
             (stats.received_frames, stats.received_bytes) = self.inbound.received(node, lane.kind);
@@ -250,7 +251,7 @@ impl PeerHub {
 
 impl Drop for PeerHub {
     fn drop(&mut self) {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock();
         let Peers { current, leaving } = std::mem::take(&mut *peers);
         // Abort the dialers instead of letting them report disconnections: the engine is gone, so reporting could block
         // forever.

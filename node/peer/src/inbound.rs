@@ -12,10 +12,11 @@ use super::frame::FrameError;
 use super::handshake::{HandshakeRejection, Hello};
 use super::stats::{InboundStats, ReceivedCounters, RejectionCounters};
 use balsa_raft::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
@@ -285,7 +286,7 @@ impl Inbound {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

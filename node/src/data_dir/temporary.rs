@@ -1,8 +1,8 @@
 //! Deleting the decrypted copies of a backup when a signal ends `restore` or `export`.
 
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io, thread};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -25,7 +25,7 @@ static PATHS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Calls `create` for a temporary file or directory, which a signal then deletes.
 pub(crate) fn create<T>(path: &Path, create: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let mut paths = PATHS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut paths = PATHS.lock();
     paths.push(path.to_owned());
     create()
 }
@@ -42,7 +42,7 @@ pub fn delete_on_signals() -> io::Result<()> {
             runtime.spawn(async move {
                 listener.recv().await;
                 // The lock is never released, so no new file appears.
-                let paths = PATHS.lock().unwrap_or_else(PoisonError::into_inner);
+                let paths = PATHS.lock();
                 for path in paths.iter() {
                     let _ = fs::remove_file(path); // fails for a directory
                     (0..ATTEMPTS).find(|_| !path.exists() || fs::remove_dir_all(path).is_ok());

@@ -4,10 +4,11 @@
 //! also stop a single connection at four fifths of what the others leave.
 
 use super::{Holder, Share};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The reserve is the limit divided by this number.
 const RESERVE_DIVISOR: usize = 8;
@@ -84,7 +85,7 @@ impl Budget {
     }
 
     fn charged(&self) -> MutexGuard<'_, HashMap<Share, usize>> {
-        self.0.charged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.charged.lock()
     }
 }
 

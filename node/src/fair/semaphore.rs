@@ -3,8 +3,9 @@
 //! A request first takes a permit of its connection, then one of its client, and only then joins the common queue.
 
 use super::{Holder, Share};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A limit on concurrent work.
@@ -68,7 +69,7 @@ impl FairSemaphore {
     }
 
     fn shares_of(&self, holder: Holder) -> [Arc<Semaphore>; 2] {
-        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shares = self.shares.lock();
         holder.shares().map(|share| {
             if shares.len() == shares.capacity() {
                 shares.retain(|_, semaphore| semaphore.strong_count() > 0);
@@ -108,6 +109,6 @@ mod tests {
     fn closed_connections_are_forgotten() {
         let semaphore = FairSemaphore::new(1, 1);
         (0..1_000).for_each(|number| drop(semaphore.try_acquire(Holder::numbered(number, number)).unwrap()));
-        assert!(semaphore.shares.lock().unwrap().len() < 20);
+        assert!(semaphore.shares.lock().len() < 20);
     }
 }

@@ -23,12 +23,13 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Version};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -121,7 +122,7 @@ impl HttpApi {
                     activity.note_rejected_body();
                 }
                 if let Some(taken) = relay::take(&mut response, activity.head(), is_chunked) {
-                    *handover.lock().unwrap_or_else(PoisonError::into_inner) = Some(taken);
+                    *handover.lock() = Some(taken);
                 }
                 activity.set(Phase::Idle);
                 Ok::<_, Infallible>(response)
@@ -156,7 +157,7 @@ impl HttpApi {
                 }
                 Event::HeadSent => {
                     drop(http);
-                    return handover.into_inner().unwrap_or_else(PoisonError::into_inner);
+                    return handover.into_inner();
                 }
                 Event::ListenerState => match *state.borrow_and_update() {
                     ListenerState::Serving | ListenerState::Leaving => {}

@@ -3,9 +3,9 @@
 //! A pipe, socket or terminal blocks its writer for as long as nothing reads from it. With the queue, only the
 //! dedicated thread can block. When the queue is full, lines are dropped and counted.
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Capacity of the log queue, in bytes.
@@ -45,7 +45,7 @@ impl Queue {
 
     /// Waits until all queued log lines are written, for at most [`FLUSH_TIMEOUT`].
     pub(super) fn flush(&self) {
-        drop(self.drained.wait_timeout_while(self.state(), FLUSH_TIMEOUT, |state| state.bytes > 0));
+        self.drained.wait_while_for(&mut self.state(), |state| state.bytes > 0, FLUSH_TIMEOUT);
     }
 
     /// Writes queued log lines to standard error until the process exits.
@@ -61,8 +61,11 @@ impl Queue {
     /// Waits for a log line and writes it. If the queue is then empty, returns and resets the number of dropped lines;
     /// otherwise returns 0.
     fn write_next(&self, output: &mut impl Write) -> u64 {
-        let waited = self.pushed.wait_while(self.state(), |state| state.lines.is_empty());
-        let line = waited.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default();
+        let line = {
+            let mut state = self.state();
+            self.pushed.wait_while(&mut state, |state| state.lines.is_empty());
+            state.lines.pop_front().unwrap_or_default()
+        };
         let _ = output.write_all(&line); // a failure to write the log cannot be reported anywhere
         let mut state = self.state();
         state.bytes -= line.len();
@@ -74,7 +77,7 @@ impl Queue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,8 +6,9 @@
 use crate::shell::{Handle, WriteProgress};
 use balsa_engine::request::WriteError;
 use balsa_store::command::{Caller, Command, CommandResult, KeepLeases, Operation, Reply};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -94,7 +95,7 @@ impl Renewals {
     }
 
     fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Batch>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

@@ -23,9 +23,10 @@ use balsa_engine::{Committed, Event};
 use balsa_peer::PeerHub;
 use balsa_raft::NodeId;
 use balsa_store::{FlushJob, SnapshotSource};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -93,7 +94,7 @@ impl ApplyLane {
         let (mut queue, mut rooms) = (ApplyQueue::default(), Vec::new());
         loop {
             let Ok(first) = work.recv() else { return Ok(()) };
-            let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut writer = self.writer.lock();
             let (mut halts, mut done) = (false, 0);
             for work in std::iter::once(first).chain(work.try_iter()) {
                 match work {

@@ -23,9 +23,10 @@ use balsa_engine::log_stage::{LogStage, Progress};
 use balsa_engine::{Event, LogJob};
 use balsa_log::NextSegment;
 use balsa_raft::ready::PersistToken;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -250,7 +251,7 @@ impl LogThread {
                 (false, true) => self.next(None),
                 (false, false) => self.next(Some(IDLE)),
             };
-            let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut writer = self.writer.lock();
             match next {
                 Ok(Work::Job(job)) => queue.push_back(job),
                 Err(RecvTimeoutError::Timeout) | Ok(Work::Settle) if full => {}

@@ -3,10 +3,11 @@
 //! The engine thread may borrow the worker's writer and run a job itself, but only while no job is queued or running.
 //! This keeps the jobs in order.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The sending end of a worker's queue. Clones share the queue.
 pub(super) struct Queue<W> {
@@ -44,7 +45,7 @@ impl<W> Queue<W> {
     /// Locks the worker's `writer`, so that the caller can run a job itself (the fast path). Returns `None` if a job is
     /// pending or the lock is held. Never blocks.
     pub(super) fn pass<'a, T>(&self, writer: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
-        if self.pending.load(Ordering::Acquire) > 0 { None } else { writer.try_lock().ok() }
+        if self.pending.load(Ordering::Acquire) > 0 { None } else { writer.try_lock() }
     }
 }
 

@@ -15,8 +15,9 @@ use balsa_peer::PeerHub;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::SnapshotSource;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedSender};
@@ -81,10 +82,6 @@ impl Drop for Stream {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Streams {
     pub(super) fn new(settings: StreamSettings, context: StreamContext) -> Streams {
         let state = State { by_peer: BTreeMap::new(), next_id: settings.first_id };
@@ -95,12 +92,12 @@ impl Streams {
     /// Takes a snapshot for the peer `to` by calling `begin`, unless there already is one for it. Returns the
     /// snapshot's index.
     pub(super) fn begin(&self, to: NodeId, begin: impl FnOnce() -> SnapshotSource) -> Index {
-        if let Some(stream) = lock(&self.0.state).by_peer.get(&to) {
+        if let Some(stream) = self.0.state.lock().by_peer.get(&to) {
             return stream.index;
         }
         let source = begin();
         let index = Index(source.index());
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.next_id += 1;
         let outgoing = Arc::new(Mutex::new(OutgoingSnapshot::new(state.next_id, source)));
         state.by_peer.insert(to, Stream { outgoing, index, task: None });
@@ -111,7 +108,7 @@ impl Streams {
     /// Starts sending the snapshot that [`Streams::begin`] took for `to`, and reports the result to the engine. A
     /// transfer that is already running continues in the new `term`.
     pub(super) fn start(&self, to: NodeId, term: Term, meta: SnapshotMeta) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         let Some(stream) = state.by_peer.get_mut(&to) else {
             let _ = self.0.context.events.send(Event::SnapshotSent { to, index: None });
             return;
@@ -125,7 +122,7 @@ impl Streams {
         let streams = self.clone();
         let task = self.0.context.runtime.spawn(async move {
             let index = meta.index;
-            lock(&outgoing).start(term, meta);
+            outgoing.lock().start(term, meta);
             let outcome = shared.stream(to, &outgoing, heard).await;
             if outcome.is_err() {
                 // Back off after a failed snapshot transfer, because its cause would probably make the next transfer
@@ -139,7 +136,7 @@ impl Streams {
 
     /// Passes a peer's response to the task that is sending it a snapshot.
     pub(super) fn respond(&self, from: NodeId, response: Response) {
-        let state = lock(&self.0.state);
+        let state = self.0.state.lock();
         if let Some((_, responses)) = state.by_peer.get(&from).and_then(|stream| stream.task.as_ref()) {
             let _ = responses.try_send(response); // if the queue is full, the snapshot transfer repeats its request
         }
@@ -147,7 +144,7 @@ impl Streams {
 
     /// Cancels the snapshot transfer to a peer.
     pub(super) fn drop_one(&self, to: NodeId) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         let gone = state.by_peer.remove(&to);
         self.show(&state);
         // Dropping the snapshot may delete the files that it pinned, which must not block the engine thread.
@@ -161,7 +158,7 @@ impl Streams {
         outgoing: &Arc<Mutex<OutgoingSnapshot>>,
         outcome: Result<(), String>,
     ) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         // Ignore the result if the snapshot transfer was cancelled or replaced by a newer one.
         if state.by_peer.get(&to).is_none_or(|stream| !Arc::ptr_eq(&stream.outgoing, outgoing)) {
             return;
@@ -199,7 +196,7 @@ impl Shared {
         let mut heard_at = Instant::now();
         loop {
             let frame =
-                block(|| lock(outgoing).next_frame(CHUNK_BYTES)).map_err(|error| error.to_string())?;
+                block(|| outgoing.lock().next_frame(CHUNK_BYTES)).map_err(|error| error.to_string())?;
             let chunk_bytes = match &frame {
                 Some(SnapshotFrame::Chunk { data, .. }) => data.len(),
                 _ => 0,
@@ -215,7 +212,7 @@ impl Shared {
                 heard_at = Instant::now(); // the connection accepted a snapshot chunk, so the peer is still reading
                 self.context.metrics.snapshot_sent_bytes.inc_by(chunk_bytes as u64);
             }
-            let wait = lock(outgoing).sent(was_taken);
+            let wait = outgoing.lock().sent(was_taken);
             let response = match wait {
                 Duration::ZERO => responses.try_recv().ok(),
                 wait => timeout(wait, responses.recv()).await.ok().flatten(),
@@ -227,7 +224,7 @@ impl Shared {
                 continue;
             };
             heard_at = Instant::now();
-            let heard = block(|| lock(outgoing).handle(response)).map_err(|error| error.to_string())?;
+            let heard = block(|| outgoing.lock().handle(response)).map_err(|error| error.to_string())?;
             match heard {
                 SendOutcome::Installed => return Ok(()),
                 SendOutcome::Failed(why) => return Err(why.to_string()),

@@ -12,6 +12,7 @@ use crate::peers::{FIRST_BYTE_OF_TLS, PROTOCOL, PeerTls};
 use crate::provided::OperatorCertificates;
 use crate::socket::Socket;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm, SigningKey,
@@ -21,7 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -341,7 +342,7 @@ impl Signer {
         provided: &Arc<OperatorCertificates>,
         now: SystemTime,
     ) -> Result<Arc<ServerConfig>, Box<dyn std::error::Error + Send + Sync>> {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         if let Some(made) = made.get(&(name.clone(), protocols))
             && made.used.contains(&now)
             && Arc::ptr_eq(&made.with, provided)
@@ -580,6 +581,6 @@ mod tests {
         for number in 0..2 * NAMES_MAX {
             of(&number.to_string(), now);
         }
-        assert!(signer.made.lock().unwrap().len() <= NAMES_MAX);
+        assert!(signer.made.lock().len() <= NAMES_MAX);
     }
 }

@@ -13,6 +13,7 @@ use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, EncodingKey, Validation, decode, decode_header,
     get_current_timestamp,
 };
+use parking_lot::{Mutex, MutexGuard};
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
     UnparsedPublicKey,
@@ -20,7 +21,6 @@ use ring::signature::{
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio_rustls::rustls::SignatureScheme;
 
@@ -69,7 +69,7 @@ pub(crate) struct TokenCache(Mutex<HashMap<Digest, VerifiedToken>>);
 
 impl TokenCache {
     fn known(&self) -> MutexGuard<'_, HashMap<Digest, VerifiedToken>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn remembered(&self, digest: &Digest) -> Option<VerifiedToken> {

@@ -4,10 +4,11 @@ use crate::event::EventPool;
 use crate::ring::{Batch, Item};
 use balsa_store::access::end_of_prefix;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// The number of watchers that may hold a large page of history at once. All others read small pages.
@@ -303,7 +304,7 @@ impl Interests {
 
     /// Locks the table of watchers. The lock is held only briefly, and never across an `await`.
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,8 +9,9 @@ use hyper::HeaderMap;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use parking_lot::RwLock;
 use std::collections::HashMap;
-use std::sync::{LazyLock, PoisonError, RwLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -122,14 +123,14 @@ static ADMIN_TOKENS: LazyLock<RwLock<HashMap<String, String>>> = LazyLock::new(R
 /// Authenticates all later requests to `address` with `token`. A request can override this with its own `authorization`
 /// header, or suppress it with an empty one.
 pub fn set_admin_token(address: &str, token: String) {
-    let mut known = ADMIN_TOKENS.write().unwrap_or_else(PoisonError::into_inner);
+    let mut known = ADMIN_TOKENS.write();
     known.insert(address.to_owned(), format!("Bearer {token}"));
 }
 
 /// Returns the `authorization` header to add to a request, if any.
 fn admin_authorization(address: &str, request: &Request<'_>) -> Option<String> {
     let is_own = request.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("authorization"));
-    let known = ADMIN_TOKENS.read().unwrap_or_else(PoisonError::into_inner);
+    let known = ADMIN_TOKENS.read();
     known.get(address).filter(|_| !is_own).cloned()
 }
 

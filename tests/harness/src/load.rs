@@ -11,10 +11,11 @@ use crate::http::{Connection, Request};
 use crate::random::Random;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use parking_lot::{Mutex, MutexGuard};
 use std::io::Write;
 use std::ops::{AddAssign, Range};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -374,7 +375,7 @@ impl Shared {
     }
 
     fn stats(&self) -> MutexGuard<'_, Stats> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stats.lock()
     }
 }
 

@@ -2,9 +2,10 @@
 //! requests, and reject TLS connections as a node without a cluster key would.
 
 use crate::failure::{Context, Outcome};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -94,7 +95,7 @@ impl Proxy {
 
     /// Returns how many more times the proxy will cut a snapshot stream.
     pub fn cuts_left(&self) -> usize {
-        self.shared.cuts.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.shared.cuts.lock().len()
     }
 }
 
@@ -123,7 +124,7 @@ impl Shared {
     /// Counts forwarded bytes. Returns true if the stream must break here.
     fn count(&self, bytes: usize) -> bool {
         let all = self.bulk_bytes.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
-        let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cuts = self.cuts.lock();
         cuts.pop_front_if(|cut| *cut <= all).is_some()
     }
 }

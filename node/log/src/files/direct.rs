@@ -4,12 +4,12 @@
 //! an NVMe or virtio disk, that accounts for about a third of the latency of a small synced write.
 
 use super::BLOCK_BYTES;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// The buffer alignment for direct I/O, in bytes. It is large enough for any disk.
 const MEMORY_ALIGN_BYTES: usize = 4096;
@@ -68,7 +68,7 @@ impl Direct {
         if !whole_blocks || self.unsupported.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = self.memory.lock();
         let needed_bytes = bytes.len().min(PIECE_BYTES) + MEMORY_ALIGN_BYTES;
         if memory.len() < needed_bytes {
             memory.resize(needed_bytes, 0);

@@ -24,10 +24,11 @@ use super::{Disk, DiskFile, SharedDisk};
 use faults::Faults;
 use image::Image;
 use names::Names;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A simulated disk. Clones are handles to the same disk; [`SimDisk::fork`] makes a copy.
 #[derive(Clone, Default)]
@@ -199,7 +200,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn handle(&self, state: &mut State, path: &Path, inode: u64) -> Box<dyn DiskFile> {

@@ -5,11 +5,11 @@
 //! non-loopback address, and whenever the socket tables cannot be read.
 
 use super::origin::is_ip_or_localhost;
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long the result of a scan of the kernel's socket tables is reused.
@@ -75,7 +75,7 @@ impl LocalAccess {
     /// Returns why administrator access from the loopback interface is suspended, if it is. Rescans the kernel's socket
     /// tables if the last scan has expired, and logs each change.
     fn suspension(&self) -> Option<Suspension> {
-        let mut scan = self.last_scan.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scan = self.last_scan.lock();
         let now = Instant::now();
         if now >= scan.expires {
             let suspension = match foreign_listener(Path::new(TABLES), &self.own) {

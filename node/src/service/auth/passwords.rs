@@ -2,8 +2,8 @@
 
 use crate::fair::{FairPermit, FairSemaphore, Holder};
 use balsa_engine::request::{ReadError, Unavailable};
+use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// The bcrypt cost of new hashes, which is etcd's default.
@@ -53,7 +53,7 @@ impl Passwords {
 
     /// Returns whether a check with this fingerprint has succeeded before.
     pub(in crate::service) fn is_verified(&self, fingerprint: &[u8]) -> bool {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner).contains(fingerprint)
+        self.verified.lock().contains(fingerprint)
     }
 
     /// Checks a password against a hash, and remembers a success under `fingerprint`.
@@ -72,7 +72,7 @@ impl Passwords {
         if run(permit, move || bcrypt::verify(password, &hash).ok()).await != Some(true) {
             return Ok(false);
         }
-        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }

@@ -5,8 +5,9 @@
 
 use crate::fair::ConnectionId;
 use crate::service::connection::may_warn;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -22,12 +23,12 @@ impl OpenConnections {
     /// Registers a connection, and returns a receiver that resolves when it must close.
     pub(in crate::service) fn open(&self, connection: ConnectionId) -> oneshot::Receiver<()> {
         let (open, closed) = oneshot::channel();
-        lock(&self.0).insert(connection, open);
+        self.0.lock().insert(connection, open);
         closed
     }
 
     pub(in crate::service) fn close(&self, connection: ConnectionId) {
-        lock(&self.0).remove(&connection);
+        self.0.lock().remove(&connection);
     }
 }
 
@@ -67,7 +68,7 @@ impl Unread {
 
     /// Records that `bytes` wait for a connection.
     pub(in crate::service) fn add(&self, connection: ConnectionId, bytes: usize) -> UnreadGuard {
-        let Ledger { accounts, next_number } = &mut *lock(&self.ledger);
+        let Ledger { accounts, next_number } = &mut *self.ledger.lock();
         let account = accounts.entry(connection).or_default();
         account.bytes += bytes;
         *next_number += 1;
@@ -79,7 +80,7 @@ impl Unread {
 
     /// Closes overdue connections other than `requester`, the largest first, until they add up to `bytes`. Returns whether they do.
     pub(in crate::service) fn reclaim(&self, requester: ConnectionId, mut bytes: usize) -> bool {
-        let (now, mut ledger) = (Instant::now(), lock(&self.ledger));
+        let (now, mut ledger) = (Instant::now(), self.ledger.lock());
         let is_overdue =
             |account: &Account| account.pieces.keys().next().is_some_and(|(deadline, _)| *deadline <= now);
         let overdue = ledger
@@ -108,15 +109,11 @@ impl Unread {
 
 impl Drop for UnreadGuard {
     fn drop(&mut self) {
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         let Some(account) = ledger.accounts.get_mut(&self.connection) else { return };
         account.bytes -= account.pieces.remove(&self.key).unwrap_or(0);
         if account.pieces.is_empty() {
             ledger.accounts.remove(&self.connection);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

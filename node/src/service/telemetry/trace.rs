@@ -12,7 +12,8 @@ use crate::shell::WriteProgress;
 use balsa_store::access::Scope;
 use balsa_wire::usage::Load;
 use hyper::header::{HeaderName, HeaderValue};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tracing::Span;
 
@@ -105,12 +106,12 @@ impl RequestTrace {
     /// Charges the request's resources to `principal` from now on. `name` is the caller's name in logs and traffic reports.
     pub(in crate::service) fn set_principal(&self, principal: &str, name: String) {
         self.holder.get_or_init(|| self.connection.holder(principal));
-        self.source.lock().unwrap_or_else(PoisonError::into_inner).caller = name;
+        self.source.lock().caller = name;
     }
 
     /// Charges the request's traffic to `keys`, unless it has used other keys before.
     pub(crate) fn uses(&self, keys: Scope<'_>) {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner).uses(keys);
+        self.source.lock().uses(keys);
     }
 
     /// Counts a part of the request's body.
@@ -125,7 +126,7 @@ impl RequestTrace {
 
     /// Returns the caller and the keys to which the request's traffic is charged.
     pub(in crate::service) fn source(&self) -> Source {
-        let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut source = self.source.lock().clone();
         source.address = self.connection.peer_address.map(|address| address.ip().to_canonical());
         if source.caller.is_empty() {
             source.caller = "(unauthenticated)".to_owned();
@@ -156,7 +157,7 @@ impl RequestTrace {
     }
 
     pub(in crate::service) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 }
 
@@ -266,7 +267,7 @@ impl SlowLog {
     /// Returns how many slow-request log lines were suppressed since the last logged one, or `None` if the rate limit
     /// suppresses the current line too.
     fn take_turn(&self, now: Instant) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if state.last_line.is_some_and(|last| now < last + LOG_INTERVAL) {
             state.suppressed += 1;
             return None;

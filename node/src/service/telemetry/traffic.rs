@@ -6,9 +6,9 @@
 use balsa_store::access::Scope;
 use balsa_store::command::{EtcdOpKind, EtcdTxn, Operation, TxnOpKind};
 use balsa_wire::usage::{Load, Traffic};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// A report covers the current window and the previous one.
@@ -79,13 +79,13 @@ impl TrafficLog {
         if load.received_bytes + load.sent_bytes < LARGE_TRANSFER_BYTES as f64 {
             source.shorten_to_folder();
         }
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.0.lock();
         windows.advance(now);
         windows.current.add(source, load, 1.0);
     }
 
     pub(in crate::service) fn report(&self, now: Duration) -> Vec<Traffic> {
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut windows = self.0.lock().clone();
         windows.advance(now);
         let seconds = now.saturating_sub(windows.start.saturating_sub(WINDOW)).as_secs_f64().max(1.0);
         let mut rates = Table::default();
@@ -197,7 +197,7 @@ mod tests {
         for number in 0..20_000 {
             record(&log, &format!("light-{number}"), &format!("a/{number}/b/c/d"), 0.0, 0);
             record(&log, "spread", &format!("{number}/x"), 0.0, 0);
-            assert!(log.0.lock().unwrap().current.0.len() < ROWS_MAX);
+            assert!(log.0.lock().current.0.len() < ROWS_MAX);
         }
         let report = log.report(Duration::from_secs(1));
         let requests = |caller: &str| -> f64 {

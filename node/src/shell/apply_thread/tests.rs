@@ -97,7 +97,7 @@ fn the_fast_path_is_used_only_while_the_thread_is_idle() {
     assert_eq!(third.len(), 1);
     lane.sender().send(Work::Halt);
     lane.run(&jobs).unwrap();
-    let applied = lane.writer.lock().unwrap().store.store().applied_index();
+    let applied = lane.writer.lock().store.store().applied_index();
     assert_eq!(applied, 2);
 }
 
@@ -140,7 +140,7 @@ fn replaced_files_are_released_while_both_overlays_are_full() {
     lane.lane.send(ApplyJob::RenewView);
     lane.lane.sender().send(Work::Halt);
     lane.lane.run(&lane.jobs.take().unwrap()).unwrap();
-    assert_eq!(lane.lane.writer.lock().unwrap().store.store().applied_index(), 2, "the flush has not ended");
+    assert_eq!(lane.lane.writer.lock().store.store().applied_index(), 2, "the flush has not ended");
     assert!(replaced.upgrade().is_none());
 }
 
@@ -178,7 +178,7 @@ fn a_disk_without_headroom_receives_no_snapshot() {
         lane.lane.send(offer());
         lane.lane.sender().send(Work::Halt);
         lane.lane.run(&lane.jobs.take().unwrap()).unwrap();
-        assert_eq!(lane.lane.writer.lock().unwrap().store.is_receiving(), is_received);
+        assert_eq!(lane.lane.writer.lock().store.is_receiving(), is_received);
     }
 }
 
@@ -187,7 +187,7 @@ fn a_disk_without_headroom_receives_no_snapshot() {
 #[test]
 fn both_apply_paths_wake_waiters() {
     let mut lane = lane(1 << 20);
-    let published = lane.lane.writer.lock().unwrap().published.clone();
+    let published = lane.lane.writer.lock().published.clone();
     let listener = published.listen();
     let mut next = std::pin::pin!(listener.next());
     lane.lane.try_apply(&mut put(1)).unwrap().unwrap();

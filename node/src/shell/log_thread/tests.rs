@@ -68,7 +68,7 @@ fn fast_path_writes_survive_a_power_failure() {
     let (mut lane, thread) = lane(&disk);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(Some(PersistToken(1))));
     // Reset the slow-disk state: the fsync looks slow if this test's thread was preempted during it.
-    thread.writer.lock().unwrap().slow_until = None;
+    thread.writer.lock().slow_until = None;
     assert_eq!(lane.try_persist(append(2, 100)), Ok(Some(PersistToken(2))));
     assert_eq!(last_after_power_loss(&disk), Index(2));
 }
@@ -87,7 +87,7 @@ fn the_fast_path_is_used_only_while_the_thread_is_idle() {
 fn one_slow_sync_disables_the_fast_path_for_a_while() {
     let (mut lane, thread) = lane(&SimDisk::new());
     let now = Instant::now();
-    let mut writer = thread.writer.lock().unwrap();
+    let mut writer = thread.writer.lock();
     writer.note(now, SLOW);
     assert!(writer.is_quick(now));
     writer.note(now, Duration::from_secs(1));
@@ -113,7 +113,7 @@ fn a_write_to_a_full_disk_is_queued_for_the_thread() {
 #[test]
 fn entries_wait_while_the_store_is_out_of_space() {
     let (mut lane, thread) = lane(&SimDisk::new());
-    thread.writer.lock().unwrap().stage.store_full_flag().set(true);
+    thread.writer.lock().stage.store_full_flag().set(true);
     assert_eq!(lane.try_persist(append(1, 100)), Ok(None));
     assert_eq!(run_out(lane, thread), [], "nothing is acknowledged");
 }

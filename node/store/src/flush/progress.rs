@@ -1,6 +1,6 @@
 //! Synchronization between the writer and a flush on another thread.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::format::durable::Durable;
 
@@ -26,7 +26,7 @@ pub(super) enum Stage {
 impl Progress {
     fn lock(&self) -> MutexGuard<'_, Stage> {
         // The flush's stage is always replaced as a whole, so it is valid even after a panic under the lock.
-        self.stage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stage.lock()
     }
 
     /// Marks the flush as running until the guard is dropped. Returns `None` if the flush was cancelled.
@@ -63,9 +63,7 @@ impl Progress {
     /// Cancels the flush, or waits for it if it is running. Afterwards, the job no longer accesses the row store.
     pub(crate) fn abandon(&self) {
         let mut stage = self.lock();
-        while matches!(*stage, Stage::Running) {
-            stage = self.ended.wait(stage).unwrap_or_else(PoisonError::into_inner);
-        }
+        self.ended.wait_while(&mut stage, |stage| matches!(stage, Stage::Running));
         if matches!(*stage, Stage::Waiting) {
             *stage = Stage::Abandoned;
         }

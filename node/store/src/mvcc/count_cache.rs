@@ -5,9 +5,9 @@
 //! count is advanced to a later revision by replaying the changes in between, as long as the overlays (memtables) and
 //! the history index have them.
 
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
@@ -37,7 +37,7 @@ impl CountCache {
     /// Returns the number of keys in a range at a revision, if it can be derived from a cached count.
     pub(crate) fn get(&self, layers: &Layers, span: &Span, revision: u64) -> Result<Option<u64>, StoreError> {
         let cached = {
-            let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let all = self.0.lock();
             let fits = |cached: &&CachedCount| cached.revision <= revision && cached.span == *span;
             all.iter().filter(fits).max_by_key(|cached| cached.revision).cloned()
         };
@@ -53,7 +53,7 @@ impl CountCache {
         if span.start.len() + span.end.as_ref().map_or(0, Bytes::len) > SPAN_BYTES_MAX {
             return;
         }
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|cached| cached.span != span || cached.revision > revision);
         if all.len() >= RANGES_MAX {
             // Each page of a paginated read adds the rest of its range, which starts just after a key. Evict those

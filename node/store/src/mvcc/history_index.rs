@@ -7,10 +7,11 @@
 //! After a restart or an eviction, the first reader that needs a segment loads it for all others. A change is
 //! immutable, so a segment is valid for every view that can read its revisions.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use crate::error::StoreError;
 use crate::format::rows::{self, ChangeAt, ChangeKind, HistoryRow, KeyRange, TABLE_HISTORY};
@@ -101,7 +102,7 @@ impl HistoryIndex {
         if let Some(segment) = self.get(*flushed.start()) {
             return Ok(segment);
         }
-        let _loading = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _loading = self.loading.lock();
         self.get(*flushed.start()).map_or_else(|| self.load(row_store, flushed), Ok)
     }
 
@@ -131,7 +132,7 @@ impl HistoryIndex {
             return Ok(());
         }
         // This load is optional, and the caller may be applying a log entry, so do not wait for other readers.
-        let Ok(_loading) = self.loading.try_lock() else { return Ok(()) };
+        let Some(_loading) = self.loading.try_lock() else { return Ok(()) };
         self.missed_bytes.store(0, Ordering::Relaxed);
         let (mut first, last) = flushed.into_inner();
         while let Some(segment) = self.get(first) {
@@ -173,7 +174,7 @@ impl HistoryIndex {
     }
 
     fn segments(&self) -> MutexGuard<'_, Segments> {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
+        self.segments.lock()
     }
 }
 

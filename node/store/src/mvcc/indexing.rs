@@ -53,7 +53,7 @@ impl KeyIndex {
             return Ok(None);
         }
         drop(tables);
-        let Ok(_deriving) = self.deriving.try_lock() else { return Ok(None) };
+        let Some(_deriving) = self.deriving.try_lock() else { return Ok(None) };
         let Some(table) = self.derive(layers, &nearest, point, budget)?.map(Arc::new) else {
             return Ok(None);
         };

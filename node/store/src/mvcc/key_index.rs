@@ -4,8 +4,9 @@
 //! revision from the nearest one, once plain scans have wasted as much work as that takes. The keys at a revision never
 //! change, so a table is valid for every view. Without the index, all reads give the same results.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::key_table::KeyTable;
 use super::read_point::ReadPoint;
@@ -76,6 +77,6 @@ impl KeyIndex {
     }
 
     pub(super) fn tables(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 }

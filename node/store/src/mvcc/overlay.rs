@@ -14,11 +14,11 @@
 //! Keys and values are copied into the overlay's own arena, so that a small value does not keep a large network buffer
 //! alive, and the overlay's size in bytes is accurate.
 
+use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
-use std::sync::{PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 use crossbeam_skiplist::SkipMap;
@@ -173,7 +173,7 @@ impl Overlay {
         self.links.push(Box::new(Link { revision, in_order: self.order.count(), depth, older, jump, row }));
         let chain = chain.unwrap_or_else(|| {
             let chain = Chain(self.chains.push(AtomicUsize::new(position)));
-            self.index.write().unwrap_or_else(PoisonError::into_inner).insert(key.clone(), chain);
+            self.index.write().insert(key.clone(), chain);
             self.keys.insert(key.clone(), chain);
             chain
         });
@@ -300,7 +300,7 @@ impl Overlay {
     }
 
     fn chain(&self, key: &[u8]) -> Option<Chain> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner).get(key).copied()
+        self.index.read().get(key).copied()
     }
 
     /// Returns the links of a version chain, newest first.

@@ -4,10 +4,11 @@
 //! anything ingested but not persisted is lost. Images share their leaves (copy-on-write), so an ingestion copies only
 //! the leaves that it changes.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 
@@ -228,7 +229,7 @@ impl MemoryRows {
     fn lock(&self) -> MutexGuard<'_, Images> {
         // The visible and durable rows are always replaced as a whole, so they are valid even after a panic under the
         // lock.
-        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.images.lock()
     }
 }
 

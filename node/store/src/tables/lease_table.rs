@@ -7,10 +7,10 @@
 //! Never iterate with the skip list's own `range`: it keeps every entry that it passes from being freed. Use
 //! [`entries_from`].
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
@@ -176,7 +176,7 @@ impl LeaseTable {
 
     /// Adds or replaces a lease.
     pub(crate) fn set_lease(&self, number: u64, lease: Lease) {
-        let mut leases = self.leases.write().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.leases.write();
         if leases.by_number.insert(number, lease).is_none() {
             leases.numbers.insert(number);
         }
@@ -184,7 +184,7 @@ impl LeaseTable {
 
     /// Removes a lease, and returns it. Frees memory after a mass expiry.
     pub(crate) fn remove_lease(&self, number: u64) -> Option<Lease> {
-        let mut leases = self.leases.write().unwrap_or_else(PoisonError::into_inner);
+        let mut leases = self.leases.write();
         leases.numbers.remove(&number);
         let lease = leases.by_number.remove(&number);
         let count = leases.by_number.len();
@@ -195,7 +195,7 @@ impl LeaseTable {
     }
 
     fn leases(&self) -> RwLockReadGuard<'_, LeaseMap> {
-        self.leases.read().unwrap_or_else(PoisonError::into_inner)
+        self.leases.read()
     }
 
     /// Attaches a key to a lease, or updates the attachment.

@@ -2,9 +2,10 @@
 
 use super::Event;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// The number of entries for which an empty index keeps its memory.
 const IDLE_CAPACITY: usize = 4_096;
@@ -68,7 +69,7 @@ impl EventPool {
     }
 
     fn index(&self) -> MutexGuard<'_, HashMap<EventId, Weak<Event>>> {
-        self.0.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.index.lock()
     }
 }
 

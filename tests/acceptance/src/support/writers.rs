@@ -10,8 +10,9 @@ use balsa_harness::random::Random;
 use balsa_wire::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
 use balsa_wire::kv::PutAnswer;
 use balsa_wire::problem::{self, Problem};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
@@ -253,11 +254,11 @@ impl Shared {
         let client = usize::try_from(number).unwrap_or_default() % CLIENTS;
         let node = usize::try_from(node).unwrap_or_default();
         let idle = &self.idle[client * self.addresses.len() + node];
-        let reused = idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let reused = idle.lock().pop();
         let mut connection = reused.unwrap_or_else(|| Connection::new(&self.addresses[node]));
         let response = connection.send(request, timeout).await;
         if response.is_ok() {
-            idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+            idle.lock().push(connection);
         }
         response
     }

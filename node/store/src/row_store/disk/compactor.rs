@@ -5,11 +5,12 @@
 //! is retried with backoff. Damage pauses compaction until it is repaired. Any other failure ends the thread,
 //! and the next flush reports the failure.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -88,7 +89,7 @@ impl Compactor {
 
     /// Wakes the compaction thread after a flush.
     pub(super) fn notify_flush(&self) {
-        *self.shared.last_flush.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.shared.last_flush.lock() = Instant::now();
         self.wake();
     }
 
@@ -142,7 +143,7 @@ impl Shared {
     }
 
     fn time_since_flush(&self) -> Duration {
-        self.last_flush.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.last_flush.lock().elapsed()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Generations. All versions of the tree between two repairs or snapshot installations form a generation. Facts about their
 //! rows are kept here, so that they never apply to later rows.
 
+use parking_lot::Mutex;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 
@@ -72,6 +73,6 @@ impl Generation {
 
     /// Replaces the range of rows that compaction may drop, and returns the previous one.
     pub(super) fn swap_abandoned(&self, span: Option<Range<Bytes>>) -> Option<Range<Bytes>> {
-        std::mem::replace(&mut self.abandoned.lock().unwrap_or_else(PoisonError::into_inner), span)
+        std::mem::replace(&mut self.abandoned.lock(), span)
     }
 }

@@ -3,8 +3,8 @@
 //! A few thousand deleted keys may take too little space to be compacted, yet every scan of their range has to skip them.
 //! Sampling the skipped tombstones finds a range in proportion to the time that scans waste on it.
 
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use lsm_tree::Slice;
 
@@ -20,13 +20,13 @@ pub(super) struct SkippedTombstones {
 impl SkippedTombstones {
     pub(super) fn record(&self, key: &[u8]) {
         if (self.count.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(SAMPLE_INTERVAL) {
-            *self.sample.lock().unwrap_or_else(PoisonError::into_inner) = Some(Slice::from(key));
+            *self.sample.lock() = Some(Slice::from(key));
         }
     }
 
     /// Returns a key near which scans skip many tombstones, if one was sampled since the last call. The range around
     /// that key is worth compacting.
     pub(super) fn take_sample(&self) -> Option<Slice> {
-        self.sample.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.sample.lock().take()
     }
 }

@@ -5,10 +5,11 @@
 //! A table that is not part of the current version is marked as deleted, and `lsm-tree` removes its file when the last
 //! reference is dropped. That covers tables of a failed change as well as replaced ones.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use lsm_tree::config::PinningPolicy;
@@ -227,7 +228,7 @@ impl Tree {
     }
 
     fn lock(&self) -> MutexGuard<'_, Committed> {
-        self.committed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.committed.lock()
     }
 }
 

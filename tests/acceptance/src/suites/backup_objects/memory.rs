@@ -11,7 +11,8 @@ use balsa_harness::cluster::Cluster;
 use balsa_harness::failure::Outcome;
 use balsa_harness::keys::Load;
 use balsa_harness::process::status_bytes;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The most memory that backups may add to a node.
@@ -58,7 +59,7 @@ impl Sampler {
     }
 
     fn nodes(&self) -> MutexGuard<'_, Vec<Node>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
