@@ -30,6 +30,7 @@ pub mod frame;
 pub mod handshake;
 pub mod hub;
 pub mod inbound;
+pub mod request;
 pub mod resolve;
 pub mod server;
 pub mod stats;

@@ -7,8 +7,8 @@
 use super::decide::{StatefulSet, StatefulSetLookup};
 use super::error::{ApiError, FileError, RequestError};
 use crate::data_dir::identity::hex_id;
-use crate::http_call::{self, HttpError};
 use balsa_engine::status::ClusterId;
+use balsa_peer::request::{self, HttpError};
 use balsa_peer::resolve;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -262,13 +262,13 @@ impl Api {
             let found = resolve::resolve(address).await?;
             let stream = TcpStream::connect(&found[..]).await?;
             if scheme == "http" {
-                return Ok(http_call::send(stream, request).await?);
+                return Ok(request::send(stream, request).await?);
             }
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             let name = ServerName::try_from(host).map_err(io::Error::other)?;
             let stream = self.tls()?.connect(name, stream).await?;
-            Ok(http_call::send(stream, request).await?)
+            Ok(request::send(stream, request).await?)
         };
         let result =
             tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Err(RequestError::Timeout(TIMEOUT)));

@@ -1,6 +1,6 @@
 //! Errors from using the Kubernetes API. Their messages are logged for the operator.
 
-use crate::http_call::HttpError;
+use balsa_peer::request::HttpError;
 use hyper::StatusCode;
 use serde::Deserialize;
 use std::error::Error;
