@@ -78,3 +78,26 @@ fn write_items(view: &View, revision: u64, prefix: &str, mut output: impl Write)
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use balsa_store::command::{Command, Operation, Put, encode};
+    use balsa_store::{MemoryRows, Store, StoreConfig};
+    use std::sync::Arc;
+
+    #[test]
+    fn every_page_of_the_prefix_is_written_once() {
+        let wanted = Vec::from_iter((0..=2 * PAGE_KEYS).map(|number| format!("b/{number:04}")));
+        let mut store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
+        for (index, key) in (1..).zip(wanted.iter().cloned().chain(["a".into(), "c".into()])) {
+            let put = Put { key: key.into(), value: "1".into(), ..Put::default() };
+            store.apply(index, &encode(&Command::of(Operation::Put(put)))).unwrap();
+        }
+        store.publish();
+        let (view, mut output) = (store.reader().view(), Vec::new());
+        write_items(&view, view.revision(), "b/", &mut output).unwrap();
+        let items = serde_json::Deserializer::from_slice(&output).into_iter::<serde_json::Value>();
+        assert_eq!(Vec::from_iter(items.map(|item| item.unwrap()["key"].clone())), wanted);
+    }
+}

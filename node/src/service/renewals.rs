@@ -108,7 +108,7 @@ mod tests {
     use balsa_store::command::{self, LeaseActive, LeasesKept};
 
     #[tokio::test]
-    async fn concurrent_renewals_take_one_log_entry_for_each_caller() {
+    async fn concurrent_renewals_take_one_log_entry_for_each_caller_and_full_batch() {
         let (requests, mut proposed) = tokio::sync::mpsc::channel(1_000);
         let status = Arc::new(arc_swap::ArcSwap::from_pointee(Default::default()));
         let handle = Handle::new(requests, status, Instant::now(), Arc::new(Metrics::new().unwrap()));
@@ -116,9 +116,11 @@ mod tests {
         let caller = |lease: u64| Caller { name: (lease % 2).to_string(), ..Caller::default() };
         let reply = |result| Reply { result: Some(result), replayed: false };
         let active = |lease| reply(CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: 1 }));
-        let outcomes: Vec<_> =
-            (0..100).map(|lease| renewals.add(&handle, Some(&caller(lease)), lease, deadline).1).collect();
-        for _ in 0..2 {
+        let outcomes: Vec<_> = (0..2 * (BATCH_MAX as u64 + 50))
+            .map(|lease| renewals.add(&handle, Some(&caller(lease)), lease, deadline).1)
+            .collect();
+        let mut sizes = Vec::new();
+        for _ in 0..4 {
             let Some(Arrival::Event(Event::Write { command, ticket, .. })) = proposed.recv().await else {
                 panic!("no write")
             };
@@ -126,11 +128,14 @@ mod tests {
             let Some(Operation::KeepLeases(KeepLeases { leases })) = command.operation else {
                 panic!("no batch")
             };
-            assert!(leases.len() == 50 && leases.iter().all(|lease| command.caller == Some(caller(*lease))));
+            sizes.push(leases.len());
+            assert!(leases.iter().all(|lease| command.caller == Some(caller(*lease))));
             ticket.send(Ok(reply(CommandResult::LeasesKept(LeasesKept {
                 replies: leases.into_iter().map(active).collect(),
             }))));
         }
+        sizes.sort();
+        assert_eq!(sizes, [50, 50, BATCH_MAX, BATCH_MAX]);
         for (lease, outcome) in (0..).zip(outcomes) {
             assert_eq!(outcome.await, Ok(active(lease)));
         }

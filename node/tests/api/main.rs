@@ -18,6 +18,7 @@ mod keys;
 mod locks;
 mod node_states;
 mod openapi;
+mod pages;
 mod past;
 mod rejections;
 mod server;
