@@ -144,7 +144,7 @@ jobs:
           if [[ ${REGISTRY%%/*} =~ (^|\.)docker\.[a-z]+$ ]]; then
             echo "::notice::Docker Hub has no nested paths, so the charts are only attached to the release."
           else
-            for chart in dist/*.tgz; do helm push "$chart" "oci://$REGISTRY/charts"; done
+            for chart in balsa balsa-operator; do helm push "dist/$chart-$VERSION.tgz" "oci://$REGISTRY/charts"; done
           fi
       - name: Create the release
         env:
