@@ -31,6 +31,8 @@
 //! A program that only talks to a cluster needs no features: `default-features = false` leaves out the command line tool,
 //! the benchmark, the failover test and TLS. For endpoints that begin with `https://`, add the feature `tls`.
 //!
+//! The crate needs a Unix system, such as Linux or macOS.
+//!
 //! Apart from a [`Mirror`], the client has no cache: every value comes from a node.
 
 // The state machine modules do no I/O and are not part of the API. They are public so that the simulator and other
