@@ -42,7 +42,15 @@ fn start(address: &str, subcommand: &str, name: &str, script: &str) -> Outcome<C
         balsa.args(["--value", "me"]);
     }
     balsa.args(["--", "sh", "-c", script]).stdin(Stdio::null()).stdout(Stdio::piped());
-    balsa.kill_on_drop(true).spawn().context("run balsa")
+    let mut child = balsa.stderr(Stdio::piped()).kill_on_drop(true).spawn().context("run balsa")?;
+    // The test runner shows what `eprintln` prints only if the test fails.
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    tokio::spawn(async move {
+        while let Ok(Some(line)) = lines.next_line().await {
+            eprintln!("{line}");
+        }
+    });
+    Ok(child)
 }
 
 /// Waits until `balsa lock` or `balsa elect` has started its command, and returns that command's process ID.
