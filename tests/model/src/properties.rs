@@ -120,7 +120,7 @@ impl GhostState {
         check_voters(&after.membership, voted).map_err(|set| {
             format!("every decision has its quorum: {id} leads term {term} without a majority of {set:?}")
         })?;
-        debug_assert!(all.len() >= after.membership.all_voters().count(), "unknown voter");
+        assert!(all.len() >= after.membership.all_voters().count(), "unknown voter");
         Ok(())
     }
 
