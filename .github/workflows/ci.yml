@@ -26,6 +26,7 @@ jobs:
         with:
           path: target/released
           key: released-${{ hashFiles('tests/released/*/commit') }}
+      - run: tests/released/build # does nothing once the cache has them
       # The fault tests need root for network namespaces and loop devices.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
       - run: sudo chown -R "$USER" target ~/.cargo # so that the caches can be saved
