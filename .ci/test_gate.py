@@ -134,6 +134,20 @@ class GateTest(unittest.TestCase):
         self.gate()
         self.assertIn("0 passed", self.output)
 
+    def test_a_background_suite_runs_beside_later_suites_but_not_beside_one_that_judges_times(self):
+        wait = "until test -e target/{}; do sleep 0.01; done".format
+        self.define(a=f"test $(nice) = 19 && {wait('b')} && sleep 0.5 && touch target/a && false", b="touch target/b", c="test -e target/a")
+        self.shell("sed -i '/^a/s/{/{ background = true,/; /^c/s/{/{ speed = true,/' .ci/suites.toml")
+        self.assertEqual(self.gate()[0], 1)
+        self.assertRegex(self.output, r"\na failed .*\nb passed .*\nc passed passed")
+
+    def test_an_interruption_also_stops_a_background_suite(self):
+        self.define(a="flock target/held sh -c 'touch target/a; sleep 600'", b="until test -e target/a; do sleep 0.01; done; kill $PPID; sleep 600")
+        self.shell("sed -i '/^a/s/{/{ background = true,/' .ci/suites.toml")
+        self.assertEqual(self.gate()[0], 1)
+        self.assertIn("2 not run", self.output)
+        self.shell("flock --wait 60 target/held true").check_returncode()
+
     def test_a_subset_is_reported_as_one(self):
         self.define(a1="true", a2="false", b="false")
         self.assertEqual(self.gate("'a*' --exclude a2"), (0, "a1"))
