@@ -279,6 +279,8 @@ async fn start(
         folder.clone(),
         member.slot,
         client_address,
+        listeners.handle.clone(),
+        listeners.inbound.clone(),
         report_former_member,
     ));
 
@@ -330,6 +332,12 @@ async fn start(
     background.spawn(notices::check_removed_data(
         folder.clone(),
         member.clone(),
+        handle.clone(),
+        notices.clone(),
+    ));
+    background.spawn(notices::leave_if_excluded(
+        folder.clone(),
+        settings.clone(),
         handle.clone(),
         notices.clone(),
     ));

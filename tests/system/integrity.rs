@@ -338,6 +338,10 @@ async fn diverged_data_is_reported_although_another_node_has_taken_its_slot() ->
     let id = cluster.identity(2).await?;
     fork(&mut cluster, "only").await?;
     replace_slot_2(&mut cluster, &id).await?;
+    // A member's directory knows its peers, so this setting is optional.
+    let arguments = &mut cluster.process(2).spec_mut().arguments;
+    let at = arguments.iter().position(|argument| argument == "--initial-peers").unwrap();
+    arguments.drain(at..at + 2);
     cluster.restart(2)?;
     for node in [0, 1, 3] {
         let found = finding(&cluster, node, "a former member").await?;
@@ -360,6 +364,29 @@ async fn diverged_data_is_reported_if_its_member_was_removed_while_it_was_frozen
     replace_slot_2(&mut cluster, &id).await?;
     cluster.process(2).signal(Signal::CONT)?;
     let steps = finding(&cluster, 0, "a former member").await?.steps;
+    assert!(export_and_clear(&cluster, &steps).await?.contains("only/29"));
+    wait_until_healthy(&cluster, 0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_joined_after_the_snapshots_sets_its_data_aside() -> Outcome<()> {
+    let mut cluster = Cluster::start(2, &SETTINGS).await?;
+    let older = [cluster.snapshot_volume(0).await?, cluster.snapshot_volume(1).await?];
+    let late = cluster.join(0)?;
+    cluster.wait_for_voters(late, 3).await?;
+    put_keys(&cluster, late, "only").await?;
+    count(&cluster, late, "only").await?;
+    stop(&mut cluster, late).await?;
+    cluster.kill_all()?;
+    for (node, snapshot) in older.iter().enumerate() {
+        cluster.restore_volume(node, snapshot)?;
+        cluster.restart(node)?;
+    }
+    cluster.wait_until_ready(0).await?;
+    cluster.join_as(0, 2, &free_address()?)?;
+    cluster.wait_for_voters(0, 3).await?;
+    cluster.restart(late)?;
+    let steps = finding(&cluster, 0, "/diverged-").await?.steps;
     assert!(export_and_clear(&cluster, &steps).await?.contains("only/29"));
     wait_until_healthy(&cluster, 0).await
 }

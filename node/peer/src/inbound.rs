@@ -281,7 +281,8 @@ impl Inbound {
         self.lock().removed = nodes;
     }
 
-    pub(super) fn was_removed(&self, node: NodeId) -> bool {
+    /// Returns whether the cluster has committed the removal of `node`.
+    pub fn was_removed(&self, node: NodeId) -> bool {
         self.lock().removed.contains(&node)
     }
 

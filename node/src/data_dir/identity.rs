@@ -36,8 +36,8 @@ pub struct Identity {
     pub begun: bool,
     /// Whether the node is known to have been removed from its cluster. If so, this identity must never be used again.
     pub removed: bool,
-    /// The member slots and peer addresses of the other members at the time of this node's removal, used to rejoin the
-    /// cluster.
+    /// The member slots and peer addresses of the other members when this node joined or was removed, used to find
+    /// the cluster again.
     pub members: Vec<(u32, String)>,
 }
 

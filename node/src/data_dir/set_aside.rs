@@ -96,9 +96,11 @@ pub fn find_removed(folder: &DiskDir, cluster: ClusterId) -> Option<(NodeId, Com
     kept.iter().filter_map(|path| history_in(folder, path, cluster)).max_by_key(|(_, history)| history.last())
 }
 
-/// Returns whether the directory keeps the data of any former member.
-pub fn has_any(folder: &DiskDir) -> bool {
-    [PREFIX, DIVERGED_PREFIX].iter().any(|prefix| list(folder, prefix).is_ok_and(|kept| !kept.is_empty()))
+/// Returns the readable identities of all former members whose data the directory keeps.
+pub fn list_identities(folder: &DiskDir) -> Vec<Identity> {
+    let paths =
+        [PREFIX, DIVERGED_PREFIX].into_iter().flat_map(|prefix| list(folder, prefix).unwrap_or_default());
+    paths.filter_map(|path| identity::load(&DiskDir { disk: folder.disk.clone(), path }).ok()?).collect()
 }
 
 /// Returns the history in the mark of a member's directory, unless that mark is missing or torn.

@@ -75,7 +75,7 @@ impl BlankNode<'_> {
             return join(self, url).await;
         }
         if self.identity.as_ref().is_some_and(|identity| identity.initial_members.is_empty()) {
-            if self.settings.initial_peers.is_empty() {
+            if self.settings.initial_peers.is_empty() && self.more_peers.is_empty() {
                 return Err(MemberError::Settings(
                     "this data directory has not finished joining a cluster with --join: give --join again"
                         .to_string(),

@@ -9,10 +9,13 @@ use super::join::list_peer_addresses;
 use super::member::MembershipSettings;
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::set_aside;
+use crate::shell::Handle;
 use balsa_engine::evidence::{CommitHistory, DivergedData};
-use balsa_engine::status::ClusterId;
+use balsa_engine::status::{ClusterId, Status};
 use balsa_log::DiskDir;
-use balsa_peer::call_control;
+use balsa_peer::{Inbound, call_control};
+use balsa_raft::NodeId;
+use balsa_raft::quorum::majority_size;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
@@ -30,10 +33,11 @@ const REPORT_BYTES_MAX: usize = 8 << 10;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Request {
-    /// Requests the member's history.
+    /// Requests the member's history, and what it knows of the sender.
     FormerMember {
         /// The sender's cluster. After `set-aside`, the sender belongs to none.
         cluster: Option<u64>,
+        node: u64,
         /// The [`DivergedData`] that the sender keeps.
         diverged: Option<String>,
     },
@@ -42,8 +46,19 @@ enum Request {
 #[derive(Serialize, Deserialize)]
 struct Response {
     cluster: u64,
+    node: u64,
     /// The member's [`CommitHistory`] as protobuf.
     history: Vec<u8>,
+    /// Whether the cluster has committed the sender's removal.
+    has_removed_sender: bool,
+    /// Whether the member has a leader, and a membership without the sender.
+    works_without_sender: bool,
+}
+
+impl Response {
+    fn contradicts(&self, history: &CommitHistory) -> bool {
+        CommitHistory::decode(self.history.as_slice()).is_ok_and(|own| own.contradicts(history))
+    }
 }
 
 /// A member's reaction to a former member's request.
@@ -57,15 +72,55 @@ pub(crate) struct FormerMemberAction {
 pub(crate) fn respond_to_former_member(
     folder: &DiskDir,
     own: &Identity,
+    status: &Status,
+    inbound: &Inbound,
     request: &[u8],
 ) -> Option<FormerMemberAction> {
-    let Request::FormerMember { cluster: wanted, diverged } = serde_json::from_slice(request).ok()?;
+    let Request::FormerMember { cluster: wanted, node, diverged } = serde_json::from_slice(request).ok()?;
     let cluster = own.cluster.filter(|cluster| !own.removed && wanted.is_none_or(|id| id == cluster.0))?;
-    let history = set_aside::read_history(folder, cluster, own.node).unwrap_or_default();
+    let response = Response {
+        cluster: cluster.0,
+        node: own.node.0,
+        history: set_aside::read_history(folder, cluster, own.node).unwrap_or_default().encode_to_vec(),
+        has_removed_sender: inbound.was_removed(NodeId(node)),
+        works_without_sender: status.leader.is_some() && status.members.iter().all(|it| it.id.0 != node),
+    };
     Some(FormerMemberAction {
-        response: encode(&Response { cluster: cluster.0, history: history.encode_to_vec() }),
+        response: encode(&response),
         diverged: diverged.filter(|diverged| diverged.len() <= REPORT_BYTES_MAX),
     })
+}
+
+/// Resolves with the ID of a member that shows that this leaderless node is no longer one. Raft's connections do not tell a node
+/// whose peers have all moved, or that joined during a time which they have forgotten.
+pub async fn wait_until_excluded(folder: &DiskDir, settings: &MembershipSettings, handle: &Handle) -> NodeId {
+    loop {
+        sleep(INTERVAL).await;
+        let status = handle.status();
+        if status.leader.is_some() {
+            continue;
+        }
+        let Ok(Some(own @ Identity { cluster: Some(cluster), removed: false, .. })) = identity::load(folder)
+        else {
+            continue;
+        };
+        let members = status.members.iter().map(|member| member.peer_address.clone());
+        let responses = exchange(folder, &own, settings, members.collect()).await;
+        if let Some(response) = responses.iter().find(|response| response.has_removed_sender) {
+            return NodeId(response.node);
+        }
+        // Without a majority of its voters, this node's side of a fork can never have a leader again.
+        let history = set_aside::read_history(folder, cluster, own.node).unwrap_or_default();
+        let voters = status.members.iter().filter(|member| member.voter).map(|member| member.id);
+        let has_left = |voter: &NodeId| {
+            let mut own = responses.iter().filter(|response| response.node == voter.0);
+            own.any(|response| response.works_without_sender && response.contradicts(&history))
+        };
+        let left: Vec<NodeId> = voters.clone().filter(has_left).collect();
+        if left.len() >= majority_size(voters.count().max(1)) {
+            return left[0];
+        }
+    }
 }
 
 /// Compares set-aside data with the cluster, keeps it if it has diverged, and reports diverged data to the members. Runs while
@@ -74,12 +129,14 @@ pub async fn check_set_aside_data(folder: &DiskDir, settings: &MembershipSetting
     loop {
         sleep(INTERVAL).await;
         let Ok(Some(own)) = identity::load(folder) else { continue };
-        if !set_aside::has_any(folder) {
+        let kept = set_aside::list_identities(folder);
+        if kept.is_empty() {
             continue;
         }
-        for (cluster, history) in exchange(folder, &own, settings).await {
-            if let Some((node, old)) = set_aside::find_removed(folder, cluster)
-                && old.contradicts(&history)
+        let peers = kept.iter().flat_map(peer_addresses).collect();
+        for response in exchange(folder, &own, settings, peers).await {
+            if let Some((node, old)) = set_aside::find_removed(folder, ClusterId(response.cluster))
+                && response.contradicts(&old)
                 && let Err(error) = set_aside::keep_as_diverged(folder, node)
             {
                 tracing::error!(%error, %node, "cannot mark the data of a removed member as diverged");
@@ -93,29 +150,30 @@ pub async fn wait_until_contradicted(folder: &DiskDir, settings: &MembershipSett
     loop {
         sleep(INTERVAL).await;
         let Ok(Some(own)) = identity::load(folder) else { continue };
-        for (cluster, history) in exchange(folder, &own, settings).await {
-            if set_aside::read_history(folder, cluster, own.node).is_some_and(|old| old.contradicts(&history))
-            {
+        for response in exchange(folder, &own, settings, BTreeSet::new()).await {
+            let history = set_aside::read_history(folder, ClusterId(response.cluster), own.node);
+            if history.is_some_and(|history| response.contradicts(&history)) {
                 return;
             }
         }
     }
 }
 
-/// Reports any diverged data to all known peers, and returns the histories of those that are members.
+/// Reports any diverged data to `peers` and all other known peers, and returns the responses of those that are members.
 async fn exchange(
     folder: &DiskDir,
     own: &Identity,
     settings: &MembershipSettings,
-) -> Vec<(ClusterId, CommitHistory)> {
+    mut peers: BTreeSet<String>,
+) -> Vec<Response> {
     let diverged = set_aside::find_diverged(folder).ok().flatten().map(|path| {
         let path = std::path::absolute(&path).unwrap_or(path);
         DivergedData { peer_address: &settings.peer_address, path: &path.to_string_lossy() }.to_string()
     });
-    let request = encode(&Request::FormerMember { cluster: own.cluster.map(|id| id.0), diverged });
+    let request =
+        encode(&Request::FormerMember { cluster: own.cluster.map(|id| id.0), node: own.node.0, diverged });
 
-    let mut peers: BTreeSet<String> = settings.initial_peers.values().cloned().collect();
-    peers.extend(own.members.iter().map(|(_, address)| address.clone()));
+    peers.extend(settings.initial_peers.values().cloned().chain(peer_addresses(own)));
     if let Some(url) = &settings.join
         && let Ok(Ok(listed)) = timeout(CONTROL_TIMEOUT, list_peer_addresses(url, settings)).await
     {
@@ -125,8 +183,13 @@ async fn exchange(
 
     let calls = peers.iter().map(async |address| {
         let response = call_control(address, settings.tls.as_ref(), request.clone(), CONTROL_TIMEOUT).await;
-        let Response { cluster, history } = serde_json::from_slice(&response.ok()?).ok()?;
-        Some((ClusterId(cluster), CommitHistory::decode(history.as_slice()).ok()?))
+        serde_json::from_slice(&response.ok()?).ok()
     });
     join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Returns the addresses of the peers that an identity records.
+fn peer_addresses(identity: &Identity) -> impl Iterator<Item = String> {
+    let initial = identity.initial_members.iter().map(|member| &member.peer_address);
+    initial.chain(identity.members.iter().map(|(_, address)| address)).cloned()
 }

@@ -55,7 +55,7 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
         let is_rejected = matches!(asked, Err(JoinError::Status { status: StatusCode::CONFLICT, .. }));
         rejections = if is_rejected { rejections + 1 } else { 0 };
         match asked {
-            Ok(member) => {
+            Ok((member, others)) => {
                 if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
                     // A removed node may only rejoin its old cluster, so it must not start in a different cluster, even
                     // one that has added it.
@@ -67,6 +67,7 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
                 }
                 own.cluster = Some(member.cluster);
                 own.slot = Some(member.slot);
+                own.members = others;
                 identity::save(blank.folder, &own)?;
                 blank.begin(&own, None)?;
                 tracing::info!(cluster = %member.cluster, node = %member.node, slot = member.slot, "joined the cluster");
@@ -206,17 +207,23 @@ pub(super) enum JoinError {
     NoMember(String),
 }
 
-/// Sends one request to add this node to the cluster at `url`.
-async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result<Member, JoinError> {
+/// Sends one request to add this node to the cluster at `url`. Also returns the slots and peer addresses of the other members.
+async fn ask(
+    url: &str,
+    own: &Identity,
+    settings: &MembershipSettings,
+) -> Result<(Member, Vec<(u32, String)>), JoinError> {
     let request = AddMember {
         id: own.node.to_string(),
         slot: own.slot,
         peer_address: settings.peer_address.clone(),
         client_address: settings.client_address.clone(),
     };
-    let response =
+    let response: MembershipAnswer =
         call(url, Method::POST, "/v1/cluster/members", encode(&request).to_vec(), settings).await?;
-    member_of(response, own.node)
+    let others = response.members.iter().filter(|member| member.id != request.id);
+    let others = others.map(|member| (member.slot, member.peer_address.clone())).collect();
+    Ok((member_of(response, own.node)?, others))
 }
 
 /// Sends one request to the client API at `url`, and parses the response.

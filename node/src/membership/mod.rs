@@ -24,7 +24,7 @@ pub use bootstrap::RestoreIntent;
 pub(crate) use bootstrap_driver::{respond_as_member, tell_to_begin};
 pub use control::{Callers, ControlCall};
 pub(crate) use former_member::respond_to_former_member;
-pub use former_member::{check_set_aside_data, wait_until_contradicted};
+pub use former_member::{check_set_aside_data, wait_until_contradicted, wait_until_excluded};
 pub use join::{JoinProgress, repeat_join};
 pub use member::{InitialRestore, Member, MemberError, MembershipSettings, RestoredState};
 pub use waiting::WaitReason;

@@ -29,20 +29,25 @@ pub(super) async fn serve_control_requests(
     folder: DiskDir,
     slot: u32,
     client_address: String,
+    handle: Handle,
+    inbound: Inbound,
     reports: mpsc::Sender<String>,
 ) {
     while let Some((question, reply_to)) = calls.recv().await {
-        let response = match identity::load(&folder) {
-            Ok(Some(identity)) => match membership::respond_to_former_member(&folder, &identity, &question) {
-                Some(action) => {
-                    if let Some(diverged) = action.diverged {
-                        let _ = reports.send(diverged).await;
-                    }
-                    action.response
+        let Ok(Some(own)) = identity::load(&folder) else {
+            let _ = reply_to.send(Bytes::new());
+            continue;
+        };
+        let action =
+            membership::respond_to_former_member(&folder, &own, &handle.status(), &inbound, &question);
+        let response = match action {
+            Some(action) => {
+                if let Some(diverged) = action.diverged {
+                    let _ = reports.send(diverged).await;
                 }
-                None => membership::respond_as_member(&identity, slot, &client_address, &question),
-            },
-            _ => Bytes::new(),
+                action.response
+            }
+            None => membership::respond_as_member(&own, slot, &client_address, &question),
         };
         let _ = reply_to.send(response);
     }

@@ -8,9 +8,10 @@ use balsa_engine::Event;
 use balsa_engine::evidence::NoticeKind;
 use balsa_log::DiskDir;
 use balsa_peer::Inbound;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -18,6 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const PEER_INTERVAL_MAX: Duration = Duration::from_secs(16);
 /// How long status shows a former member's report after its last repetition.
 const REPORT_TTL: Duration = Duration::from_secs(10);
+/// The limit on remembered reports of former members.
+const REPORTS_MAX: usize = 16;
 
 /// Passes the results of checks to the engine.
 #[derive(Clone)]
@@ -57,16 +60,33 @@ pub(super) async fn check_removed_data(folder: DiskDir, member: Member, handle: 
 
 /// Reports the diverged data of one former member at a time, for as long as that node repeats its report.
 pub(super) async fn report_former_members(mut reports: mpsc::Receiver<String>, notices: Notices) {
-    while let Some(shown) = reports.recv().await {
-        notices.set(NoticeKind::FormerMemberDiverged, Some(shown.clone())).await;
-        let mut deadline = Instant::now() + REPORT_TTL;
-        while let Ok(Some(report)) = timeout_at(deadline, reports.recv()).await {
-            if report == shown {
-                deadline = Instant::now() + REPORT_TTL;
+    let mut expiries: BTreeMap<String, Instant> = BTreeMap::new();
+    loop {
+        let next_expiry = expiries.values().min().copied();
+        tokio::select! {
+            report = reports.recv() => {
+                let Some(report) = report else { return };
+                expiries.insert(report, Instant::now() + REPORT_TTL);
             }
+            () = sleep_until(next_expiry.unwrap_or_else(Instant::now)), if next_expiry.is_some() => {}
         }
-        notices.set(NoticeKind::FormerMemberDiverged, None).await;
+        expiries.retain(|_, expiry| *expiry > Instant::now());
+        if expiries.len() > REPORTS_MAX {
+            expiries.pop_last();
+        }
+        notices.set(NoticeKind::FormerMemberDiverged, expiries.keys().next().cloned()).await;
     }
+}
+
+/// Tells the engine if the cluster has continued without this node, although no Raft connection says so.
+pub(super) async fn leave_if_excluded(
+    folder: DiskDir,
+    settings: MembershipSettings,
+    handle: Handle,
+    notices: Notices,
+) {
+    let by = membership::wait_until_excluded(&folder, &settings, &handle).await;
+    let _ = notices.0.send(Arrival::Event(Event::ToldRemoved { by })).await;
 }
 
 /// Reports two processes that connect to this node with one member's ID.

@@ -183,15 +183,17 @@ fn steps_to_export(kept: &Path, host: &str, place: &Place) -> Vec<Step> {
             (String::new(), format!("kubectl -n {namespace} exec {} -- /", quoted(host)))
         }
     };
+    // Each directory gets a file of its own, so that a second export does not overwrite the first.
+    let file = quoted(&format!("{}.jsonl", kept.file_name().unwrap_or_default().to_string_lossy()));
     let (data, kept) = (kept.parent().unwrap_or(kept).to_string_lossy(), kept.to_string_lossy());
     vec![
         step(
             &format!("Export its keys{machine}:"),
-            format!("{exec}balsa export '' --format items --from {} > diverged.jsonl", quoted(&kept)),
+            format!("{exec}balsa export '' --format items --from {} > {file}", quoted(&kept)),
         ),
         step(
             "Compare them with the cluster, and put back those that you need:",
-            "balsa diff '' --file diverged.jsonl".to_owned(),
+            format!("balsa diff '' --file {file}"),
         ),
         step(
             "Then delete the old data:",
