@@ -309,3 +309,124 @@ fn a_pod_that_stays_down_stalls_the_resource() {
         assert_eq!(Vec::from_iter(true_ones), ["Available", "Degraded", expected]);
     }
 }
+
+#[test]
+fn nothing_is_applied_while_the_stateful_set_is_being_deleted() {
+    let mut snapshot = running("0 1 2", Some(0));
+    set(&mut snapshot).being_deleted = true;
+    snapshot.cluster.spec.replica_count = 5;
+    assert_eq!(reconcile(&mut snapshot), "");
+    assert_state(&snapshot, Reason::Updating, "being replaced");
+}
+
+#[test]
+fn no_pod_is_restarted_by_the_plan_that_changes_the_stateful_set() {
+    let mut snapshot = running("0 1 2", Some(0));
+    set(&mut snapshot).revision = "new".into();
+    snapshot.cluster.spec.replica_count = 5;
+    let steps = plan(&snapshot).steps;
+    let updates = Vec::from_iter(steps.iter().map(Step::updates_stateful_set));
+    assert_eq!(updates, [false, false, true], "an annotation, the CronJob and the StatefulSet");
+}
+
+#[test]
+fn a_paused_rollout_replaces_only_failed_pods() {
+    let pauses: [fn(&mut Snapshot); 2] = [
+        |snapshot| drop(snapshot.cluster.spec.config.insert("a".into(), json!(1))),
+        |snapshot| snapshot.foreign_change = Some("spec.template".into()),
+    ];
+    for pause in pauses {
+        for (members, problem) in [("0 1 2", None), ("0 1 2?", Some("CrashLoopBackOff"))] {
+            let mut snapshot = running(members, Some(0));
+            set(&mut snapshot).revision = "new".into();
+            snapshot.observed.pods[2].problem = problem.map(str::to_owned);
+            pause(&mut snapshot);
+            assert_eq!(reconcile(&mut snapshot).contains("restart"), problem.is_some(), "{members}");
+        }
+    }
+}
+
+#[test]
+fn a_reduction_waits_for_the_bootstrap_and_lasts_until_the_pods_are_gone() {
+    let mut snapshot = running("0? 1? 2?", None);
+    snapshot.observed.mark = None;
+    snapshot.cluster.spec.replica_count = 1;
+    assert_state(&snapshot, Reason::ScalingBlocked, "not bootstrapped yet");
+
+    let mut snapshot = running("0 1 2", Some(0));
+    snapshot.observed.pods.push(installation(4, "0 1 2", Some(0)).pods.remove(3));
+    assert_state(&snapshot, Reason::Updating, "Scaling down to 3.");
+}
+
+#[test]
+fn a_retired_role_is_deleted_once_no_pod_can_declare_it() {
+    let with_retired_roles = |anonymous_rules: Value| {
+        let mut snapshot = running("0 1 2", Some(0));
+        let mark = snapshot.objects.get_mut("ConfigMap balsa-founding").unwrap();
+        mark.data["data"] = json!({"cluster": "c1"});
+        let retired = json!(["anonymous", "gone", "shop"]).to_string();
+        mark.annotations_mut().insert("balsa.kv/declared-roles".into(), retired);
+        snapshot.observed.roles = typed(json!([
+            {"role": "anonymous", "allow": anonymous_rules, "members": []},
+            {"role": "shop", "allow": [], "members": []},
+        ]));
+        snapshot
+    };
+    assert_eq!(reconcile(&mut with_retired_roles(json!([]))), "delete role shop");
+    let mut snapshot = with_retired_roles(json!([{"prefix": "", "can": ["read"]}]));
+    assert_eq!(reconcile(&mut snapshot), "delete role anonymous, delete role shop");
+
+    let obstacles: [fn(&mut Snapshot); 3] = [
+        |snapshot| set(snapshot).revision = "new".into(),
+        |snapshot| snapshot.foreign_change = Some("spec.template".into()),
+        |snapshot| drop(snapshot.cluster.spec.config.insert("a".into(), json!(1))),
+    ];
+    for (number, obstacle) in obstacles.into_iter().enumerate() {
+        let mut snapshot = with_retired_roles(json!([]));
+        obstacle(&mut snapshot);
+        assert!(!reconcile(&mut snapshot).contains("delete role"), "obstacle {number}");
+    }
+}
+
+#[test]
+fn only_the_bound_claims_of_members_grow() {
+    let mut snapshot = running("0 1", Some(0));
+    snapshot.observed.claims = installation(4, "0", Some(0)).claims;
+    snapshot.observed.claims[1].bound = false;
+    snapshot.cluster.spec.persistence.size.0 = "16Gi".into();
+    assert_eq!(reconcile(&mut snapshot), "expand data-balsa-0");
+}
+
+#[test]
+fn a_size_is_too_small_only_below_both_the_template_and_every_claim() {
+    for (template, claim, is_rejected) in
+        [("16Gi", "16Gi", true), ("16Gi", "8Gi", false), ("8Gi", "16Gi", false), ("4Gi", "16Gi", false)]
+    {
+        let mut snapshot = running("0", Some(0));
+        set(&mut snapshot).volume_size = Some(template.into());
+        snapshot.observed.claims[0].requested = Some(claim.into());
+        reconcile(&mut snapshot);
+        let is_invalid = plan(&snapshot).states.iter().any(|state| state.reason == Reason::InvalidSpec);
+        assert_eq!(is_invalid, is_rejected, "{template} and {claim}");
+    }
+}
+
+#[test]
+fn a_new_cluster_adopts_a_restored_key_and_the_state_of_earlier_nodes() {
+    let labels = json!({"app.kubernetes.io/name": "balsa"});
+    for (name, mut object) in [
+        (
+            "Secret balsa-key",
+            json!({"kind": "Secret", "metadata": {"name": "balsa-key"}, "data": {"cluster.key": "a2V5"}}),
+        ),
+        (
+            "ConfigMap balsa-ca",
+            json!({"kind": "ConfigMap", "metadata": {"name": "balsa-ca", "labels": labels}}),
+        ),
+    ] {
+        let mut snapshot = new(json!({}));
+        object["apiVersion"] = json!("v1");
+        snapshot.objects.insert(name.into(), typed(object));
+        assert!(reconcile(&mut snapshot).ends_with("StatefulSet balsa"), "{name}");
+    }
+}
