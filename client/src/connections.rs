@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use reqwest::{Client, Method, RequestBuilder, Url};
 use std::collections::HashMap;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -136,6 +137,13 @@ impl Connections {
         Ok(pool.http.as_ref().map_err(|error| unusable(describe(error)))?.request(method, url))
     }
 
+    /// Resolves the name of `endpoint` in the background, so that a failover to it does not depend on DNS.
+    pub(crate) fn prefetch(&self, endpoint: &str) {
+        if endpoint.parse::<SocketAddr>().is_err() {
+            self.dns.prefetch(&host_of(endpoint).to_ascii_lowercase());
+        }
+    }
+
     /// Returns the connector that applies this endpoint's connect timeout and handshake limit.
     pub(crate) fn connector(&self, endpoint: &str) -> Arc<Connector> {
         Arc::clone(&self.pool(endpoint).connector)
@@ -195,6 +203,13 @@ impl Connections {
         let builder = builder.tls_backend_preconfigured(self.tls.clone());
         builder.build()
     }
+}
+
+/// Starts building a plain HTTP client for a server other than Balsa, without proxies or redirects.
+#[cfg(feature = "cli")]
+pub(crate) fn direct_client() -> Result<reqwest::ClientBuilder, SetupError> {
+    let builder = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    Ok(builder.dns_resolver(Dns::system()).tls_backend_preconfigured(tls_config(None)?))
 }
 
 /// Describes the root cause of an error. reqwest's own message only says which step failed.

@@ -2,7 +2,7 @@
 //!
 //! Name servers may be slow exactly when many connections are opened at once, such as after a failover. Concurrent
 //! lookups of a name are therefore merged, and the result is cached for a second. If a lookup is slow or fails, the
-//! last known addresses are used.
+//! last known addresses are used. A client [prefetches](Dns::prefetch) those of all its endpoints, before it needs them.
 
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -11,14 +11,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 /// How long a DNS result is cached. It is short because a restarted Pod has a new address.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// How long to wait for a DNS lookup before falling back to the addresses from an earlier one.
-const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+/// The age of a DNS lookup from which the addresses of an earlier one are used instead. The wait counts against the connect
+/// timeout.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The maximum number of cached host names. When it is reached, the cache is cleared.
 const HOSTS_MAX: usize = 256;
@@ -42,8 +43,8 @@ struct Host {
     resolved_at: Option<Instant>,
     /// The error of the host's last DNS lookup, if it failed.
     error: Option<String>,
-    /// A channel that is present while a DNS lookup is in progress. The lookup closes the channel when it finishes.
-    lookup: Option<watch::Receiver<()>>,
+    /// A channel with the start time of the DNS lookup that is in progress. The lookup closes the channel when it finishes.
+    lookup: Option<watch::Receiver<Instant>>,
 }
 
 impl Host {
@@ -55,11 +56,25 @@ impl Host {
 
 impl Dns {
     pub(crate) fn system() -> Dns {
-        Dns::new(|host| Box::pin(async { spawn_blocking(move || balsa_sys::lookup_host(&host, 0)).await? }))
+        Dns::new(|host| {
+            Box::pin(async {
+                // A runtime would wait for one of its blocking threads at shutdown, even if nobody needs the result.
+                let (sender, found) = oneshot::channel();
+                std::thread::Builder::new().spawn(move || sender.send(balsa_sys::lookup_host(&host, 0)))?;
+                found.await.map_err(io::Error::other)?
+            })
+        })
     }
 
     pub(crate) fn new(lookup: Lookup) -> Dns {
         Dns { hosts: Arc::default(), lookup }
+    }
+
+    /// Starts a lookup of `host` in the background, unless it was looked up before.
+    pub(crate) fn prefetch(&self, host: &str) {
+        self.hosts()
+            .entry(host.to_owned())
+            .or_insert_with(|| Host { lookup: Some(self.begin(host.to_owned())), ..Host::default() });
     }
 
     /// Moves the first address of `host` to the end of its address list, also in the results of later DNS lookups.
@@ -96,9 +111,10 @@ impl Dns {
             let lookup = known.lookup.get_or_insert_with(|| self.begin(host.clone())).clone();
             (lookup, !known.addresses.is_empty())
         };
+        let started = *lookup.borrow();
         let ended = async { while lookup.changed().await.is_ok() {} };
         if is_known {
-            let _ = tokio::time::timeout(REFRESH_TIMEOUT, ended).await; // on timeout, use the last known addresses
+            let _ = tokio::time::timeout_at(started + REFRESH_TIMEOUT, ended).await; // then use the last known addresses
         } else {
             ended.await;
         }
@@ -112,8 +128,8 @@ impl Dns {
     }
 
     /// Starts a DNS lookup in a separate task, so that it completes even if the connection attempt is cancelled.
-    fn begin(&self, host: String) -> watch::Receiver<()> {
-        let (ended, lookup) = watch::channel(());
+    fn begin(&self, host: String) -> watch::Receiver<Instant> {
+        let (ended, lookup) = watch::channel(Instant::now());
         let dns = self.clone();
         tokio::spawn(async move {
             let found = (dns.lookup)(host.clone()).await;
@@ -169,6 +185,24 @@ mod tests {
             assert_eq!(dns.clone().addresses("a".into()).await.unwrap().len(), 1);
         }
         assert_eq!(LOOKUPS.load(Ordering::SeqCst), 2);
+    }
+
+    #[tokio::test]
+    async fn a_prefetched_name_resolves_at_once_while_an_old_lookup_hangs() {
+        static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
+        let dns = Dns::new(|_| match LOOKUPS.fetch_add(1, Ordering::SeqCst) {
+            0 => Box::pin(async { Ok(vec!["10.0.0.7:0".parse().unwrap()]) }),
+            _ => Box::pin(std::future::pending()),
+        });
+        dns.prefetch("a");
+        dns.prefetch("a");
+        while dns.hosts().get_mut("a").unwrap().resolved_at.take().is_none() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(LOOKUPS.load(Ordering::SeqCst), 1);
+        dns.clone().addresses("a".into()).await.unwrap();
+        let second = tokio::time::timeout(REFRESH_TIMEOUT / 2, dns.clone().addresses("a".into()));
+        assert_eq!(second.await.unwrap().unwrap().len(), 1);
     }
 
     #[tokio::test]

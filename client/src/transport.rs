@@ -24,7 +24,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 /// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further, so that a
@@ -92,6 +92,8 @@ pub(crate) type CallFailure = (Outcome, Cause);
 #[derive(Debug)]
 pub(crate) struct Transport {
     connections: Connections,
+    /// Completed once the endpoints' names are being resolved.
+    prefetch: Once,
     calls: tokio::sync::Semaphore,
     token: Token,
     // A blocking `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
@@ -137,6 +139,7 @@ impl Transport {
         let connect_timeouts = ConnectTimeouts { initial: CONNECT_TIMEOUT_INITIAL.min(max), max };
         Ok(Transport {
             connections: Connections::new(&scheme, connect_timeouts)?,
+            prefetch: Once::new(),
             calls: tokio::sync::Semaphore::new(CALLS_MAX),
             token,
             endpoints: Mutex::new(endpoints),
@@ -498,6 +501,11 @@ impl Transport {
 
     /// Records a response's leader hint, and probes the leader's address in the background if it is new.
     fn note_response(self: &Arc<Self>, endpoint: &str, headers: &HeaderMap) {
+        self.prefetch.call_once(|| {
+            self.with_endpoints(|endpoints| {
+                endpoints.given_addresses().for_each(|it| self.connections.prefetch(it))
+            });
+        });
         let leader = text(headers, header::LEADER);
         let probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
         let Some(address) = probe else { return };

@@ -8,10 +8,12 @@ use crate::Client;
 use crate::transport::{Retry, parse, plain};
 use balsa_wire::cluster::{ClusterAnswer, Member};
 use reqwest::Method;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The timeout for reading the probed node's status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the first request is retried. It has to resolve a name and open a connection, possibly on a busy host.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A probe that polls the status of one node: the one that was the leader when [`LeaderProbe::connect`] was called.
 #[derive(Debug)]
@@ -25,7 +27,13 @@ impl LeaderProbe {
     /// Connects to the leader and records its status. Call this before injecting the fault: the connection stays open,
     /// so the probe still works once the node's DNS name no longer resolves.
     pub async fn connect(client: &Client, leader: &Member) -> Result<LeaderProbe, Failure> {
-        let before = status(client, &leader.client_address).await?;
+        let started = Instant::now();
+        let before = loop {
+            match status(client, &leader.client_address).await {
+                Err(_) if started.elapsed() < CONNECT_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+                result => break result?,
+            }
+        };
         Ok(LeaderProbe { client: client.clone(), address: leader.client_address.clone(), before })
     }
 

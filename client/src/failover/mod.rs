@@ -139,6 +139,8 @@ pub async fn under_load(
     action: impl AsyncFnOnce() -> Result<Vec<Instant>, Failure>,
 ) -> Result<Report, Failure> {
     let client = plan.client()?;
+    // The client for the read-back resolves the endpoints now, because the faults may include DNS.
+    let _ = client.status().await;
     let load = load::Load::start(plan)?;
     let outcome = action().await;
     let records = load.finish().await;
