@@ -14,6 +14,7 @@ mod hints;
 mod input;
 mod output;
 mod permitted;
+mod reload;
 mod signals;
 mod table;
 mod terminal;

@@ -1,7 +1,12 @@
 //! `balsa sync` and the commands that it runs.
 
 use super::values::Store;
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::post;
 use balsa_harness::failure::Outcome;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Runs a script in which `follow ARGUMENT…` syncs the key `a` to `file`, and `await COMMAND` waits until the command succeeds.
 async fn scenario(script: &str) -> Outcome<String> {
@@ -58,5 +63,45 @@ async fn the_file_keeps_its_mode_and_a_lost_link_is_reported() -> Outcome<()> {
         "install -m 640 /dev/null file; ln file other; $balsa sync a file --raw --once 2>&1; stat -c %a file";
     let said = scenario(script).await?;
     assert!(said.contains("has lost its other hard links") && said.ends_with("\n640\n"), "{said}");
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_signal_reaches_only_a_main_process_that_handles_it() -> Outcome<()> {
+    let script = r#"name=application-with-a-long-name-$$; ln -s "$BASH" $name
+        follow --reload-process $name --reload-signal sigusr1
+        await 'grep -q "no running process" log'
+        ./$name -c 'until [ -e ready ]; do sleep 0.02; done; trap "cat file >>seen" USR1
+            (trap "touch worker" USR1; until [ -e stop ]; do sleep 0.02; done) &
+            echo $$ >pid; until [ -e stop ]; do sleep 0.02; done' >/dev/null 2>&1 &
+        trap 'touch ready stop; kill $sync 2>/dev/null; wait' EXIT
+        put 2; await 'grep -q "no handler for SIGUSR1" log'; touch ready
+        await '[ "$(cat seen)" = 2 ] && [ -s pid ]'
+        put 3; await '[ "$(cat seen)" = 23 ]'; [ ! -e worker ]
+        $balsa sync a file --raw --once --reload-pid-file pid --reload-signal USR1; await '[ "$(cat seen)" = 233 ]'
+        for pid in 0 -1 ''; do
+            echo $pid >bad; $balsa sync a file --raw --once --reload-pid-file bad 2>&1 || echo $?
+        done"#;
+    assert_eq!(scenario(script).await?, "balsa: cannot read bad: it has no process ID\n1\n".repeat(3));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_request_is_repeated_until_it_succeeds() -> Outcome<()> {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&requests);
+    let reload = post(async move || match counted.fetch_add(1, Ordering::SeqCst) {
+        0 => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::OK,
+    });
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async { axum::serve(listener, Router::new().route("/-/reload", reload)).await });
+    let script = format!(
+        r#"follow --reload-url {address}/-/reload; await 'grep -q "status 503" log && grep -q "current again" log'"#
+    );
+    scenario(&script).await?;
+    assert_eq!(requests.load(Ordering::SeqCst), 2);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `apply`, `import`, `sync` and `wait`.
 
 use super::duration::duration;
+use crate::cli::reload;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::time::Moment;
 use balsa_wire::zone::TypedMoment;
@@ -246,9 +247,21 @@ pub struct SyncArgs {
     /// Shell command that must accept a new file, which is "$1", before it replaces the old one
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
-    /// Stop the check or the command after this time, and retry [default: only warn about a slow one]
+    /// Stop the check, the command or the request after this time, and retry [default: 30s for a request; otherwise only warn]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub command_timeout: Option<Duration>,
+    /// After a change, signal the processes with this name, such as nginx; in a Pod, this needs shareProcessNamespace
+    #[arg(long, value_name = "NAME", group = "signalled", conflicts_with = "command")]
+    pub reload_process: Option<String>,
+    /// After a change, signal the process whose ID is in this file
+    #[arg(long, value_name = "FILE", group = "signalled", conflicts_with = "command")]
+    pub reload_pid_file: Option<PathBuf>,
+    /// Signal for --reload-process or --reload-pid-file: HUP, USR1, USR2, INT, QUIT or TERM [default: HUP]
+    #[arg(long, value_name = "SIGNAL", requires = "signalled", value_parser = reload::parse_signal)]
+    pub reload_signal: Option<rustix::process::Signal>,
+    /// After a change, send a POST request to this http:// URL, and retry until it succeeds
+    #[arg(long, value_name = "URL", conflicts_with_all = ["signalled", "command"], value_parser = reload::parse_url)]
+    pub reload_url: Option<reqwest::Url>,
     /// Command to run after the file has changed
     #[arg(last = true)]
     pub command: Vec<OsString>,

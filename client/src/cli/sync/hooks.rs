@@ -1,12 +1,13 @@
-//! The check and the command of `balsa sync`. At most one of them runs at a time.
+//! The check and the reload action of `balsa sync`. At most one of them runs at a time.
 
 use crate::AtomicFile;
 use crate::cli::args::SyncArgs;
 use crate::cli::child::ChildProcess;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
+use crate::cli::reload;
 use balsa_wire::duration::format_ms;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::io::{IsTerminal as _, Write as _};
@@ -21,6 +22,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 const SLOW: Duration = Duration::from_secs(10);
 /// How long a command may take to exit after a signal before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
+/// The default timeout of a reload request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Hooks<'a> {
     output: &'a Output,
@@ -66,10 +69,31 @@ impl<'a> Hooks<'a> {
     }
 
     pub(super) async fn reload(&mut self) -> Result<(), CliError> {
+        if let Some(url) = &self.args.reload_url {
+            return reload::post(url, self.args.command_timeout.unwrap_or(REQUEST_TIMEOUT)).await;
+        }
+        if let Some(name) = &self.args.reload_process {
+            return self.signal(&reload::named(name)?, &format!("is named {name}"));
+        }
+        if let Some(path) = &self.args.reload_pid_file {
+            return self.signal(&reload::in_pid_file(path)?, &format!("has its ID in {}", path.display()));
+        }
         let Some((program, arguments)) = self.args.command.split_first() else { return Ok(()) };
         let mut command = Command::new(program);
         command.args(arguments);
         self.run(&program.to_string_lossy(), command).await
+    }
+
+    /// Sends the reload signal. A program that is not running needs none later, because it reads the file when it starts.
+    fn signal(&self, pids: &[Pid], description: &str) -> Result<(), CliError> {
+        if !reload::signal(pids, self.args.reload_signal.unwrap_or(Signal::HUP))? {
+            let why = format!("no running process {description}, so none was signalled");
+            if self.args.once {
+                return Err(CliError::Failed(why));
+            }
+            self.output.note(&format!("warning: {}", self.output.escaped(&why)));
+        }
+        Ok(())
     }
 
     /// Forwards a signal to the running process, and waits until it has ended.
