@@ -12,7 +12,6 @@ use crate::roles;
 use balsa_backup::{Location, Retention};
 use balsa_engine::status::ClusterId;
 use balsa_store::command::Role;
-use balsa_wire::access::PutRole;
 use balsa_wire::address::{PEER_PORT, host_and_port, with_port};
 use clap::{Args, ValueEnum};
 use std::collections::BTreeMap;
@@ -186,6 +185,10 @@ settings! {
         cluster_key: PathBuf, "BALSA_CLUSTER_KEY", "FILE";
         /// Display name of the cluster, such as production, shown by `balsa status` and the console
         cluster_name: String, "BALSA_CLUSTER_NAME", "NAME";
+        /// Name of the physical machine that this node runs on. Status reports a host whose loss would cost the quorum
+        topology_host: String, "BALSA_TOPOLOGY_HOST", "NAME";
+        /// Name of the zone or rack that this node runs in. Status reports a zone whose loss would cost the quorum
+        topology_zone: String, "BALSA_TOPOLOGY_ZONE", "NAME";
         /// Address to serve the etcd API on, such as 127.0.0.1:2379. Default: the etcd API is disabled
         etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";
         /// Address that etcd clients use to reach this node, which they get from the member list. Default: the etcd
@@ -204,7 +207,8 @@ settings! {
         tls_default: bool = false, "BALSA_TLS_DEFAULT", "BOOL";
         /// RBAC roles to manage declaratively, as a JSON object that maps each role name to the body of `PUT
         /// /v1/roles/NAME`. The leader reverts other changes to these roles, so use the same value on all nodes. If it
-        /// includes the role `anonymous`, a new cluster starts with authentication enabled
+        /// includes the role `anonymous`, a new cluster starts with authentication enabled. In a StatefulSet, the
+        /// leader follows its annotation `balsa.kv/roles` instead, if there is one
         roles: Roles, "BALSA_ROLES", "JSON";
         /// PEM file with CA certificates for client certificate authentication on the etcd API. A client is
         /// authenticated as the common name (CN) of its certificate. The file is reloaded when it changes. Requires a
@@ -419,10 +423,8 @@ impl FromStr for Roles {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Roles, String> {
-        let asked: BTreeMap<String, PutRole> =
-            serde_json::from_str(text).map_err(|error| format!("invalid JSON for roles: {error}"))?;
-        let read = |(name, role)| Ok((String::clone(&name), roles::read(&name, role)?));
-        asked.into_iter().map(read).collect::<Result<_, _>>().map(Roles)
+        let declared = balsa_wire::roles::parse(text)?;
+        Ok(Roles(declared.into_iter().map(|(name, role)| (name, roles::stored(role))).collect()))
     }
 }
 

@@ -31,6 +31,8 @@ pub mod shell;
 
 pub mod watch;
 
+pub mod topology;
+
 pub mod service;
 
 pub mod http;

@@ -6,7 +6,7 @@ use balsa_backup::ReadOptions;
 use balsa_backup::parse_cluster;
 use balsa_etcd_snapshot::Authentication;
 use balsa_node::config::{self, Config, ServeArgs, Settings};
-use balsa_node::data_dir::{cluster_key, temporary};
+use balsa_node::data_dir::{self, cluster_key, temporary};
 use balsa_node::dev::{self, DevArgs};
 use balsa_node::kubernetes::pre_stop;
 use balsa_node::logging;
@@ -50,6 +50,13 @@ enum Command {
     /// Wait until this node's Pod can stop safely (the Kubernetes preStop hook). After a scale-in, this waits until the
     /// member has been removed from the cluster
     PreStop(Box<ServeArgs>),
+    /// Kill the node that uses a data directory with SIGKILL, for the failover test's crash round
+    #[command(hide = true)]
+    Crash {
+        /// Data directory
+        #[arg(long, env = "BALSA_DATA", value_name = "DIR")]
+        data: PathBuf,
+    },
     /// Recover from permanent quorum loss by turning this data directory into a new single-node cluster
     Recover {
         #[command(flatten)]
@@ -100,12 +107,13 @@ fn main() -> ExitCode {
     let parser = Cli::command().mut_subcommands(config::without_empty_variables);
     let parsed = parser.try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
     let Cli { command } = parsed.unwrap_or_else(|error| exit_with_usage(&error));
-    if !matches!(command, Command::Serve(_) | Command::PreStop(_) | Command::Dev(_)) {
+    if !matches!(command, Command::Serve(_) | Command::PreStop(_) | Command::Crash { .. } | Command::Dev(_)) {
         environment::warning(std::env::vars_os()).iter().for_each(print_message);
     }
     let outcome = match command {
         Command::Serve(args) => serve(*args),
         Command::PreStop(args) => pre_stop(*args),
+        Command::Crash { data } => data_dir::kill_holder(&data),
         Command::Recover { repair, json, new_cluster, allow_damage } => {
             recover(repair, json, new_cluster, allow_damage)
         }

@@ -123,6 +123,10 @@ single_series! {
     storage_full: IntGauge = gauge "balsa_storage_full" "1 if this node knows that the cluster rejects writes that need space, otherwise 0.";
     store_damaged: IntGauge = gauge "balsa_store_damaged" "1 if this node's store has a damaged file, so that it serves no reads until it is repaired, otherwise 0.";
     integrity_problems: IntGauge = gauge "balsa_integrity_problems" "Problems that this node has found with its data or identity, such as lost writes, diverged data or a copy of a member. Status describes them.";
+    voter_hosts: IntGauge = gauge "balsa_voter_hosts" "Different hosts that the voters are known to run on.";
+    voter_zones: IntGauge = gauge "balsa_voter_zones" "Different zones that the voters are known to run in.";
+    quorum_on_one_host: IntGauge = gauge "balsa_quorum_on_one_host" "1 if the cluster can tolerate the loss of a member, but not that of one of its hosts, otherwise 0.";
+    quorum_in_one_zone: IntGauge = gauge "balsa_quorum_in_one_zone" "1 if the cluster can tolerate the loss of a member, but not that of one of its zones, otherwise 0.";
     store_repairs: IntCounter = counter "balsa_store_repairs_total" "Times that this node's damaged store has become usable again, because the fault passed or the store was replaced.";
     flush_waits: IntGauge = gauge "balsa_flush_waits" "1 if a flush of the store is waiting for disk space, so that this node accepts no writes, otherwise 0.";
     revision: IntGauge = gauge "balsa_revision" "The store's revision.";

@@ -9,7 +9,7 @@ use crate::watch::HubConfig;
 use balsa_engine::EngineConfig;
 use balsa_engine::boot::BootConfig;
 use balsa_log::LogConfig;
-use balsa_peer::PeerConfig;
+use balsa_peer::{Location, PeerConfig};
 use balsa_store::access::ANONYMOUS;
 use balsa_store::{DiskOptions, StoreConfig};
 use balsa_tls::PeerTls;
@@ -84,7 +84,17 @@ impl Config {
 
     /// Returns the configuration of the peer transport.
     pub fn peer(&self, tls: Option<PeerTls>) -> PeerConfig {
-        PeerConfig { own_address: self.peer_address(), tls, ..PeerConfig::default() }
+        PeerConfig {
+            own_address: self.peer_address(),
+            location: self.location(),
+            tls,
+            ..PeerConfig::default()
+        }
+    }
+
+    /// Returns this node's host and zone.
+    pub fn location(&self) -> Location {
+        Location { host: self.topology_host.clone(), zone: self.topology_zone.clone() }
     }
 
     /// Returns the configuration of the engine, Raft core, log and store. `incarnation` must increase with every start

@@ -1,33 +1,21 @@
-//! Validation of RBAC roles, and conversion between their JSON form (in the API and the settings) and their stored
-//! form.
+//! Conversion between the JSON form of RBAC roles (in the API and the settings) and their stored form.
 
 use balsa_store::Access;
-use balsa_store::access::{ADMIN, ANONYMOUS, KUBERNETES};
+use balsa_store::access::{ADMIN, ANONYMOUS};
 use balsa_store::command::{Permission, Role, Rule};
 use balsa_wire::access as wire;
+pub(crate) use balsa_wire::roles::check_name;
 use std::collections::BTreeSet;
-
-/// Maximum length of a user or role name, in bytes.
-const NAME_BYTES_MAX: usize = 128;
-/// The characters allowed in a user or role name, in addition to ASCII letters and digits.
-const NAME_MARKS: &str = "._@-";
 
 /// Validates a role definition and converts it to its stored form. The error describes what is allowed.
 pub(crate) fn read(name: &str, asked: wire::PutRole) -> Result<Role, String> {
-    check_name("the role's name", name)?;
-    // The rules of the `admin` role are fixed. Accept them unchanged, so that a client can read the role, edit its
-    // members and write it back.
-    let is_everything = |rule: &wire::Rule| rule.prefix.is_empty() && rule.can == [wire::Right::Admin];
-    if name == ADMIN && !asked.allow.iter().all(is_everything) {
-        return Err(
-            "`allow` cannot be set for the role `admin`, which may do everything; set its `members`".into()
-        );
-    }
-    for member in &asked.members {
-        check_member(member)?;
-    }
-    let allow = asked.allow.into_iter().map(read_rule).collect::<Result<_, _>>()?;
-    Ok(Role { allow, members: asked.members })
+    balsa_wire::roles::check(name, &asked)?;
+    Ok(stored(asked))
+}
+
+/// Converts a valid role to its stored form.
+pub(crate) fn stored(role: wire::PutRole) -> Role {
+    Role { allow: role.allow.iter().map(read_rule).collect(), members: role.members }
 }
 
 /// Converts a stored role to its JSON form.
@@ -103,17 +91,6 @@ pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after:
     }
 }
 
-/// Validates a user or role name. `what` describes the name in the error message.
-pub(crate) fn check_name(what: &str, name: &str) -> Result<(), String> {
-    let is_good = |letter: char| letter.is_ascii_alphanumeric() || NAME_MARKS.contains(letter);
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_good) {
-        return Ok(());
-    }
-    Err(format!(
-        "{what} is `{name}`; it must have 1 to {NAME_BYTES_MAX} of the letters a to z, digits and `{NAME_MARKS}`"
-    ))
-}
-
 /// Validates the name of a user. Of the built-in principals, only `root` can have a password.
 pub(crate) fn check_user_name(name: &str) -> Result<(), String> {
     if [ANONYMOUS, "local"].contains(&name) {
@@ -122,30 +99,7 @@ pub(crate) fn check_user_name(name: &str) -> Result<(), String> {
     check_name("the user name", name)
 }
 
-/// Validates an entry of a role's `members`: a user name, or `kubernetes:NAMESPACE/ACCOUNT`.
-fn check_member(name: &str) -> Result<(), String> {
-    let Some(account) = name.strip_prefix(KUBERNETES) else {
-        return match name {
-            ANONYMOUS => Err(
-                "`members` has `anonymous`; put the permissions for all clients into the role `anonymous`"
-                    .into(),
-            ),
-            _ => check_name("a member", name),
-        };
-    };
-    let is_part = |part: &str| part == "*" || check_name("", part).is_ok();
-    match account.split_once('/') {
-        Some((namespace, account)) if is_part(namespace) && is_part(account) => Ok(()),
-        _ => Err(format!(
-            "a member is `{name}`; a service account is kubernetes:NAMESPACE/ACCOUNT, where * stands for any"
-        )),
-    }
-}
-
-fn read_rule(rule: wire::Rule) -> Result<Rule, String> {
-    if rule.can.contains(&wire::Right::Admin) && !rule.prefix.is_empty() {
-        return Err("`admin` needs an empty `prefix`, because it allows everything".into());
-    }
+fn read_rule(rule: &wire::Rule) -> Rule {
     let can = |right: &wire::Right| match right {
         wire::Right::Read => Permission::Read,
         wire::Right::Write => Permission::Write,
@@ -153,11 +107,8 @@ fn read_rule(rule: wire::Rule) -> Result<Rule, String> {
         wire::Right::Admin => Permission::Admin,
     };
     let key = rule.prefix.strip_suffix(wire::END_OF_KEY);
-    if key == Some("") {
-        return Err(format!("`{}` must follow the name of a key", wire::END_OF_KEY));
-    }
     let can = rule.can.iter().map(|right| can(right) as i32).collect();
-    Ok(Rule { prefix: key.unwrap_or(&rule.prefix).to_owned(), can, exact: key.is_some() })
+    Rule { prefix: key.unwrap_or(&rule.prefix).to_owned(), can, exact: key.is_some() }
 }
 
 /// Returns a rule's prefix as users write it. A single key is marked in the text, so that an older client that edits the role

@@ -361,8 +361,13 @@ async fn start(
     }
     let addresses = (settings.peer_address.clone(), settings.client_address.clone());
     background.spawn(background::announce(handle.clone(), addresses));
-    if let (Some(roles), Some(tls)) = (config.roles.clone(), listeners.tls()) {
-        background.spawn(declared_roles::keep(roles, tls, handle.clone(), listeners.reader.clone()));
+    if listeners.key.is_some() && (config.roles.is_some() || settings.kubernetes.is_some()) {
+        let (roles, api) = (config.roles.clone().unwrap_or_default(), settings.kubernetes.clone());
+        background.spawn(declared_roles::keep(roles, api, listeners.service.clone()));
+    }
+    if config.topology_host.is_some() || config.topology_zone.is_some() {
+        let locations = listeners.service.locations.clone();
+        background.spawn(locations.export(handle.clone(), listeners.metrics.clone()));
     }
     if let (Some(api), Some(accounts)) = (&settings.kubernetes, &listeners.service_accounts) {
         background.spawn(kubernetes::follow_account_keys(

@@ -147,3 +147,38 @@ async fn the_last_damaged_store_is_replaced_by_a_backup() -> Outcome<()> {
     wait_until_healthy(&cluster, 0).await?;
     cluster.request_ok(0, Request::get("/v1/kv/k/0")).await.map(drop)
 }
+
+#[tokio::test]
+async fn every_member_knows_when_one_host_holds_the_quorum() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &["--topology-zone", "eu 1"]).await?;
+    for (hosts, is_critical, tone, text) in [
+        (["a", "a", "a"], 1, Tone::Good, "but not the loss of the host a."),
+        (["a", "b.example", "b.example"], 1, Tone::Warning, "but not the loss of the host b.example."),
+        (["a", "b.example", "c"], 0, Tone::Good, "but not the loss of the zone eu 1."),
+    ] {
+        for (node, host) in hosts.into_iter().enumerate() {
+            let (arguments, flag) =
+                (&mut cluster.process(node).spec_mut().arguments, format!("--topology-host={host}"));
+            if !arguments.contains(&flag) {
+                arguments.retain(|argument| !argument.starts_with("--topology-host"));
+                arguments.push(flag);
+                cluster.restart_gracefully(node).await?;
+                cluster.wait_until_all_are_ready().await?;
+            }
+        }
+        for node in 0..3 {
+            eventually(text, WAIT_TIMEOUT, async || {
+                let verdict = outlook(&cluster, node).await.map(|outlook| outlook.verdict);
+                Ok(verdict.filter(|it| it.tone == tone && it.text.ends_with(text)))
+            })
+            .await?;
+        }
+        let check = shell(&cluster, 0, "balsa status --check", &[])?.output().await.context("run status")?;
+        assert_eq!(check.status.success(), tone == Tone::Good, "{check:?}");
+        eventually("the metric", WAIT_TIMEOUT, async || {
+            Ok((cluster.metric(0, "balsa_quorum_on_one_host").await? == is_critical).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}

@@ -14,7 +14,7 @@ use backups::Backups;
 use balsa_wire::access::Security;
 use balsa_wire::address;
 use balsa_wire::cluster::{Member, Phase, Role};
-use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, judge};
+use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, feature_level_advice, judge};
 use reqwest::Method;
 use serde::Deserialize as _;
 use std::cmp::Reverse;
@@ -241,10 +241,12 @@ fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findin
     if is_first {
         lines.push("It is ready for its first key: balsa put hello world".to_owned());
     }
+    let advice = feature_level_advice(&report.state).filter(|_| verdict.tone == Tone::Good);
+    lines.extend(advice.clone());
     let said = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
     if output.is_terminal() {
         output.line(&format!("{said}\n"));
-    } else if verdict.tone != Tone::Good || !findings.is_empty() {
+    } else if verdict.tone != Tone::Good || !findings.is_empty() || advice.is_some() {
         output.note(&said);
     }
 }

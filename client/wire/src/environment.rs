@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 83] = [
+const KNOWN: [&str; 85] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
@@ -80,6 +80,8 @@ const KNOWN: [&str; 83] = [
     "TICK_MS",
     "TLS",
     "TLS_DEFAULT",
+    "TOPOLOGY_HOST",
+    "TOPOLOGY_ZONE",
     "VALUE_BYTES_MAX",
     "VOTER_WAIT_MS",
     "WATCHERS_MAX",

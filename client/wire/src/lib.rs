@@ -7,6 +7,7 @@
 //! - [`bulk`]: writes to thousands of keys at one revision
 //! - [`leases`]: leases and locks
 //! - [`access`]: authentication and role-based access control (RBAC)
+//! - [`roles`]: validation of roles
 //! - [`history`]: compaction and watch events
 //! - [`revisions`]: sets of revisions
 //! - [`time`], [`zone`]: times, and those that are typed without a zone
@@ -46,6 +47,7 @@ pub mod problem;
 pub mod recent;
 pub mod repair;
 pub mod revisions;
+pub mod roles;
 pub mod secrets;
 pub mod setting;
 pub mod text;

@@ -7,6 +7,7 @@
 
 mod damage;
 mod steps;
+pub mod topology;
 
 use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase};
 use crate::duration::spoken;
@@ -251,6 +252,17 @@ pub fn without_member(seen: &ClusterAnswer, id: &str) -> Verdict {
     let mut rest = ClusterAnswer { storage_full: None, ..seen.clone() };
     rest.members.retain(|member| member.id != id);
     judge(&rest, &[], &Place::Machines).0
+}
+
+/// Returns advice to raise the feature level, if all members support a higher one than the cluster has.
+pub fn feature_level_advice(seen: &ClusterAnswer) -> Option<String> {
+    let supported = seen.members.iter().map(|member| member.feature_level).min().flatten()?;
+    (seen.caught_up && (1..supported).contains(&seen.feature_level)).then(|| {
+        format!(
+            "All members support feature level {supported}. Once you no longer need to roll back to an older version, \
+             enable its features with `balsa feature-level {supported}`."
+        )
+    })
 }
 
 fn voters(seen: &ClusterAnswer) -> impl Iterator<Item = &Member> + Clone {

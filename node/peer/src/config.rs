@@ -1,5 +1,6 @@
 //! The peer transport's limits and timeouts, and their validation.
 
+use super::Location;
 use super::frame::HEADER_BYTES;
 use balsa_tls::PeerTls;
 
@@ -9,6 +10,8 @@ pub struct PeerConfig {
     /// This node's peer address, `host:port`. It is sent in the handshake, so that a receiver which does not belong to
     /// a cluster yet can contact this node.
     pub own_address: String,
+    /// This node's host and zone, which the handshake tells its peers.
+    pub location: Location,
     /// The timeout for each step of a dial (name lookup, connecting, and the stream's acceptance), in milliseconds.
     pub connect_timeout_ms: u64,
     /// The initial delay before redialling a peer, in milliseconds. It doubles after each failure, and is jittered.
@@ -47,6 +50,7 @@ impl Default for PeerConfig {
     fn default() -> PeerConfig {
         PeerConfig {
             own_address: String::new(),
+            location: Location::default(),
             connect_timeout_ms: 1_000,
             backoff_min_ms: 20,
             backoff_max_ms: 1_000,

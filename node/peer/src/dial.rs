@@ -351,6 +351,7 @@ impl<I: Inbox> Dialer<I> {
             stream: STREAMS.fetch_add(1, Relaxed),
         };
         hello.write(headers);
+        self.config.location.write(headers);
         if let Ok(address) = HeaderValue::try_from(&self.config.own_address) {
             headers.insert(ADDRESS, address);
         }

@@ -6,6 +6,7 @@
 //! | `Balsa-Cluster`, `Balsa-From`, `Balsa-To` | the IDs of the cluster, sender and receiver, in hexadecimal |
 //! | `Balsa-Incarnation` | a counter that increases with every start of the sender, in decimal |
 //! | `Balsa-Stream` | a counter that increases with every stream that the sender opens; the newest stream wins |
+//! | `Balsa-Host`, `Balsa-Zone` | the sender's [`Location`]; optional |
 //!
 //! A rejection is a problem document with the reason in its `code` field and in the `Balsa-Refused` header. A sender
 //! from this cluster that has been removed is told so even if it dialled the wrong node, because the member that it was
@@ -27,6 +28,8 @@ pub(super) const STREAM: HeaderName = HeaderName::from_static("balsa-stream");
 /// The header with the sender's peer address. A receiver that has lost its data directory uses the address to find its
 /// cluster.
 pub(super) const ADDRESS: HeaderName = HeaderName::from_static("balsa-address");
+const HOST: HeaderName = HeaderName::from_static("balsa-host");
+const ZONE: HeaderName = HeaderName::from_static("balsa-zone");
 pub(super) const REJECTED: HeaderName = HeaderName::from_static("balsa-refused");
 
 /// This node's identity, which is known only after it has bootstrapped or joined a cluster.
@@ -38,6 +41,36 @@ pub struct LocalIdentity {
     pub node: NodeId,
     /// A counter that increases with every process start.
     pub incarnation: u64,
+}
+
+/// The failure domains that a node runs in, as far as its settings name them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Location {
+    /// The name of the node's machine.
+    pub host: Option<String>,
+    /// The name of the node's zone.
+    pub zone: Option<String>,
+}
+
+impl Location {
+    /// The maximum length of a host's or zone's name, in bytes.
+    pub const NAME_BYTES_MAX: usize = 253;
+
+    pub(super) fn write(&self, headers: &mut HeaderMap) {
+        for (header, name) in [(HOST, &self.host), (ZONE, &self.zone)] {
+            if let Some(Ok(value)) = name.as_ref().map(HeaderValue::try_from) {
+                headers.insert(header, value);
+            }
+        }
+    }
+
+    pub(super) fn read(headers: &HeaderMap) -> Location {
+        let name = |header| {
+            let value = headers.get(header).filter(|value| value.len() <= Location::NAME_BYTES_MAX)?;
+            value.to_str().ok().map(str::to_owned)
+        };
+        Location { host: name(HOST), zone: name(ZONE) }
+    }
 }
 
 /// The reason why a stream's handshake was rejected.

@@ -9,7 +9,7 @@
 
 use super::LaneKind;
 use super::frame::FrameError;
-use super::handshake::{HandshakeRejection, Hello};
+use super::handshake::{HandshakeRejection, Hello, Location};
 use super::stats::{InboundStats, ReceivedCounters, RejectionCounters};
 use balsa_raft::NodeId;
 use parking_lot::{Mutex, MutexGuard};
@@ -77,6 +77,7 @@ struct Sender {
     arrivals: watch::Sender<Arrival>,
     received: [Arc<ReceivedCounters>; 2],
     overlap: Option<Overlap>,
+    location: Location,
 }
 
 /// A series of streams from a node's older process while its newer process was connected.
@@ -158,6 +159,17 @@ impl Inbound {
     pub fn duplicate_of(&self, node: NodeId) -> Option<(IpAddr, IpAddr)> {
         let overlap = self.lock().senders.get(&node)?.current_overlap()?;
         (overlap.last - overlap.first >= DUPLICATE_TIME).then_some(overlap.sources)
+    }
+
+    /// Returns the location that `node` named in its newest stream.
+    pub fn location_of(&self, node: NodeId) -> Location {
+        self.lock().senders.get(&node).map(|sender| sender.location.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn set_location(&self, node: NodeId, location: Location) {
+        if let Some(sender) = self.lock().senders.get_mut(&node) {
+            sender.location = location;
+        }
     }
 
     pub(super) fn note_caller(&self, address: &str) {

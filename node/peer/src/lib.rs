@@ -43,7 +43,7 @@ mod lane;
 pub use config::{ConfigError, PeerConfig};
 pub use control::{CallError, call_control};
 pub use dial::Resolver;
-pub use handshake::{HandshakeRejection, LocalIdentity};
+pub use handshake::{HandshakeRejection, LocalIdentity, Location};
 pub use hub::{Closed, PeerHub};
 pub use inbound::Inbound;
 pub use server::serve_peers;

@@ -11,7 +11,7 @@ use super::handshake::{
     ADDRESS, CLUSTER, HandshakeRejection, Hello, REJECTED, check_protocol, hex, write_protocol,
 };
 use super::inbound::Admission;
-use super::{Inbound, Inbox, InvalidFrame, LaneKind, LocalIdentity, PeerConfig};
+use super::{Inbound, Inbox, InvalidFrame, LaneKind, LocalIdentity, Location, PeerConfig};
 use balsa_tls::Accepted;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Either, Full, Limited};
@@ -239,6 +239,7 @@ impl<I: Inbox> Server<I> {
         }
         let hello = Hello::check(request.headers(), local, |node| self.inbound.was_removed(node))?;
         let admission = self.inbound.admit(&hello, lane, from)?;
+        self.inbound.set_location(hello.from, Location::read(request.headers()));
         let accepted = Admitted { admission, body: request.into_body() };
         hand_over
             .try_send(accepted)

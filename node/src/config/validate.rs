@@ -29,6 +29,7 @@ impl Config {
     /// Validates all settings, and returns the first error.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_addresses()?;
+        self.validate_topology()?;
         self.validate_kubernetes()?;
         self.validate_security()?;
         self.validate_times()?;
@@ -206,6 +207,20 @@ impl Config {
         require(self.roles.is_none() || has_key, "roles", "set", || {
             "roles need a cluster key; set cluster_key".into()
         })
+    }
+
+    fn validate_topology(&self) -> Result<(), ConfigError> {
+        let bytes_max = balsa_peer::Location::NAME_BYTES_MAX;
+        for (setting, name) in
+            [("topology_host", &self.topology_host), ("topology_zone", &self.topology_zone)]
+        {
+            let Some(name) = name else { continue };
+            let is_printable = name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
+            require(is_printable && name.len() <= bytes_max, setting, name, || {
+                format!("it must have at most {} printable ASCII characters", bytes_max)
+            })?;
+        }
+        Ok(())
     }
 
     fn validate_kubernetes(&self) -> Result<(), ConfigError> {

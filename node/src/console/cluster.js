@@ -6,7 +6,7 @@ import { Command, ask, clock, count, nameCluster, page, size, span, useTicking, 
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
 /** @typedef {{ code: string, tone: string, sentence: string, steps: { text: string, run: string }[] }} Finding */
 /** @typedef {{ destination: string, interval_ms: number, encrypted: boolean, newest?: { revision: number, bytes: number }, age_ms: number, notes?: string[] }} BackupStatus */
-/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[], backups?: BackupStatus }} Seen */
+/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, topology?: { members: { id: string, host?: string, zone?: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[], backups?: BackupStatus }} Seen */
 /** @typedef {{ now_ms: number, at_ms: number[], events: { at_ms: number, text: string }[] } & Record<string, any[]>} Samples */
 
 const TONES = /** @type {Record<string, string>} */ ({ good: '', warning: 'warn', bad: 'bad' });
@@ -25,14 +25,16 @@ function Raft({ seen, isOld }) {
     const fault = seen.diagnostics?.faults.find(one => one.id === member.id)?.fault;
     const isSilent = (member.health === 'unreachable' && !fault) || (!seen.leader && (heard ?? 0) > 3_000);
     const isLagKnown = typeof standing?.behind_ms === 'number';
-    return { ...member, isSilent, isLagKnown, fault, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
+    const location = seen.topology?.members.find(one => one.id === member.id);
+    const where = [member.client_address, location?.host && `host ${location.host}`, location?.zone && `zone ${location.zone}`].filter(Boolean).join(', ');
+    return { ...member, where, isSilent, isLagKnown, fault, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
   });
   const reached = nodes.map(node => node.behind / 1000).sort((a, b) => a - b)[Math.floor(nodes.length / 2)];
   const rope = along(reached);
   return html`<table class=${'raft' + (isOld ? ' stale' : '')}>
     <thead><tr><th><span class="vh">Node</span></th><th>Each bar shows how up to date a node is. Writes left of the rope are on a majority of the nodes.</th><th class="num">Behind</th><th class="num hide-s">Free disk</th></tr></thead>
     <tbody>${nodes.map((node, index) => html`<tr class=${[index === 0 && 'first', index === nodes.length - 1 && 'last', node.behind / 1000 > reached && 'off'].filter(Boolean).join(' ')}>
-      <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leader</span>` : node.isSilent ? html`<span class="tag bad">unreachable</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${node.client_address}</div></th>
+      <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leader</span>` : node.isSilent ? html`<span class="tag bad">unreachable</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${visible(node.where)}</div></th>
       <td><div class="lane" aria-hidden="true"><div class=${'log' + (node.isSilent ? ' silent' : '')} style=${{ width: Math.max(along(node.behind / 1000), 6) + '%' }}></div><div class="rope" style=${{ left: `calc(${rope}% - 30px)` }}></div></div></td>
       <td class="num">${!node.isLagKnown ? 'unknown' : node.behind < 1_500 ? 'no lag' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
       <td class="num wide">${node.free === null ? 'unknown' : node.disk_low ? html`<span class="tag warn">${size(node.free)}</span>` : size(node.free)}${node.isSilent && node.free !== null ? ' (last seen)' : ''}</td></tr>`)}
@@ -78,7 +80,7 @@ function Charts({ samples }) {
 }
 
 /** @param {{ finding: Finding }} props */
-const ToDo = ({ finding }) => html`<section class=${'todo ' + TONES[finding.tone]} aria-label="What to do"><h2>${visible(finding.sentence.split(/(?<=\.) /)[0])}</h2>
+const ToDo = ({ finding }) => html`<section class=${'todo ' + (TONES[finding.tone] || 'calm')} aria-label="What to do"><h2>${visible(finding.sentence.split(/(?<=\.) /)[0])}</h2>
   <p>${visible(finding.sentence.split(/(?<=\.) /).slice(1).join(' '))}</p>
   ${finding.steps.length > 0 && html`<ol>${finding.steps.map((step, index) => html`<li><b>${index + 1}</b><div>${visible(step.text)}<${Command} run=${step.run} /></div></li>`)}</ol>`}</section>`;
 

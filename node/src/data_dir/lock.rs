@@ -11,7 +11,7 @@ use rustix::fs::{
     AtFlags, CWD, Dir, FileType, FlockOperation, Mode, OFlags, Stat, chownat, flock, fstat, openat as open,
     statat,
 };
-use rustix::process::{Gid, Uid};
+use rustix::process::{Gid, Pid, Signal, Uid, kill_process};
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -83,6 +83,24 @@ impl DataDirLock {
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "cannot write the process ID")
             }
+        }
+    }
+}
+
+/// Kills the node that has locked the data directory with SIGKILL.
+pub fn kill_holder(folder: &Path) -> anyhow::Result<()> {
+    let is_held = folder.is_dir() && matches!(DataDirLock::try_take(folder), Err(LockError::Held));
+    let pid =
+        std::fs::read_to_string(folder.join(PID_FILE)).ok().and_then(|text| text.trim().parse::<u32>().ok());
+    match pid.filter(|_| is_held).and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) {
+        None => anyhow::bail!("no node is running in {}", folder.display()),
+        Some(pid) if pid.is_init() => {
+            anyhow::bail!(
+                "the node is process 1, which ignores SIGKILL from its own container: set failoverTest.crash"
+            )
+        }
+        Some(pid) => {
+            kill_process(pid, Signal::KILL).map_err(|error| anyhow::anyhow!("cannot kill the node: {error}"))
         }
     }
 }

@@ -12,4 +12,4 @@ pub mod set_aside;
 pub mod temporary;
 
 pub(crate) use identity::random_id;
-pub use lock::{DataDirLock, LockError, PID_FILE};
+pub use lock::{DataDirLock, LockError, PID_FILE, kill_holder};

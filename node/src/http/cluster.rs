@@ -25,6 +25,7 @@ use balsa_wire::cluster::{
     AddMember, ClusterAnswer, FeatureLevel, MemberAddress, MembershipAnswer, StoreState, TransferLeadership,
 };
 use balsa_wire::history::HistoryStatus;
+use balsa_wire::verdict::topology::Topology;
 use balsa_wire::verdict::{self, Diagnostics, Outlook};
 use serde::Serialize;
 
@@ -46,6 +47,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let diagnostics = diagnostics(&status);
     let (mut verdict, mut findings) =
         verdict::assess(&cluster, &standing, &diagnostics, &context.service.place);
+    let topology = context.service.locations.of(&status);
+    topology.add_findings(&cluster, &[], &context.service.place, &mut verdict, &mut findings);
     balsa_status::notices::add_findings(&status, &context.service.place, &mut verdict, &mut findings);
     let backups = context.service.scheduled_backups.load().as_ref().map(|report| report.at(recent::now_ms()));
     findings.extend(backups.as_ref().and_then(BackupStatus::finding));
@@ -70,6 +73,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         security: security(&context, &view),
         outlook,
         diagnostics,
+        topology,
         backups,
     })
     .into_response())
@@ -96,6 +100,7 @@ struct ClusterResponse {
     #[serde(flatten)]
     outlook: Outlook,
     diagnostics: Diagnostics,
+    topology: Topology,
     history: HistoryStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     backups: Option<BackupStatus>,

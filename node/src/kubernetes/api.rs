@@ -1,8 +1,9 @@
 //! A minimal Kubernetes API client that reads the node's StatefulSet, and reads and writes the bootstrap marker.
 //!
-//! Each request opens its own connection, because requests are rare: the leader sends about one per second, and other
+//! Each request opens its own connection, because requests are rare: the leader sends about two per second, and other
 //! nodes fewer. The token and the CA certificate are reread for each request, because Kubernetes rotates them. The
-//! requests for the cluster key and the service account keys are in `key_secret.rs` and `account_keys.rs`.
+//! requests for the cluster key, the service account keys and the roles are in `key_secret.rs`, `account_keys.rs` and
+//! `roles.rs`.
 
 use super::decide::{StatefulSet, StatefulSetLookup};
 use super::error::{ApiError, FileError, RequestError};
@@ -14,7 +15,8 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Request, StatusCode, header};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::collections::HashMap;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
@@ -61,6 +63,20 @@ pub enum PatchOutcome {
     Conflict,
 }
 
+/// An object's metadata, and the data of a Secret or ConfigMap.
+#[derive(Deserialize)]
+pub(super) struct Object {
+    pub(super) metadata: Metadata,
+    #[serde(default)]
+    data: Option<HashMap<String, String>>,
+}
+
+impl Object {
+    pub(super) fn get(&self, name: &str) -> Option<&String> {
+        self.data.as_ref()?.get(name).filter(|text| !text.is_empty())
+    }
+}
+
 #[derive(Deserialize)]
 struct StatefulSetObject {
     metadata: Metadata,
@@ -74,6 +90,8 @@ struct StatefulSetObject {
 pub(super) struct Metadata {
     #[serde(default)]
     pub(super) resource_version: String,
+    #[serde(default)]
+    pub(super) annotations: HashMap<String, String>,
     deletion_timestamp: Option<String>,
 }
 
@@ -157,13 +175,13 @@ impl Api {
         Ok(format!("/api/v1/namespaces/{}/{kind}/{name}", self.namespace()?))
     }
 
+    pub(super) fn stateful_set_path(&self) -> Result<String, ApiError> {
+        Ok(format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.namespace()?, self.stateful_set))
+    }
+
     /// Reads this Pod's StatefulSet.
     pub async fn stateful_set(&self) -> StatefulSetLookup {
-        let asked = async {
-            let path =
-                format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.namespace()?, self.stateful_set);
-            self.call(Method::GET, &path, None).await
-        };
+        let asked = async { self.call(Method::GET, &self.stateful_set_path()?, None).await };
         match asked.await {
             Ok((StatusCode::OK, body)) => read_stateful_set(&body),
             Ok((StatusCode::NOT_FOUND, _)) => StatefulSetLookup::Missing,
@@ -220,7 +238,7 @@ impl Api {
         }
     }
 
-    fn mark_path(&self) -> Result<String, ApiError> {
+    pub(super) fn mark_path(&self) -> Result<String, ApiError> {
         self.object_path("configmaps", &self.mark_name())
     }
 
@@ -241,11 +259,28 @@ impl Api {
         std::fs::read_to_string(&path).map_err(|error| FileError { path, error })
     }
 
+    pub(super) async fn patch(&self, path: &str, patch: Value) -> Result<PatchOutcome, ApiError> {
+        match self.call(Method::PATCH, path, Some(patch)).await? {
+            (StatusCode::OK, _) => Ok(PatchOutcome::Done),
+            (StatusCode::CONFLICT, _) => Ok(PatchOutcome::Conflict),
+            (status, body) => Err(ApiError::from_response(status, &body)),
+        }
+    }
+
+    pub(super) async fn object(&self, path: &str) -> Result<Object, ApiError> {
+        match self.call(Method::GET, path, None).await? {
+            (StatusCode::OK, body) => {
+                serde_json::from_slice(&body).map_err(|error| ApiError::Parse(path.to_owned(), error.into()))
+            }
+            (status, body) => Err(ApiError::from_response(status, &body)),
+        }
+    }
+
     pub(super) async fn call(
         &self,
         method: Method,
         path: &str,
-        patch: Option<serde_json::Value>,
+        patch: Option<Value>,
     ) -> Result<(StatusCode, Bytes), ApiError> {
         let exchange = async {
             let (scheme, address) = self.url.split_once("://").ok_or(RequestError::NotUrl)?;

@@ -20,6 +20,9 @@ pub enum ApiError {
     /// The named Kubernetes object is malformed.
     #[error("cannot parse {0}: {1}")]
     Parse(String, Box<dyn Error + Send + Sync>),
+    /// The named Kubernetes object changed between a read and a conditional update.
+    #[error("someone else changed {0} at the same time")]
+    Conflict(String),
     /// A mounted file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),

@@ -1,34 +1,17 @@
 //! Stores the cluster key in a Kubernetes Secret, and publishes the CA certificates for clients in a ConfigMap. The
 //! Helm chart creates both objects empty, and the nodes fill them.
 
-use super::api::{Metadata, PatchOutcome};
+use super::api::PatchOutcome;
 use super::{Api, ApiError};
 use balsa_tls::{ClusterKeys, ca_certificates, new_key};
 use balsa_wire::base64;
-use hyper::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::{Value, json};
-use std::collections::HashMap;
+use serde_json::json;
 
 /// Name of the Secret's field that holds the cluster key.
 const KEY: &str = "cluster.key";
 /// Field that `kubectl balsa restore` adds to the bootstrap marker if the backup may contain roles. The restored cluster
 /// then needs a key, because the roles would lock out nodes that have none.
 const NEEDS_KEY: &str = "needs_key";
-
-/// A Secret or ConfigMap.
-#[derive(Deserialize)]
-struct Object {
-    metadata: Metadata,
-    #[serde(default)]
-    data: Option<HashMap<String, String>>,
-}
-
-impl Object {
-    fn get(&self, name: &str) -> Option<&String> {
-        self.data.as_ref()?.get(name).filter(|text| !text.is_empty())
-    }
-}
 
 /// The node's state that determines whether it may fill an empty cluster key Secret.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,29 +89,13 @@ impl Api {
         let mark = self.object(&self.object_path("configmaps", &self.mark_name())?).await?;
         Ok(mark.get(NEEDS_KEY).is_some())
     }
-
-    async fn patch(&self, path: &str, patch: Value) -> Result<PatchOutcome, ApiError> {
-        match self.call(Method::PATCH, path, Some(patch)).await? {
-            (StatusCode::OK, _) => Ok(PatchOutcome::Done),
-            (StatusCode::CONFLICT, _) => Ok(PatchOutcome::Conflict),
-            (status, body) => Err(ApiError::from_response(status, &body)),
-        }
-    }
-
-    async fn object(&self, path: &str) -> Result<Object, ApiError> {
-        match self.call(Method::GET, path, None).await? {
-            (StatusCode::OK, body) => {
-                serde_json::from_slice(&body).map_err(|error| ApiError::Parse(path.to_owned(), error.into()))
-            }
-            (status, body) => Err(ApiError::from_response(status, &body)),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use axum::extract::Request;
+    use serde_json::Value;
 
     /// Returns the cluster key that a node with no copy on disk gets if the key's Secret is empty and the bootstrap
     /// marker ConfigMap has the data `mark`.

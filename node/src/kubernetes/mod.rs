@@ -18,6 +18,7 @@ mod error;
 mod follow;
 mod key_secret;
 pub mod pre_stop;
+mod roles;
 
 pub use account_keys::follow_account_keys;
 pub use api::Api;

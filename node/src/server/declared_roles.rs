@@ -1,49 +1,125 @@
-//! Reconciles the cluster's RBAC roles with those declared in the `roles` setting.
+//! Reconciles the cluster's RBAC roles with their declaration.
+//!
+//! The declaration is the `roles` setting or, if the node's StatefulSet has one, an annotation that can change while the node
+//! runs. The leader acts only on an annotation that it has just read, so an outdated one never restores a revoked permission.
+//! It also deletes the roles that the annotation used to declare.
 
 use crate::config::Roles;
+use crate::kubernetes::{Api, ApiError};
 use crate::roles;
-use crate::shell::Handle;
-use arc_swap::ArcSwap;
+use crate::service::Service;
 use balsa_engine::status::{Phase, Role};
 use balsa_store::access::ADMIN;
 use balsa_store::command::{self, Caller, Command, Operation, PutRole};
-use balsa_store::{Access, Reader};
-use balsa_tls::PeerTls;
+use balsa_store::{Access, View};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between comparisons of the stored and declared roles, and the timeout for updating one role.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a follower reads the annotation. It needs only the names, to reject edits that the leader would revert.
+const FOLLOWER_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs forever, and rewrites each stored role that differs from its declaration. Acts only while this node is the
-/// leader and all members have the cluster key.
-pub(super) async fn keep(declared: Roles, tls: PeerTls, handle: Handle, reader: Arc<ArcSwap<Reader>>) {
-    let mut is_told = false;
+#[derive(Debug, thiserror::Error)]
+enum SyncError {
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    #[error("the StatefulSet's annotation balsa.kv/roles is invalid: {0}")]
+    Invalid(String),
+    #[error("cannot write the role `{0}`: {1}")]
+    Write(String, String),
+}
+
+/// Runs forever. Writes only while this node is the leader and all members have the cluster key.
+pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>) {
+    let (mut last_error, mut follower_due) = (None, Instant::now());
+    let mut keeper = Keeper { setting, api, service, recorded: None };
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let status = handle.status();
-        if !tls.is_closed() || status.phase != Phase::Running || status.role != Role::Leader {
+        let status = keeper.service.handle.status();
+        let leads = status.phase == Phase::Running && status.role == Role::Leader;
+        if !leads && Instant::now() < follower_due {
             continue;
         }
-        let view = reader.load().view();
-        let differs = |(name, role): &(&String, &command::Role)| !is_kept(view.access(), name, role);
-        for (name, role) in declared.0.iter().filter(differs) {
-            let put =
-                Operation::PutRole(PutRole { name: name.clone(), role: Some(role.clone()), if_access: None });
-            let caller =
-                Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
-            let command = Command { caller: Some(caller), ..Command::of(put) };
-            match handle.write(&command, Instant::now() + INTERVAL).await {
-                Ok(_) => {
-                    tracing::info!(role = name, "the role is as declared in the settings");
-                    roles::warn_if_authentication_enabled(view.access(), name, Some(role));
-                }
-                Err(error) if !std::mem::replace(&mut is_told, true) => {
-                    tracing::warn!(role = name, %error, "cannot set a role as declared in the settings, will try again");
-                }
-                Err(_) => {}
-            }
+        follower_due = Instant::now() + FOLLOWER_INTERVAL;
+        let error =
+            keeper.sync(leads && keeper.service.has_cluster_key()).await.err().map(|it| it.to_string());
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(error, "the roles may differ from their declaration; will try again");
         }
+        last_error = error;
+    }
+}
+
+struct Keeper {
+    setting: Roles,
+    api: Option<Api>,
+    service: Arc<Service>,
+    /// The names that this leader has last recorded as declared.
+    recorded: Option<BTreeSet<String>>,
+}
+
+impl Keeper {
+    async fn sync(&mut self, may_write: bool) -> Result<(), SyncError> {
+        // The view is older than the declaration, so a deposed leader cannot undo what its successor did for a newer one.
+        let view = self.service.view();
+        let recorded = self.recorded.take();
+        let annotation = match &self.api {
+            Some(api) => api.declared_roles().await?,
+            None => None,
+        };
+        let declared = match &annotation {
+            Some(text) => text.parse().map_err(SyncError::Invalid)?,
+            None => self.setting.clone(),
+        };
+        self.service.declared_roles.store(Arc::new(declared.0.keys().cloned().collect()));
+        if !may_write {
+            return Ok(());
+        }
+        let names: BTreeSet<String> = declared.0.keys().filter(|name| *name != ADMIN).cloned().collect();
+        // One failure must not delay the revocation in another role.
+        let mut result = Ok(());
+        if let Some(api) = self.api.as_ref().filter(|_| annotation.is_some()) {
+            if recorded.as_ref() != Some(&names) {
+                result = self.delete_retired(api, &view, &names).await;
+            }
+            self.recorded = result.is_ok().then_some(names);
+        }
+        for (name, role) in declared.0.iter().filter(|(name, role)| !is_kept(view.access(), name, role)) {
+            result = result.and(self.write(&view, name, Some(role)).await);
+        }
+        result
+    }
+
+    /// Deletes the recorded roles that are not in `names`, and then records `names`.
+    async fn delete_retired(
+        &self,
+        api: &Api,
+        view: &View,
+        names: &BTreeSet<String>,
+    ) -> Result<(), SyncError> {
+        let record = api.role_record().await?;
+        for name in record.names.difference(names) {
+            self.write(view, name, None).await?;
+        }
+        if record.names != *names {
+            api.replace_role_record(&record, names).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, view: &View, name: &str, role: Option<&command::Role>) -> Result<(), SyncError> {
+        let put = Operation::PutRole(PutRole { name: name.to_owned(), role: role.cloned(), if_access: None });
+        let caller =
+            Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
+        let command = Command { caller: Some(caller), ..Command::of(put) };
+        let written = self.service.handle.write(&command, Instant::now() + INTERVAL).await;
+        written.map_err(|error| SyncError::Write(name.to_owned(), error.to_string()))?;
+        let change = roles::describe_change(name, view.access().roles().get(name), role);
+        tracing::info!(role = name, change, "the role is as declared in the settings");
+        roles::warn_if_authentication_enabled(view.access(), name, role);
+        Ok(())
     }
 }
 

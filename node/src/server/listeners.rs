@@ -13,6 +13,7 @@ use crate::metrics::Metrics;
 use crate::recent::Recent;
 use crate::service::{LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
 use crate::shell::{Arrival, EventLoop, Fatal, Handle, Signal};
+use crate::topology::Locations;
 use crate::watch::Hub;
 use crate::{etcd, http};
 use arc_swap::ArcSwap;
@@ -128,7 +129,7 @@ impl Listeners {
 
         let service_accounts =
             config.kubernetes_audience.clone().map(|audience| Arc::new(ServiceAccounts::new(audience)));
-        let recent = Recent::default();
+        let (recent, inbound) = (Recent::default(), Inbound::default());
         let mut certificates = JoinSet::new();
         if let Some(key) = &key {
             certificates.spawn(super::certificates::provide(config, key.clients.clone(), metrics.clone())?);
@@ -151,6 +152,7 @@ impl Listeners {
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
             recent: recent.clone(),
             place: config.place(),
+            locations: Locations { own: config.location(), inbound: inbound.clone() },
             cluster_name: config.cluster_name.clone(),
             console: config.console(),
         });
@@ -166,7 +168,6 @@ impl Listeners {
         let clients = client_runtime.spawn(serving);
 
         let inbox = EngineInbox::new(inputs.clone(), control);
-        let inbound = Inbound::default();
         let (identity, identity_seen) = watch::channel(None);
         let (stop_peers, stopped) = watch::channel(false);
         let (told, arriving) = (inbox.clone(), inbound.clone());

@@ -41,7 +41,7 @@ pub(crate) enum Error {
     ClusterKeyRequired,
     /// The role cannot be changed through the API, because the node's settings declare it.
     #[error(
-        "this role is declared in the nodes' settings (`roles`), and the leader would undo any change; edit that setting instead"
+        "this role is declared in the nodes' settings (`roles`, or `security.roles` on Kubernetes), and the leader would undo any change; edit that setting instead"
     )]
     DeclaredRole,
     /// The requested revision has been compacted.

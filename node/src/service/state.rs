@@ -22,6 +22,7 @@ use crate::metrics::Metrics;
 use crate::pace::Pace;
 use crate::recent::Recent;
 use crate::shell::Handle;
+use crate::topology::Locations;
 use crate::watch::Hub;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use balsa_store::{Reader, View};
@@ -137,6 +138,8 @@ pub struct ServiceParts {
     pub recent: Recent,
     /// Whether the nodes run on plain machines or on Kubernetes.
     pub place: Place,
+    /// The members' hosts and zones.
+    pub locations: Locations,
     /// The cluster's display name.
     pub cluster_name: Option<String>,
     /// The settings of the web console.
@@ -159,7 +162,8 @@ pub struct Service {
     pub(super) passwords: Passwords,
     pub(super) certificate_principal: Option<String>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
-    pub(super) declared_roles: Vec<String>,
+    pub(crate) declared_roles: ArcSwap<Vec<String>>,
+    pub(crate) locations: Locations,
     pub(crate) recent: Recent,
     pub(crate) place: Place,
     pub(crate) cluster_name: Option<String>,
@@ -241,7 +245,8 @@ impl Service {
             plain_tokens: parts.plain_tokens,
             certificate_principal: parts.certificate_principal,
             service_accounts: parts.service_accounts,
-            declared_roles: parts.declared_roles,
+            declared_roles: ArcSwap::from_pointee(parts.declared_roles),
+            locations: parts.locations,
             recent: parts.recent,
             place: parts.place,
             cluster_name: parts.cluster_name,
@@ -294,7 +299,7 @@ impl Service {
 
     /// Checks that a role may be changed. The leader would revert a change to a role that the settings declare.
     pub(crate) fn check_role_is_editable(&self, name: &str) -> Result<(), Error> {
-        if self.declared_roles.iter().any(|declared| declared == name) {
+        if self.declared_roles.load().iter().any(|declared| declared == name) {
             return Err(Error::DeclaredRole);
         }
         Ok(())
@@ -432,6 +437,7 @@ pub(super) mod tests {
             certificate_principal: None,
             service_accounts: None,
             declared_roles: Vec::new(),
+            locations: Locations::default(),
             recent: Recent::default(),
             place: Place::default(),
             cluster_name: None,

@@ -155,6 +155,7 @@ fn node() -> HttpApi {
         place: Default::default(),
         cluster_name: None,
         console: Default::default(),
+        locations: Default::default(),
         declared_roles: Vec::new(),
     }))
 }

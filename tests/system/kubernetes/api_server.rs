@@ -16,6 +16,8 @@ pub(crate) struct ServerState {
     pub(crate) replicas: u32,
     pub(crate) being_deleted: bool,
     pub(crate) missing: bool,
+    /// The StatefulSet's annotation with the roles.
+    pub(crate) roles: Option<String>,
     /// Whether to fail every request with a 503.
     pub(crate) silent: bool,
     /// The data of the ConfigMap that holds the bootstrap mark (the record that a cluster was already bootstrapped).
@@ -52,6 +54,7 @@ impl ApiServer {
             replicas,
             being_deleted: false,
             missing: false,
+            roles: None,
             silent: false,
             mark: None,
             loses_a_response: false,
@@ -114,6 +117,9 @@ async fn stateful_set(State(state): Shared, headers: HeaderMap) -> Response {
         return status(StatusCode::NOT_FOUND, "statefulsets.apps \"kv\" not found");
     }
     let mut metadata = json!({"name": "kv"});
+    if let Some(roles) = &state.roles {
+        metadata["annotations"] = json!({"balsa.kv/roles": roles});
+    }
     if state.being_deleted {
         metadata["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     }
@@ -193,7 +199,8 @@ async fn leave_mark(State(state): Shared, headers: HeaderMap, body: Bytes) -> Re
     if patch["metadata"]["resourceVersion"].as_str() != Some(&*state.version.to_string()) {
         return status(StatusCode::CONFLICT, "the object has been modified");
     }
-    state.mark = Some(patch["data"].clone());
+    let fields = patch["data"].as_object().unwrap().clone();
+    state.mark.get_or_insert(json!({})).as_object_mut().unwrap().extend(fields);
     state.version += 1;
     if std::mem::take(&mut state.loses_a_response) {
         return status(StatusCode::GATEWAY_TIMEOUT, "who knows?");

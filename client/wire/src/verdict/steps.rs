@@ -29,7 +29,11 @@ pub(super) fn steps_for_unreachable(
                     "Check whether the Pod is running:",
                     format!("kubectl -n {namespace} get pod {pod} -o wide"),
                 ),
-                step(look, format!("kubectl -n {namespace} logs {pod} --previous --tail=20")),
+                // Unlike `kubectl logs`, this also works for a Pod that has never started, or whose host is lost.
+                step(
+                    "If it is running, it cannot reach the other nodes. If not, its state and events say why:",
+                    format!("kubectl -n {namespace} describe pod {pod}"),
+                ),
             ]
         }
         Place::Machines => match first.client_address.rsplit_once(':') {
@@ -59,10 +63,9 @@ pub(super) fn steps_for_unreachable(
     };
     steps.push(match place {
         Place::Kubernetes { namespace, stateful_set } => {
-            let text = "If its disk is lost, replace it with an empty one. This is safe, because a majority is healthy:";
-            let pod = format!("{stateful_set}-{slot}");
-            let claim = format!("kubectl -n {namespace} delete pvc data-{pod} --wait=false");
-            step(text, format!("{claim} && kubectl -n {namespace} delete pod {pod}"))
+            let text = "If its disk or host is lost, replace the member, which deletes its volume. This is safe, because a \
+                        majority is healthy:";
+            step(text, format!("kubectl balsa --namespace {namespace} --name {stateful_set} replace {slot}"))
         }
         Place::Machines => {
             let text = "If its disk is lost, start the node on its machine with an empty data directory and its other settings, such \

@@ -260,3 +260,78 @@ fn no_restore_is_advised_while_a_log_or_a_learner_has_all_data() {
     cluster.members[2].lag = None;
     assert!(with_damage(&cluster, 2).sentence.contains("slot 2 can be reached"));
 }
+
+/// Assesses a cluster whose members are on `hosts` and in `zones`, with one letter for each, or `-` if it is unknown.
+fn assess_topology(
+    members: &str,
+    hosts: &str,
+    zones: &str,
+    unused: &[topology::Domain],
+) -> (Verdict, Vec<Finding>) {
+    let name = |names: &str, slot| names.chars().nth(slot).filter(|name| *name != '-').map(String::from);
+    let location = |slot: usize| topology::MemberLocation {
+        id: slot.to_string(),
+        host: name(hosts, slot),
+        zone: name(zones, slot),
+    };
+    let (seen, place) =
+        (seen(members, true), Place::Kubernetes { namespace: "n".into(), stateful_set: "kv".into() });
+    let (mut verdict, mut findings) = judge(&seen, &standing(members), &place);
+    let topology = topology::Topology { members: (0..members.len()).map(location).collect() };
+    topology.add_findings(&seen, unused, &place, &mut verdict, &mut findings);
+    findings.retain(|finding| finding.code == topology::NOT_SPREAD);
+    (verdict, findings)
+}
+
+#[test]
+fn a_shared_host_is_a_warning_unless_it_is_the_only_one() {
+    for (hosts, zones, unused, tone, text) in [
+        ("abc", "xyz", &[][..], Tone::Good, "can tolerate one failure."),
+        ("a--", "", &[], Tone::Good, "can tolerate one failure."),
+        ("aaa", "xxx", &[], Tone::Good, "one failure, but not the loss of the host a."),
+        ("aaa", "", &[topology::Domain::Host], Tone::Warning, "one failure, but not the loss of the host a."),
+        ("aba", "", &[], Tone::Warning, "one failure, but not the loss of the host a."),
+        ("abc", "xxx", &[], Tone::Good, "one failure, but not the loss of the zone x."),
+        ("abc", "xyy", &[], Tone::Warning, "one failure, but not the loss of the zone y."),
+    ] {
+        let (verdict, findings) = assess_topology("+++", hosts, zones, unused);
+        assert!(verdict.tone == tone && verdict.text.ends_with(text), "{hosts} {zones}: {verdict:?}");
+        assert_eq!(findings.len(), usize::from(text.contains("but not")), "{hosts} {zones}");
+        let commands = Vec::from_iter(findings.iter().flat_map(|it| &it.steps).map(|step| step.run.as_str()));
+        let to_move = ["kubectl balsa --namespace n --name kv replace 2 --move"];
+        assert_eq!(commands, to_move[..usize::from(tone == Tone::Warning)]);
+    }
+}
+
+/// Tries every placement of up to five members on three hosts, with and without an unreachable member.
+#[test]
+fn status_never_promises_to_tolerate_the_loss_of_a_host_that_holds_the_quorum() {
+    for members in ["+", "++", "+++", "++?", "++++", "+++++", "++++?"] {
+        for number in 0..3_usize.pow(members.len() as u32) {
+            let host = |slot: usize| ['a', 'b', 'c'][number / 3_usize.pow(slot as u32) % 3];
+            let hosts: String = (0..members.len()).map(host).collect();
+            let survives = |lost: char| {
+                let left =
+                    members.chars().zip(hosts.chars()).filter(|(mark, host)| *mark == '+' && *host != lost);
+                2 * left.count() > members.len()
+            };
+            let (verdict, findings) = assess_topology(members, &hosts, "", &[]);
+            let promises = verdict.text.contains("can tolerate") && findings.is_empty();
+            assert_eq!(promises, "abc".chars().all(survives), "{members} on {hosts}: {verdict:?}");
+        }
+    }
+}
+
+#[test]
+fn a_higher_feature_level_is_advised_once_all_members_support_it() {
+    let mut seen = seen("+++", true);
+    for (levels, advised) in [
+        ([Some(6), Some(6), Some(5)], Some(5)),
+        ([Some(6), Some(6), None], None),
+        ([Some(6), Some(1), Some(6)], None),
+    ] {
+        seen.members.iter_mut().zip(levels).for_each(|(member, level)| member.feature_level = level);
+        let command = feature_level_advice(&seen).and_then(|text| text.split('`').nth(1).map(str::to_owned));
+        assert_eq!(command, advised.map(|level| format!("balsa feature-level {level}")));
+    }
+}

@@ -74,6 +74,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<cluster::ClusterAnswer>(&mut all);
     derive::<verdict::Outlook>(&mut all);
     derive::<verdict::Diagnostics>(&mut all);
+    derive::<verdict::topology::Topology>(&mut all);
     derive::<balsa_wire::backup_status::BackupStatus>(&mut all);
     derive::<recent::SamplesAnswer>(&mut all);
     derive::<cluster::AddMember>(&mut all);
@@ -110,6 +111,7 @@ pub(super) fn all() -> Map<String, Value> {
     for (name, member, of) in [
         ("ClusterAnswer", "security", "Security"),
         ("ClusterAnswer", "diagnostics", "Diagnostics"),
+        ("ClusterAnswer", "topology", "Topology"),
         ("ClusterAnswer", "backups", "BackupStatus"),
         ("ClusterAnswer", "history", "HistoryStatus"),
         ("Problem", "needs", "Needs"),

@@ -1,0 +1,134 @@
+//! Failure domains: whether the loss of one host or zone would cost the quorum.
+//!
+//! That is a warning if the members could be spread further. If they all share the only known host or zone, as on a laptop,
+//! it is a note.
+
+use super::{Finding, Place, Step, Tone, Verdict, slots, voters};
+use crate::cluster::{ClusterAnswer, Health, Member};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The code of the finding that one host or zone holds the quorum.
+pub const NOT_SPREAD: &str = "BalsaQuorumNotSpread";
+
+/// The host and zone of a member, from its settings `topology_host` and `topology_zone`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MemberLocation {
+    /// The member's ID.
+    pub id: String,
+    /// The machine that the member runs on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The zone or rack that the member runs in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+}
+
+/// The members' locations, in the field `topology` of `GET /v1/cluster`. Older nodes do not send this field.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Topology {
+    /// The members whose host or zone the responding node knows, ordered by slot.
+    pub members: Vec<MemberLocation>,
+}
+
+/// A kind of failure domain.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Domain {
+    /// One machine.
+    Host,
+    /// A group of machines that can fail together.
+    Zone,
+}
+
+/// A host or zone without which too few healthy voters remain.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CriticalDomain<'a> {
+    /// The name of the host or zone.
+    pub name: &'a str,
+    /// The healthy voters in it.
+    pub members: Vec<&'a Member>,
+}
+
+impl Topology {
+    /// Returns the number of different hosts or zones that the voters are known to be in.
+    pub fn count(&self, seen: &ClusterAnswer, domain: Domain) -> usize {
+        voters(seen).filter_map(|member| self.name(member, domain)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns the host or zone whose loss would cost the quorum, although the loss of one member would not.
+    pub fn critical<'a>(&'a self, seen: &'a ClusterAnswer, domain: Domain) -> Option<CriticalDomain<'a>> {
+        let healthy = voters(seen).filter(|member| member.health == Health::Healthy);
+        let spare = healthy.clone().count().saturating_sub(voters(seen).count() / 2 + 1);
+        let mut groups: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
+        for (name, member) in healthy.filter_map(|member| Some((self.name(member, domain)?, member))) {
+            groups.entry(name).or_default().push(member);
+        }
+        let (name, members) = groups.into_iter().max_by_key(|(_, members)| members.len())?;
+        (spare > 0 && members.len() > spare).then_some(CriticalDomain { name, members })
+    }
+
+    /// Adds a finding for a critical host and zone, and corrects the verdict's claim about fault tolerance. `unused` lists
+    /// the kinds of which the caller knows a further domain that a member could move to.
+    pub fn add_findings(
+        &self,
+        seen: &ClusterAnswer,
+        unused: &[Domain],
+        place: &Place,
+        verdict: &mut Verdict,
+        findings: &mut Vec<Finding>,
+    ) {
+        if verdict.tone == Tone::Bad || voters(seen).any(|member| member.health == Health::Unknown) {
+            return;
+        }
+        let mut reported = Vec::new();
+        for (domain, kind) in [(Domain::Host, "host"), (Domain::Zone, "zone")] {
+            let Some(CriticalDomain { name, members }) = self.critical(seen, domain) else { continue };
+            if reported == members {
+                continue;
+            }
+            let can_spread = self.count(seen, domain) > 1 || unused.contains(&domain);
+            let tone = if can_spread { Tone::Warning } else { Tone::Good };
+            let title = format!("{} share the {kind} {name}.", slots(&members));
+            if tone > verdict.tone {
+                (verdict.tone, verdict.title) = (tone, format!("{title} Writes continue."));
+            }
+            if reported.is_empty() {
+                let claim = verdict.text.trim_end_matches('.');
+                verdict.text = format!("{claim}, but not the loss of the {kind} {name}.");
+            }
+            findings.push(Finding {
+                code: NOT_SPREAD.to_owned(),
+                tone,
+                slots: members.iter().map(|member| member.slot).collect(),
+                for_ms: None,
+                sentence: format!(
+                    "{title} If it fails, writes stop. To survive that, spread the members evenly over at least three {kind}s."
+                ),
+                steps: step_to_move(&members, kind, place).filter(|_| can_spread).into_iter().collect(),
+            });
+            reported = members;
+        }
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.tone));
+    }
+
+    fn name(&self, member: &Member, domain: Domain) -> Option<&str> {
+        let location = self.members.iter().find(|location| location.id == member.id)?;
+        match domain {
+            Domain::Host => location.host.as_deref(),
+            Domain::Zone => location.zone.as_deref(),
+        }
+    }
+}
+
+fn step_to_move(members: &[&Member], kind: &str, place: &Place) -> Option<Step> {
+    let Place::Kubernetes { namespace, stateful_set } = place else { return None };
+    let slot = members.iter().rfind(|member| !member.leader)?.slot;
+    Some(Step {
+        text: format!(
+            "Once a {kind} without a member has capacity, move one there. It gets a new volume, and catches up:"
+        ),
+        run: format!("kubectl balsa --namespace {namespace} --name {stateful_set} replace {slot} --move"),
+    })
+}
