@@ -4,7 +4,9 @@ use crate::context::{Context, DEFAULT_NAME};
 use crate::progress::Progress;
 use crate::restore::Source;
 use crate::status::{Severity, diagnose};
-use crate::{Failure, Outcome, backup, failover, operator, recover, render, restore, scale, upgrade};
+use crate::{
+    Failure, Outcome, backup, failover, operator, recover, render, replace, restore, scale, upgrade,
+};
 use balsa_wire::duration::parse_ms;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -53,6 +55,17 @@ pub enum Command {
         /// New number of replicas
         replicas: u32,
     },
+    /// Replace a member whose volume or host is lost. Deletes its volume, but only if the others are a healthy majority
+    Replace {
+        /// Slot of the member, which is its Pod's ordinal. The Pod's name works too
+        slot: String,
+        /// Replace the member although it is healthy, so that Kubernetes can schedule it on another host
+        #[arg(long = "move")]
+        is_moved: bool,
+    },
+    /// Delete the failed Pods that block a rolling update. The chart runs this if an upgrade finds no ready Pod
+    #[command(hide = true)]
+    RestartFailed,
     /// Roll out a new node image one Pod at a time, moving leadership away from each Pod first
     Upgrade {
         /// New image, as REPOSITORY:TAG
@@ -75,6 +88,10 @@ pub enum Command {
         /// Use the normal grace period for every Pod deletion
         #[arg(long, conflicts_with = "force")]
         graceful: bool,
+        /// Add a last round that kills the leader's process, so that it cannot hand over. This needs permission to exec in
+        /// the Pods, and shareProcessNamespace; the chart's value failoverTest.crash sets both
+        #[arg(long)]
+        crash: bool,
         /// Number of writes per second during the test. Reads are sent at the same rate
         #[arg(long, default_value_t = 200)]
         per_second: u32,
@@ -155,16 +172,22 @@ pub async fn run(args: Args) -> Outcome<()> {
             let plan = scale::plan(&context.observe().await?, replicas)?;
             scale::execute(&context, &plan, timeout).await
         }
+        Command::Replace { slot, is_moved } => {
+            let ordinal = slot.parse().ok().or_else(|| context.ordinal(slot.trim_start_matches("pod/")));
+            let unknown = || Failure(format!("{slot} is neither a slot nor a Pod of {}", context.name));
+            replace::execute(&context, ordinal.ok_or_else(unknown)?, is_moved, timeout).await
+        }
+        Command::RestartFailed => upgrade::stuck::run(&context, timeout).await,
         Command::Upgrade { image, allow_degraded } => {
             upgrade::execute(&context, &image, allow_degraded, timeout).await
         }
-        Command::FailoverTest { endpoints, kills, force, graceful, per_second } => {
+        Command::FailoverTest { endpoints, kills, force, graceful, crash, per_second } => {
             let forced = match (force, graceful) {
                 (true, _) => failover::Forced::All,
                 (_, true) => failover::Forced::None,
                 _ => failover::Forced::Last,
             };
-            let options = failover::Options { endpoints, kills, forced, per_second, timeout };
+            let options = failover::Options { endpoints, kills, forced, crash, per_second, timeout };
             failover::run(&context, &options).await
         }
         Command::Backup { file } => backup::run(&context, &file).await,

@@ -2,16 +2,15 @@
 //! Requests to the Balsa nodes are in `node_call.rs`.
 
 use crate::backup_settings::BackupSettings;
-use crate::objects::{CONTAINER, NO_PRUNING, declared_roles};
+use crate::objects::{CONTAINER, NO_PRUNING, roles};
 use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
 use crate::resource::BalsaCluster;
 use crate::{Failure, Outcome};
-use balsa_wire::verdict::Diagnostics;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
-use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, Config, Resource, ResourceExt, config::KubeConfigOptions};
 use serde_json::{Value, json};
 use std::cell::Cell;
@@ -233,7 +232,7 @@ impl Context {
             claims: claims.iter().filter_map(|claim| self.read_claim(set?, claim)).collect(),
             mark: mark.cluster,
             same_selector: pods.iter().filter_map(|pod| self.other_owner(set?, pod)).collect(),
-            roles: None,
+            ..Observed::default()
         };
         observed.pods.sort_by_key(|pod| pod.ordinal);
         observed.claims.sort_by_key(|claim| claim.ordinal);
@@ -242,6 +241,9 @@ impl Context {
             let (context, ordinal) = (self.clone(), pod.ordinal);
             requests.spawn(async move { (ordinal, context.cluster_view(ordinal).await) });
         }
+        let tolerations =
+            set.and_then(|set| set.spec.as_ref()?.template.spec.as_ref()?.tolerations.as_deref());
+        self.observe_hosts(&mut observed, tolerations.unwrap_or_default()).await;
         while let Some(Ok((ordinal, view))) = requests.join_next().await {
             if let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) {
                 match view {
@@ -267,7 +269,7 @@ impl Context {
         format!("{}-{ordinal}", self.name)
     }
 
-    fn ordinal(&self, name: &str) -> Option<u32> {
+    pub(crate) fn ordinal(&self, name: &str) -> Option<u32> {
         name.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
     }
 
@@ -278,7 +280,7 @@ impl Context {
         owner_of(pod).filter(|owner| is_selected && *owner != self.name).map(str::to_owned)
     }
 
-    fn read_pod(&self, pod: &core::Pod) -> Option<Pod> {
+    pub(crate) fn read_pod(&self, pod: &core::Pod) -> Option<Pod> {
         let owner = owner_of(pod)?;
         let ordinal = self.ordinal(pod.metadata.name.as_deref()?).filter(|_| owner == self.name)?;
         let status = pod.status.clone().unwrap_or_default();
@@ -300,11 +302,7 @@ impl Context {
             problem: problem(pod),
             restarts: container.map_or(0, |container| u32::try_from(container.restart_count).unwrap_or(0)),
             node: spec.and_then(|spec| spec.node_name.clone()),
-            view: None,
-            diagnostics: Diagnostics::default(),
-            findings: Vec::new(),
-            backups: None,
-            request_error: None,
+            ..Pod::default()
         })
     }
 
@@ -328,6 +326,8 @@ impl Context {
             capacity: capacity.map(|capacity| capacity.0.clone()),
             requested: requested_size(claim),
             pending_class: class.filter(|_| phase == Some("Pending")),
+            uid: claim.uid().unwrap_or_default(),
+            host: claim.annotations().get("volume.kubernetes.io/selected-node").cloned(),
             is_protected: NO_PRUNING.iter().all(|(key, _)| claim.annotations().contains_key(*key)),
         })
     }
@@ -460,6 +460,24 @@ impl Context {
         // Deleting a Pod is not idempotent: a retry could delete the replacement Pod, which has the same name.
         self.send_at_most_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(|_| ())
     }
+
+    /// Deletes the object with this name and UID. Succeeds if it is already gone, or was replaced by another of its name.
+    pub(crate) async fn delete_exactly<K>(&self, name: &str, uid: &str, grace_s: Option<u32>) -> Outcome<()>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+        K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
+    {
+        let only = Preconditions { uid: Some(uid.to_owned()), resource_version: None };
+        let params =
+            DeleteParams { grace_period_seconds: grace_s, ..DeleteParams::default().preconditions(only) };
+        let delete = || async {
+            match self.api::<K>().delete(name, &params).await {
+                Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+                deleted => deleted.map(drop),
+            }
+        };
+        self.send_idempotent(&format!("delete {name}"), delete).await
+    }
 }
 
 /// Returns patch parameters that name this tool as the field manager, so that Kubernetes can name it in conflicts with
@@ -476,9 +494,12 @@ fn owner_of(pod: &core::Pod) -> Option<&str> {
     pod.owner_references().iter().find(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str())
 }
 
-fn read_set(set: &StatefulSet) -> Set {
+pub(crate) fn read_set(set: &StatefulSet) -> Set {
     let spec = set.spec.clone().unwrap_or_default();
-    let declared_roles = declared_roles(&spec.template);
+    let annotation = set.annotations().get(roles::ANNOTATION);
+    let declared_roles =
+        annotation.map_or_else(|| roles::in_template(&spec.template), |text| roles::names(text));
+    let follows_roles = roles::follows(&spec.template);
     let status = set.status.clone().unwrap_or_default();
     let pod = spec.template.spec.unwrap_or_default();
     let container = pod.containers.into_iter().find(|container| container.name == CONTAINER);
@@ -498,6 +519,8 @@ fn read_set(set: &StatefulSet) -> Set {
         initial_size: number_in(set, INITIAL_SIZE),
         deletes_volumes: retention.as_deref() == Some("Delete"),
         declared_roles,
+        roles_error: annotation.and_then(|text| balsa_wire::roles::parse(text).err()),
+        follows_roles,
         backups,
         volume_size: spec.volume_claim_templates.iter().flatten().find_map(requested_size),
         is_managed: set.owner_references().iter().any(|owner| owner.kind == BalsaCluster::kind(&())),

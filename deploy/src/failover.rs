@@ -1,5 +1,5 @@
 //! The `failover-test` command, which runs the client crate's failover test and injects faults by deleting the leader's
-//! Pod.
+//! Pod. A leader usually hands over before its Pod stops, so an optional last round kills its process instead.
 //!
 //! At most one Pod is down at a time, because the test waits until all members are healthy before it starts and after
 //! each deletion. It connects directly to the nodes, so it must run inside the Kubernetes cluster. It deletes its keys
@@ -8,6 +8,8 @@
 //! The test also works with a service account that is only allowed to delete Pods, as older charts create. In that case
 //! `--endpoints` is required, and the test detects a replaced Pod by querying the node instead of Kubernetes.
 
+mod crash;
+
 use crate::context::Context;
 use crate::progress::{POLL_INTERVAL, Progress};
 use crate::{Failure, Outcome};
@@ -15,6 +17,7 @@ use balsa_client::Client;
 use balsa_client::failover::{self, LeaderProbe, Plan, Striker};
 use balsa_wire::access::{Anonymous, Security};
 use balsa_wire::cluster::{Health, Member, Role};
+use crash::Crash;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::{Duration, Instant};
@@ -28,6 +31,8 @@ pub struct Options {
     pub kills: u32,
     /// Selects the Pod deletions that skip the grace period.
     pub forced: Forced,
+    /// Whether a last round kills the leader's process.
+    pub crash: bool,
     /// The number of writes per second. Reads are sent at the same rate.
     pub per_second: u32,
     /// The timeout for the cluster to become ready, and for each deleted Pod to be replaced.
@@ -62,7 +67,7 @@ pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
     let endpoints =
         if options.endpoints.is_empty() { find_endpoints(context).await? } else { options.endpoints.clone() };
     let plan = Plan {
-        strikes: options.kills,
+        strikes: options.kills + u32::from(options.crash),
         writes_per_second: options.per_second,
         reads_per_second: options.per_second,
         patience: options.timeout,
@@ -71,23 +76,34 @@ pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
     };
     let client = Client::builder().endpoints(plan.endpoints.clone()).timeout(plan.timeout).build();
     let client = client.map_err(|error| Failure(error.to_string()))?;
-    let mut striker = PodDeleter { context, options, client, progress, count: 0, pending: None };
+    let mut striker = PodStriker { context, options, client, progress, count: 0, pending: None };
     let report = failover::run(&plan, &mut striker).await.map_err(|failure| Failure(failure.0))?;
     println!("{report}");
+    if !options.crash {
+        println!(
+            "not tested: a crash, in which the leader cannot hand over. Set failoverTest.crash, or pass --crash"
+        );
+    }
     report.judge().map_err(|failure| Failure(failure.0))?;
     println!("PASS: no request failed, no write was lost, and all members are healthy");
     Ok(())
 }
 
-/// Deletes the leader's Pod, and waits for the StatefulSet to replace it.
-struct PodDeleter<'a> {
+/// Deletes the leader's Pod or kills its process, and waits until the member is back.
+struct PodStriker<'a> {
     context: &'a Context,
     options: &'a Options,
     client: Client,
     progress: Progress,
     /// The number of Pod deletions so far.
     count: u32,
-    pending: Option<Deletion>,
+    pending: Option<Fault>,
+}
+
+/// A fault that the cluster has not recovered from yet.
+enum Fault {
+    Deletion(Box<Deletion>),
+    Crash(Crash),
 }
 
 /// A deleted Pod that has not been replaced yet.
@@ -100,18 +116,29 @@ struct Deletion {
     saw_handover: bool,
 }
 
-impl Striker for PodDeleter<'_> {
+impl Striker for PodStriker<'_> {
     async fn strike(&mut self, leader: &Member) -> Result<(), String> {
-        self.delete(leader).await.map_err(|Failure(why)| why)
+        let fault = if self.count < self.options.kills {
+            self.delete(leader).await.map(|deletion| Fault::Deletion(Box::new(deletion)))
+        } else {
+            Crash::inject(self.context, leader.slot).await.map(Fault::Crash)
+        };
+        self.pending = Some(fault.map_err(|Failure(why)| why)?);
+        Ok(())
     }
 
     async fn heal(&mut self, leader: &Member) -> Result<(), String> {
-        self.wait_for_replacement(leader).await.map_err(|Failure(why)| why)
+        let healed = match self.pending.take() {
+            Some(Fault::Deletion(deletion)) => self.wait_for_replacement(leader, &deletion).await,
+            Some(Fault::Crash(crash)) => self.wait_for_restart(leader, &crash).await,
+            None => Ok(()),
+        };
+        healed.map_err(|Failure(why)| why)
     }
 }
 
-impl PodDeleter<'_> {
-    async fn delete(&mut self, leader: &Member) -> Outcome<()> {
+impl PodStriker<'_> {
+    async fn delete(&mut self, leader: &Member) -> Outcome<Deletion> {
         self.count += 1;
         let forced = self.options.forced.includes(self.count, self.options.kills);
         let uid = read_pod(self.context, leader.slot).await?.and_then(|pod| pod.metadata.uid);
@@ -119,22 +146,16 @@ impl PodDeleter<'_> {
         let at = Instant::now();
         self.context.delete_pod(leader.slot, forced).await?;
         let saw_handover = tokio::time::timeout(self.options.timeout, probe.saw_handover()).await == Ok(true);
-        self.pending = Some(Deletion { uid, probe, at, forced, saw_handover });
-        Ok(())
+        Ok(Deletion { uid, probe, at, forced, saw_handover })
     }
 
-    async fn wait_for_replacement(&mut self, leader: &Member) -> Outcome<()> {
-        let Some(deletion) = self.pending.take() else { return Ok(()) };
-        let (context, client, timeout) = (self.context, &self.client, self.options.timeout);
+    async fn wait_for_replacement(&mut self, leader: &Member, deletion: &Deletion) -> Outcome<()> {
+        let (context, timeout) = (self.context, self.options.timeout);
         let pod = context.pod_name(leader.slot);
-        let replaced = || check_replaced(context, leader.slot, &deletion);
+        let replaced = || check_replaced(context, leader.slot, deletion);
         wait(&format!("{pod} to be replaced"), timeout, &mut self.progress, replaced).await?;
         let replaced_after = deletion.at.elapsed();
-        let whole = || async {
-            check_stateful_set(context).await?;
-            check_members(client).await
-        };
-        wait("the cluster to be ready", timeout, &mut self.progress, whole).await?;
+        self.wait_until_healthy().await?;
         println!(
             "deletion {} of {}: {pod}, {}; {}; replaced and ready after {:.1} s",
             self.count,
@@ -144,6 +165,26 @@ impl PodDeleter<'_> {
             replaced_after.as_secs_f64()
         );
         Ok(())
+    }
+
+    async fn wait_for_restart(&mut self, leader: &Member, crash: &Crash) -> Outcome<()> {
+        let (context, pod) = (self.context, self.context.pod_name(leader.slot));
+        let restarted = || crash.check_restarted(context);
+        wait(&format!("{pod} to restart"), self.options.timeout, &mut self.progress, restarted).await?;
+        let seconds = crash.at.elapsed().as_secs_f64();
+        self.wait_until_healthy().await?;
+        println!(
+            "crash: {pod}, killed with SIGKILL; the leader could not hand over; restarted and ready after {seconds:.1} s"
+        );
+        Ok(())
+    }
+
+    async fn wait_until_healthy(&mut self) -> Outcome<()> {
+        let is_healthy = || async {
+            check_stateful_set(self.context).await?;
+            check_members(&self.client).await
+        };
+        wait("the cluster to be ready", self.options.timeout, &mut self.progress, is_healthy).await
     }
 }
 

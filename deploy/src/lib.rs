@@ -11,13 +11,14 @@
 //! Modules in reading order: [`observed`], [`status`], [`scale`], [`upgrade`], [`backup`], [`recover`], [`restore`],
 //! [`failover`], [`resource`], [`operator`], [`render`], [`context`], [`progress`], [`cli`].
 //!
-//! This crate never changes Raft membership, because the nodes reconcile it with their StatefulSet themselves. It also
-//! never deletes a volume, and never continues after a failed step.
+//! This crate never changes Raft membership, because the nodes reconcile it with their StatefulSet themselves. It
+//! never continues after a failed step, and only [`replace`] deletes a volume.
 
 pub mod backup_settings;
 pub mod observed;
 pub mod status;
 
+pub mod replace;
 pub mod scale;
 pub mod upgrade;
 
@@ -36,6 +37,7 @@ pub mod operator;
 pub mod render;
 
 pub mod context;
+mod hosts;
 mod node_call;
 pub mod progress;
 

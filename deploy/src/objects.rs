@@ -7,8 +7,9 @@ pub(crate) mod compare;
 mod failover;
 mod monitoring;
 mod pod;
+pub(crate) mod roles;
 
-pub(crate) use pod::{CONTAINER, declared_roles, setting_variable, split_image};
+pub(crate) use pod::{CONTAINER, setting_variable, split_image};
 
 use crate::resource::ClusterSpec;
 use crate::{Failure, Outcome};
@@ -48,6 +49,8 @@ pub(crate) struct Installation<'a> {
     pub(crate) default_image: &'a str,
     /// The names of the image pull secrets for the default image.
     pub(crate) pull_secrets: &'a [String],
+    /// The image of the existing Pod template, if that template has all roles.
+    pub(crate) image_with_inline_roles: Option<&'a str>,
     /// The value of the [`MANAGED_BY`] label.
     pub(crate) manager: &'a str,
 }
@@ -112,6 +115,7 @@ impl Installation<'_> {
         }));
         set.annotations_mut().insert("balsa.kv/initial-size".into(), self.initial_size.to_string());
         set.annotations_mut().insert("balsa.kv/replica-count".into(), spec.replica_count.to_string());
+        set.annotations_mut().insert(roles::ANNOTATION.into(), self.roles().to_string());
         set
     }
 

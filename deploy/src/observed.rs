@@ -4,6 +4,7 @@ use crate::backup_settings::BackupSettings;
 use balsa_wire::access::RoleState;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
+use balsa_wire::verdict::topology::{Domain, MemberLocation, Topology};
 use balsa_wire::verdict::{Diagnostics, Finding, Place, Verdict, assess};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -27,6 +28,8 @@ pub struct Observed {
     pub same_selector: BTreeSet<String>,
     /// The cluster's RBAC roles, or `None` if they were not requested or could not be read.
     pub roles: Option<Vec<RoleState>>,
+    /// The kinds of failure domains of which Kubernetes is known to have one that could take a member, and has none.
+    pub unused_domains: Vec<Domain>,
 }
 
 /// The bootstrap mark: a record in the installation's ConfigMap of the cluster that belongs to it. It stops nodes with
@@ -90,8 +93,12 @@ pub struct Set {
     pub initial_size: Option<u32>,
     /// Whether the retention policy deletes a Pod's volume when the StatefulSet is scaled down.
     pub deletes_volumes: bool,
-    /// The RBAC roles that the Pod template declares. The chart declares `anonymous` to require authentication.
+    /// The RBAC roles that the StatefulSet declares. The chart declares `anonymous` to require authentication.
     pub declared_roles: BTreeSet<String>,
+    /// The reason why the nodes reject the annotation with the roles.
+    pub roles_error: Option<String>,
+    /// Whether the roles are only in the annotation, and not in the Pod template.
+    pub follows_roles: bool,
     /// The Pod template's access to backups.
     pub backups: BackupSettings,
     /// The size in the volume claim template, as a Kubernetes quantity.
@@ -125,6 +132,10 @@ pub struct Pod {
     pub restarts: u32,
     /// The Kubernetes node that the Pod is scheduled on.
     pub node: Option<String>,
+    /// The zone of the Pod's Kubernetes node.
+    pub zone: Option<String>,
+    /// The reason why the Pod could not be scheduled on its Kubernetes node again, such as a cordon.
+    pub host_obstacle: Option<String>,
     /// The Balsa node's view of the cluster, or `None` if the request for it failed.
     pub view: Option<ClusterAnswer>,
     /// The faults that the Balsa node has detected.
@@ -166,6 +177,10 @@ pub struct Claim {
     pub name: String,
     /// The ordinal of the Pod that the claim belongs to.
     pub ordinal: u32,
+    /// The claim's UID.
+    pub uid: String,
+    /// The Kubernetes node that the volume was provisioned for. A local volume stays there.
+    pub host: Option<String>,
     /// Whether the claim is bound to a volume.
     pub bound: bool,
     /// The volume's capacity as a Kubernetes quantity, such as `8Gi`.
@@ -196,7 +211,24 @@ impl Observed {
     /// findings.
     pub fn assess(&self, view: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
         let diagnostics = self.pod(view.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
-        assess(view, &[], &diagnostics, &self.place())
+        let (mut verdict, mut findings) = assess(view, &[], &diagnostics, &self.place());
+        let locate = |member: &Member| {
+            let pod = self.pod(member.slot)?;
+            Some(MemberLocation { id: member.id.clone(), host: pod.node.clone(), zone: pod.zone.clone() })
+        };
+        let topology = Topology { members: view.members.iter().filter_map(locate).collect() };
+        topology.add_findings(view, &self.unused_domains, &self.place(), &mut verdict, &mut findings);
+        (verdict, findings)
+    }
+
+    /// Returns the Kubernetes node of a Pod or, if it is not scheduled, of its volume.
+    pub fn host_of<'a>(&'a self, pod: &'a Pod) -> Option<&'a str> {
+        pod.node.as_deref().or_else(|| self.claim(pod.ordinal)?.host.as_deref())
+    }
+
+    /// Returns the volume claim of the Pod with this ordinal, if it exists.
+    pub fn claim(&self, ordinal: u32) -> Option<&Claim> {
+        self.claims.iter().find(|claim| claim.ordinal == ordinal)
     }
 
     /// Returns the member list from the leader or, if there is no leader, from the node with the most recent log.

@@ -73,6 +73,7 @@ pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<Strin
         initial_size: args.size,
         default_image: &args.image,
         pull_secrets: &[],
+        image_with_inline_roles: None,
         manager: MANAGER,
     };
     let mut template = installation.pod_template()?;

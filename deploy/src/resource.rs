@@ -211,7 +211,7 @@ pub struct Security {
     #[serde(rename = "clientCA")]
     #[schemars(schema_with = "rules::object_name")]
     pub client_ca: String,
-    /// RBAC roles by name, in the format of the HTTP API.
+    /// RBAC roles by name, in the format of the HTTP API. A change takes effect within seconds, and restarts nothing.
     #[schemars(schema_with = "rules::any_object")]
     pub roles: Map<String, Value>,
     /// Grant admin access to anyone who can `kubectl port-forward` to a Pod. Defaults to true.
@@ -346,11 +346,20 @@ impl Default for NetworkPolicy {
 pub struct FailoverTest {
     /// Install the test. Its ServiceAccount can delete the nodes' Pods.
     pub enabled: bool,
+    /// Add a round that kills the leader's process. The test's ServiceAccount can then run commands in the nodes' Pods, and so
+    /// read all data and the cluster key. It needs `allowCrashTest` in the operator's chart.
+    pub crash: bool,
+}
+
+impl FailoverTest {
+    pub(crate) fn has_crash_round(&self) -> bool {
+        self.enabled && self.crash
+    }
 }
 
 impl Default for FailoverTest {
     fn default() -> FailoverTest {
-        FailoverTest { enabled: true }
+        FailoverTest { enabled: true, crash: false }
     }
 }
 

@@ -28,6 +28,8 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
     let claims = (0..replicas).map(|ordinal| Claim {
         name: format!("data-balsa-{ordinal}"),
         ordinal,
+        uid: ordinal.to_string(),
+        host: None,
         bound: true,
         capacity: Some("8Gi".into()),
         requested: Some("8Gi".into()),

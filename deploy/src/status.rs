@@ -4,11 +4,12 @@
 //! [`diagnose`] is a pure function of an [`Observed`] snapshot.
 
 mod backups;
+mod roles;
 
 use crate::observed::{Claim, Observed, Pod, STUCK_POD_ADVICE, Set};
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
-use balsa_wire::verdict::{AT_RISK, INTEGRITY, Tone, Verdict};
+use balsa_wire::verdict::{AT_RISK, INTEGRITY, Tone, Verdict, feature_level_advice};
 use serde::Serialize;
 use std::fmt;
 
@@ -191,14 +192,19 @@ fn findings(observed: &Observed) -> Vec<Finding> {
     if set.replicas == 0 {
         for pod in &observed.pods {
             let what = format!("Pod {} has not stopped yet.", pod.place());
-            report(Severity::Warning, what, &format!("{STUCK_POD_ADVICE}."));
+            let name = format!("{}-{} --namespace {}", observed.name, pod.ordinal, observed.namespace);
+            report(Severity::Warning, what, &format!("{}.", STUCK_POD_ADVICE.replace("NAME", &name)));
         }
         report(Severity::Note, "The cluster is scaled to zero.".into(), "Start it with `scale N`.");
         return found;
     }
     for pod in &observed.pods {
         if let Some(what) = cause(pod) {
-            report(Severity::Warning, what, "See `kubectl describe pod` and `kubectl logs`.");
+            let next = format!(
+                "See `kubectl -n {} describe pod {}-{}`.",
+                observed.namespace, observed.name, pod.ordinal
+            );
+            report(Severity::Warning, what, &next);
         }
         let claim =
             observed.claims.iter().find(|claim| claim.ordinal == pod.ordinal && pod.failure().is_some());
@@ -232,6 +238,14 @@ fn findings(observed: &Observed) -> Vec<Finding> {
         }
     }
     for (pod, why) in observed.unreachable() {
+        if let Some(obstacle) = pod.host_obstacle.as_ref().filter(|_| !pod.ready) {
+            report(
+                Severity::Warning,
+                format!("The node of slot {} is unreachable, and {obstacle}.", pod.ordinal),
+                "",
+            );
+            continue;
+        }
         let what = format!("The node of slot {} is unreachable: {why}.", pod.ordinal);
         report(
             Severity::Warning,
@@ -245,7 +259,10 @@ fn findings(observed: &Observed) -> Vec<Finding> {
         report(
             Severity::Warning,
             what,
-            "Kubernetes should create them; if it does not, see `kubectl get events`.",
+            &format!(
+                "Kubernetes should create them; if it does not, see `kubectl -n {} get events`.",
+                observed.namespace
+            ),
         );
     }
     match observed.leader() {
@@ -261,7 +278,7 @@ fn findings(observed: &Observed) -> Vec<Finding> {
             "Run `upgrade IMAGE` again to continue, or with the old image to roll back.",
         );
     }
-    found.extend(undeclared_roles(observed, set));
+    found.extend(roles::findings(observed, set));
     found
 }
 
@@ -275,18 +292,6 @@ pub(crate) fn shared_services(observed: &Observed) -> String {
         observed.name,
         others.join(" and ")
     )
-}
-
-/// Lists the roles that grant access although the values or the resource do not declare them.
-fn undeclared_roles(observed: &Observed, set: &Set) -> Option<Finding> {
-    let roles = observed.roles.iter().flatten().filter(|role| !role.members.is_empty());
-    let names: Vec<&str> =
-        roles.map(|role| role.role.as_str()).filter(|name| !set.declared_roles.contains(*name)).collect();
-    (!names.is_empty()).then(|| Finding {
-        severity: Severity::Note,
-        what: format!("These roles grant access, but are not in security.roles: {}.", names.join(", ")),
-        next: "Remove an unwanted one with `balsa role delete NAME`; for admin, remove its members.".into(),
-    })
 }
 
 /// Returns a sentence that says why a Pod is not running.
@@ -386,7 +391,11 @@ fn with_leader(
         let is_critical = finding.tone == Tone::Bad || finding.code == AT_RISK;
         let steps: Vec<String> =
             finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
-        let severity = if is_critical { Severity::Critical } else { Severity::Warning };
+        let severity = match finding.tone {
+            _ if is_critical => Severity::Critical,
+            Tone::Good => Severity::Note,
+            _ => Severity::Warning,
+        };
         // Print any known cause of a Pod's failure before the repair steps, because the last step may be to delete a
         // volume.
         let causes = finding.slots.iter().filter_map(|slot| cause(observed.pod(*slot)?));
@@ -422,6 +431,10 @@ fn with_leader(
     versions.dedup();
     if versions.len() > 1 {
         report(Severity::Note, format!("Versions differ: {}.", versions.join(", ")), "Finish the update.");
+    }
+    if let Some(advice) = feature_level_advice(leader) {
+        let exec = format!("`kubectl -n {} exec {}-0 -- /balsa ", observed.namespace, observed.name);
+        report(Severity::Note, advice.replace("`balsa ", &exec), "");
     }
     if leader.members.len() == 1 {
         report(
@@ -504,7 +517,30 @@ mod tests {
         let mut crashed = installation(3, "0 1 2?", Some(0));
         crashed.pods[2].problem = Some("CrashLoopBackOff (Error, exit code 2): invalid value '16M'".into());
         let text = diagnose(&crashed).to_string();
-        assert!(text.find("invalid value '16M'").unwrap() < text.find("delete pvc").unwrap(), "{text}");
+        assert!(text.find("invalid value '16M'").unwrap() < text.find("replace 2`").unwrap(), "{text}");
+    }
+
+    #[test]
+    fn one_host_for_all_members_is_a_warning_only_if_there_is_another() {
+        let mut observed = installation(3, "0 1 2", Some(0));
+        observed.pods.iter_mut().for_each(|pod| pod.node = Some("kind".into()));
+        let report = diagnose(&observed);
+        assert!(report.to_string().contains("note: Slots 0, 1 and 2 share the host kind."), "{report}");
+        assert_eq!(report.severity(), Severity::Note);
+        observed.unused_domains.push(balsa_wire::verdict::topology::Domain::Host);
+        let report = diagnose(&observed);
+        assert!(report.to_string().contains("replace 2 --move`"), "{report}");
+        assert_eq!(report.severity(), Severity::Warning);
+    }
+
+    #[test]
+    fn roles_that_have_no_effect_are_reported() {
+        let mut observed = installation(3, "0 1 2", Some(0));
+        let set = observed.set.as_mut().unwrap();
+        (set.follows_roles, set.roles_error) = (true, Some("a typo".into()));
+        set.declared_roles.insert("shop".into());
+        let text = diagnose(&observed).to_string();
+        assert!(text.contains("are invalid: a typo.") && text.contains("Version 0.1.0 does not"), "{text}");
     }
 
     #[test]

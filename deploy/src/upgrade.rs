@@ -13,6 +13,7 @@
 //! Kubernetes updates the rest without further checks.
 
 mod managed;
+pub mod stuck;
 
 pub use managed::{Restart, next_restart};
 
@@ -135,6 +136,12 @@ fn obstacle(observed: &Observed, set: &Set) -> Option<String> {
     }
     if !observed.is_healthy(set.replicas) {
         return Some("all members to be healthy again".into());
+    }
+    let mut outdated = observed.pods.iter().filter(|pod| pod.revision != set.revision);
+    if let Some((ordinal, why)) = outdated.find_map(|pod| Some((pod.ordinal, pod.host_obstacle.as_ref()?))) {
+        return Some(format!(
+            "the host of Pod {ordinal} to accept Pods again: {why}. If the Pod's volume can move to another host, delete the Pod"
+        ));
     }
     // DNS caches return a replaced Pod's old address to clients for a while.
     (set.available < set.replicas).then(|| "all Pods to have been ready for minReadySeconds".into())

@@ -8,7 +8,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 impl Installation<'_> {
-    /// Builds the test's objects. Its Pod takes the image and the security settings from the nodes' `template`.
+    /// Builds the test's objects. Its Pod takes the image, the security settings and the hosts from the nodes' `template`.
     pub(super) fn failover_test(&self, template: &PodTemplateSpec) -> Vec<DynamicObject> {
         let (name, closed) = (self.name, self.spec.security.closed);
         let labels = self.spec.common_labels.clone().into_iter().chain(self.labels("failover-test"));
@@ -31,6 +31,22 @@ impl Installation<'_> {
         let mut labels = self.labels("failover-test");
         labels.insert("sidecar.istio.io/inject".into(), "false".into());
         labels.insert("kuma.io/sidecar-injection".into(), "disabled".into());
+        let mut arguments = vec![
+            format!("--namespace={}", self.namespace),
+            format!("--name={name}"),
+            "failover-test".into(),
+            format!("--endpoints={}", endpoints.join(",")),
+            "--kills=3".into(),
+            "--per-second=200".into(),
+        ];
+        let mut rules = vec![
+            rule("apps", "statefulsets", &[name.to_owned()], &["get"]),
+            rule("", "pods", &pods, &["get", "delete"]),
+        ];
+        if self.spec.failover_test.crash {
+            arguments.push("--crash".into());
+            rules.push(rule("", "pods/exec", &pods, &["get", "create"]));
+        }
         let template = json!({
             "metadata": {
                 "labels": labels,
@@ -42,15 +58,14 @@ impl Installation<'_> {
                 "enableServiceLinks": false,
                 "imagePullSecrets": pod.image_pull_secrets,
                 "securityContext": pod.security_context,
+                "nodeSelector": pod.node_selector,
+                "tolerations": pod.tolerations,
                 "containers": [{
                     "name": "failover-test",
                     "image": node.image,
                     "imagePullPolicy": node.image_pull_policy,
                     "command": ["/balsa-deploy"],
-                    "args": [
-                        format!("--namespace={}", self.namespace), format!("--name={name}"), "failover-test",
-                        format!("--endpoints={}", endpoints.join(",")), "--kills=3", "--per-second=200",
-                    ],
+                    "args": arguments,
                     "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
                     "securityContext": node.security_context,
                     "volumeMounts": closed.then_some([mount]),
@@ -65,11 +80,7 @@ impl Installation<'_> {
                 "jobTemplate": {"spec": {"backoffLimit": 0, "template": template}},
             },
         }));
-        let rules = json!([
-            rule("apps", "statefulsets", &[name.to_owned()], &["get"]),
-            rule("", "pods", &pods, &["get", "delete"]),
-        ]);
-        let mut objects = account(&metadata, &BTreeMap::new(), &rules);
+        let mut objects = account(&metadata, &BTreeMap::new(), &json!(rules));
         objects.push(erase(&job));
         objects
     }

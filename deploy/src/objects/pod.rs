@@ -1,13 +1,13 @@
 //! The nodes' Pod template, and the `podTemplate` overlay.
 
 use super::compare::{quantity, text};
-use super::{Installation, given, parse, typed};
+use super::{Installation, given, parse, roles, typed};
 use crate::resource::RESERVED_SETTINGS;
 use crate::{Failure, Outcome};
 use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{EnvVar, PodTemplateSpec, ResourceRequirements, Volume, VolumeMount};
-use serde_json::{Map, Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// The name of the container that runs the Balsa node in each Pod.
 pub(crate) const CONTAINER: &str = "balsa";
@@ -18,6 +18,7 @@ impl Installation<'_> {
     /// Builds the nodes' Pod template. Fails for mistakes in the spec that the CRD's schema cannot detect.
     pub(crate) fn pod_template(&self) -> Outcome<PodTemplateSpec> {
         let (volumes, mounts) = self.volumes();
+        let image = self.image()?;
         let probe = |path: &str, period: u32, timeout: u32, failures: u32| {
             json!({
                 "httpGet": {"path": path, "port": "client"},
@@ -26,12 +27,12 @@ impl Installation<'_> {
         };
         let container = json!({
             "name": CONTAINER,
-            "image": self.image()?,
+            "image": image,
             "imagePullPolicy": given(&self.spec.image.pull_policy).unwrap_or("IfNotPresent"),
             "args": ["serve"],
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "ports": self.ports().map(|(name, port)| json!({"name": name, "containerPort": port})).collect::<Value>(),
-            "env": ([self.node_variables(), self.backup_variables(), self.settings()?].concat()),
+            "env": ([self.node_variables(&image), self.backup_variables(), self.settings()?].concat()),
             "lifecycle": {"preStop": {"exec": {"command": ["/balsa-node", "pre-stop"]}}},
             "startupProbe": probe("/livez", 1, 2, 120),
             "livenessProbe": probe("/livez", 10, 5, 6),
@@ -48,17 +49,25 @@ impl Installation<'_> {
                 "labelSelector": {"matchLabels": self.labels("node")},
             })
         });
+        let other_host = json!({"weight": 100, "podAffinityTerm": {
+            "topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": self.labels("node")},
+        }});
+        let mut annotations = json!({"kubectl.kubernetes.io/default-container": CONTAINER});
+        if self.follows_roles(&image) {
+            annotations[roles::FOLLOWS] = json!("true");
+        }
         let pull_secrets: Vec<Value> = self.pull_secrets.iter().map(|name| json!({"name": name})).collect();
         self.apply_overlay(typed(json!({
             "metadata": {
                 "labels": self.labels("node"),
-                "annotations": {"kubectl.kubernetes.io/default-container": CONTAINER},
+                "annotations": annotations,
             },
             "spec": {
                 "serviceAccountName": self.name,
                 "automountServiceAccountToken": true,
                 "terminationGracePeriodSeconds": 300,
                 "enableServiceLinks": false,
+                "shareProcessNamespace": self.spec.failover_test.has_crash_round().then_some(true),
                 "imagePullSecrets": (!pull_secrets.is_empty()).then_some(pull_secrets),
                 "securityContext": {
                     "runAsNonRoot": true, "runAsUser": 65532, "runAsGroup": 65532, "fsGroup": 65532,
@@ -66,6 +75,7 @@ impl Installation<'_> {
                 },
                 "containers": [container],
                 "volumes": (!volumes.is_empty()).then_some(volumes),
+                "affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [other_host]}},
                 "topologySpreadConstraints": spread,
             },
         })))
@@ -163,7 +173,7 @@ impl Installation<'_> {
         Ok(resources)
     }
 
-    fn node_variables(&self) -> Vec<EnvVar> {
+    fn node_variables(&self, image: &str) -> Vec<EnvVar> {
         let (host, domain, security) = (&self.spec.listen_host, self.pod_domain(), &self.spec.security);
         let peers: Vec<String> =
             (0..self.initial_size).map(|slot| format!("{slot}={}-{slot}.{domain}:3300", self.name)).collect();
@@ -174,6 +184,14 @@ impl Installation<'_> {
             field("POD_NAME", "metadata.name"),
             field("BALSA_SLOT", "metadata.labels['apps.kubernetes.io/pod-index']"),
         ];
+        for (variable, path) in [
+            ("BALSA_TOPOLOGY_HOST", "spec.nodeName"),
+            ("BALSA_TOPOLOGY_ZONE", "metadata.labels['topology.kubernetes.io/zone']"),
+        ] {
+            if !self.spec.config.keys().any(|setting| setting_variable(setting) == variable) {
+                env.push(field(variable, path));
+            }
+        }
         env.extend(variables(&[
             ("BALSA_INITIAL_PEERS", Some(&peers.join(","))),
             ("BALSA_DATA", Some(&format!("{DATA_MOUNT}/data"))),
@@ -189,22 +207,9 @@ impl Installation<'_> {
             ("BALSA_PLAIN_TOKENS", Some(&security.plain_tokens.to_string())),
             ("BALSA_TLS", given(&security.tls_secret).and(Some("/etc/balsa/tls"))),
             ("BALSA_ETCD_CLIENT_CA", given(&security.client_ca).and(Some("/etc/balsa/tls/ca.crt"))),
-            ("BALSA_ROLES", self.roles().as_deref()),
+            ("BALSA_ROLES", self.roles_variable(image).as_deref()),
         ]));
         env
-    }
-
-    fn roles(&self) -> Option<String> {
-        let mut roles = json!({});
-        if self.spec.security.closed {
-            roles = json!({"anonymous": {}, "failover-test": {
-                "allow": [{"prefix": "failover-test/", "can": ["read", "write"]}],
-                "members": [format!("kubernetes:{}/{}-failover", self.namespace, self.name)],
-            }});
-        }
-        roles.merge_from(json!(self.spec.security.roles));
-        roles.sort_all_objects();
-        (roles != json!({})).then(|| roles.to_string())
     }
 
     fn backup_variables(&self) -> Vec<EnvVar> {
@@ -294,15 +299,6 @@ impl Installation<'_> {
 /// Returns the variable for a field of `config`, which may also be spelled as its flag or its variable.
 pub(crate) fn setting_variable(setting: &str) -> String {
     format!("BALSA_{}", setting.replace('-', "_").to_uppercase().trim_start_matches("BALSA_"))
-}
-
-/// Returns the names of the RBAC roles that a Pod template declares.
-pub(crate) fn declared_roles(template: &PodTemplateSpec) -> BTreeSet<String> {
-    let containers = template.spec.iter().flat_map(|spec| &spec.containers);
-    let mut variables = containers.filter(|it| it.name == CONTAINER).flat_map(|it| it.env.iter().flatten());
-    let text = variables.find(|variable| variable.name == "BALSA_ROLES").and_then(|it| it.value.as_ref());
-    let roles = text.and_then(|text| serde_json::from_str::<Map<String, Value>>(text).ok());
-    roles.into_iter().flatten().map(|(name, _)| name).collect()
 }
 
 /// Splits an image into its name and the rest, which is empty or starts with `:` or `@`.

@@ -37,6 +37,7 @@ fn the_objects_equal_the_charts() {
             initial_size: spec.replica_count,
             default_image: concat!("balsa:", env!("CARGO_PKG_VERSION")),
             pull_secrets: &[],
+            image_with_inline_roles: None,
             manager: "Helm",
         };
         let template = installation.pod_template().unwrap();

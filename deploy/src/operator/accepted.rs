@@ -29,6 +29,11 @@ impl Accepted {
     pub(super) fn of(cluster: &BalsaCluster) -> Option<Accepted> {
         serde_json::from_str(cluster.status.as_ref()?.accepted.as_ref()?).ok()
     }
+
+    /// Returns the nodes' image.
+    pub(super) fn image(&self) -> Option<&str> {
+        self.template.spec.as_ref()?.containers.first()?.image.as_deref()
+    }
 }
 
 /// Returns the Secrets that the Pods' variables come from, each with its keys. `None` stands for all keys. Mounted

@@ -17,6 +17,7 @@ impl Accepted {
     pub(super) fn candidate(snapshot: &Snapshot) -> Outcome<Accepted> {
         let (spec, old) = (&snapshot.cluster.spec, snapshot.accepted.as_ref());
         let installation = snapshot.installation(spec);
+        snapshot.valid_roles()?;
         let mut template = installation.pod_template()?;
         installation.supporting(&template)?;
 

@@ -24,6 +24,8 @@ pub(super) enum Verdict {
     /// The Pod must be replaced before there is a result.
     Outdated,
     Pending,
+    /// No machine can run the Pod yet, for this reason.
+    Unscheduled(String),
     Passed,
     Failed(String),
 }
@@ -51,6 +53,10 @@ pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
         (node.lifecycle, node.ports) = (None, None);
     }
     spec.volumes.get_or_insert_default().push(data_volume(None));
+    // The account of a new cluster does not exist yet.
+    if snapshot.accepted.is_none() && snapshot.observed.set.is_none() {
+        spec.service_account_name = None;
+    }
     spec.restart_policy = Some("Never".into());
     spec.termination_grace_period_seconds = Some(1);
     spec.topology_spread_constraints = None;
@@ -89,11 +95,17 @@ pub(super) fn verdict(snapshot: &Snapshot, pod: &Pod, template: &PodTemplateSpec
     if pod.annotations().get(TEMPLATE_HASH) != Some(&hash(json!(template))) {
         return Verdict::Outdated;
     }
-    let age_s =
-        pod.creation_timestamp().map_or(0, |created| snapshot.now.duration_since(created.0).as_secs());
+    // The limits for a Pod count from the time at which it got a machine, which an autoscaler may have to start first.
+    let started = pod.status.as_ref().and_then(|status| status.start_time.clone());
+    let is_scheduled = started.is_some() || pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+    let since = started.or(pod.creation_timestamp());
+    let age_s = since.map_or(0, |since| snapshot.now.duration_since(since.0).as_secs());
+    let deadline_s = i64::from(snapshot.cluster.spec.progress_deadline_seconds);
     let problem = problem(pod).filter(|why| !crate::observed::STARTING.contains(&why.as_str()));
     match problem {
         _ if phase(pod) == "Succeeded" => Verdict::Passed,
+        Some(why) if !is_scheduled && age_s < deadline_s => Verdict::Unscheduled(why),
+        Some(why) if !is_scheduled => Verdict::Failed(why),
         _ if age_s > RETRY_AFTER_S => Verdict::Outdated,
         Some(why) => Verdict::Failed(why),
         None if age_s > START_LIMIT_S => Verdict::Failed(format!(

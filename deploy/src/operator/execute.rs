@@ -48,7 +48,11 @@ pub(super) async fn execute(
                     .push(State { reason: Reason::StepFailed, message: format!("{what} failed: {why}") });
             }
             Err(StepError::Kubernetes(error)) => return Err(failed("write to the API server", &error)),
-            Err(StepError::Node(failure)) => return Err(failure),
+            // The leader rejects the deletion of a role until it has seen that the role is no longer declared.
+            Err(StepError::Node(why)) => {
+                plan.states
+                    .insert(0, State { reason: Reason::Updating, message: format!("{what} failed: {why}") });
+            }
         }
         if step.updates_stateful_set() {
             break;

@@ -4,10 +4,11 @@ use super::accepted::{Accepted, hash};
 use super::check::{self, Verdict};
 use super::record;
 use super::report::{Reason, State};
+use super::rollout::RETRY;
 use super::snapshot::{Snapshot, describe, kind};
 use crate::objects::compare::{difference, quantity};
-use crate::objects::{erase, typed};
-use crate::observed::Set;
+use crate::objects::{erase, roles, typed};
+use crate::observed::{Observed, Set};
 use crate::status::{SHARED_SERVICES_ADVICE, shared_services};
 use crate::upgrade::{Restart, next_restart};
 use crate::{Failure, Outcome, scale};
@@ -109,10 +110,16 @@ impl Plan {
             installation.node_state().iter().try_for_each(|object| reject_foreign_data(snapshot, object))?;
         }
 
-        if let Some(why) = snapshot.accepted.as_ref().and_then(|old| old.rejection_of(&candidate)) {
+        let retry = snapshot.retry();
+        if let Some(why) = snapshot.accepted.as_ref().and_then(|old| old.rejection_of(&candidate, retry)) {
             self.delete_check(snapshot);
             self.accepted.iter_mut().for_each(|accepted| accepted.adopt_independent_fields(&candidate));
-            let next = "The next change of the image, the settings or the Pods is tried again.";
+            let Observed { namespace, name, .. } = &snapshot.observed;
+            let next = format!(
+                "Correct the resource, or try the same change again with `kubectl -n {namespace} annotate balsacluster/{name} \
+                 --overwrite {RETRY}={}`.",
+                retry.and_then(|number| number.parse::<u64>().ok()).unwrap_or(0).wrapping_add(1)
+            );
             self.report(Reason::RolledBack, format!("The change was rolled back, because {why}. {next}"));
             return Ok(());
         }
@@ -120,7 +127,11 @@ impl Plan {
         let is_stopped = snapshot.observed.set.as_ref().is_some_and(|set| set.replicas == 0);
         let is_harmless = match &snapshot.accepted {
             Some(old) => old.template == candidate.template || is_stopped,
-            None => snapshot.observed.set.is_none(),
+            // An existing cluster must come back as it was, even with a misspelled setting.
+            None => {
+                let has_new_settings = !candidate.spec.config.is_empty() && snapshot.observed.mark.is_none();
+                snapshot.observed.set.is_none() && (!has_new_settings || candidate.spec.replica_count == 0)
+            }
         };
         if is_harmless {
             self.delete_check(snapshot);
@@ -140,6 +151,13 @@ impl Plan {
             None => self.steps.push(Step::Check(Box::new(check::pod(snapshot, template)))),
             Some(Verdict::Outdated) => self.delete_check(snapshot),
             Some(Verdict::Pending) => {}
+            Some(Verdict::Unscheduled(why)) => {
+                self.report(
+                    Reason::Validating,
+                    format!("Waiting for a machine to check the change on: {why}"),
+                );
+                return false;
+            }
             Some(Verdict::Passed) => return true,
             Some(Verdict::Failed(why)) => {
                 self.report(
@@ -175,6 +193,7 @@ impl Plan {
         let installation = snapshot.installation(&spec);
         let mut set = installation.stateful_set(&template);
         set.spec.get_or_insert_default().update_strategy = typed(json!({"type": "OnDelete"}));
+        set.annotations_mut().insert(roles::ANNOTATION.into(), snapshot.declared_roles(&accepted));
         let (supporting, set) = (installation.supporting(&template)?, erase(&set));
         supporting.iter().chain([&set]).try_for_each(|object| reject_foreign(snapshot, object))?;
 
@@ -264,9 +283,7 @@ impl Plan {
         }
         // Failed Pods are still replaced, and a failed rollout is still abandoned, because the quorum may depend on it.
         let is_paused = is_superseded || snapshot.foreign_change.is_some();
-        if set.is_current
-            && self.accepted.as_mut().is_some_and(|it| it.supervise(observed, set, snapshot.now))
-        {
+        if set.is_current && self.accepted.as_mut().is_some_and(|it| it.supervise(snapshot, set)) {
             self.report(Reason::Updating, "Returning to the previous configuration.");
             return false;
         }
@@ -289,7 +306,8 @@ impl Plan {
         false
     }
 
-    /// Deletes the `retired` roles that still exist, and removes the others from the set.
+    /// Deletes the `retired` roles that still exist, and removes the others from the set. A leader that follows the
+    /// StatefulSet's annotation deletes them without waiting for a rollout.
     fn delete_roles(&mut self, snapshot: &Snapshot, retired: &mut BTreeSet<String>) {
         let Some(leader) = snapshot.observed.leader().filter(|_| !retired.is_empty()) else { return };
         let names = Vec::from_iter(retired.clone()).join(", ");

@@ -6,13 +6,15 @@
 
 use super::accepted::Accepted;
 use super::snapshot::{Snapshot, describe};
-use crate::objects::{NO_PRUNING, declared_roles, typed};
+use crate::objects::{NO_PRUNING, roles, typed};
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 const IMAGE: &str = "balsa.kv/image";
+/// The annotation that is `true` if the recorded image follows the StatefulSet's roles.
+const FOLLOWS_ROLES: &str = "balsa.kv/follows-roles";
 const ROLES: &str = "balsa.kv/declared-roles";
 /// Keeps Argo CD from calling an application out of sync because of an object that is not in Git.
 const NOT_IN_GIT: (&str, &str) = ("argocd.argoproj.io/compare-options", "IgnoreExtraneous");
@@ -35,13 +37,24 @@ impl Snapshot {
         self.recorded(IMAGE)
     }
 
-    /// Returns the roles that an earlier configuration declared, but `accepted` does not.
+    /// Returns the recorded image, if it needs the roles in its Pod template.
+    pub(super) fn recorded_image_with_inline_roles(&self) -> Option<&str> {
+        let follows = self.recorded(FOLLOWS_ROLES).is_some_and(|value| value == "true");
+        self.recorded_image().filter(|_| !follows).map(String::as_str)
+    }
+
+    /// Returns the names of the roles that the StatefulSet declares, in its annotation or in its Pod template.
+    fn current_roles(&self, accepted: &Accepted) -> BTreeSet<String> {
+        &roles::names(&self.declared_roles(accepted)) | &roles::in_template(&accepted.template)
+    }
+
+    /// Returns the roles that an earlier configuration declared, but the current one does not.
     pub(super) fn retired_roles(&self, accepted: &Accepted) -> BTreeSet<String> {
         let mut roles: BTreeSet<String> =
             self.recorded(ROLES).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        roles.extend(self.accepted.iter().flat_map(|previous| declared_roles(&previous.template)));
+        roles.extend(self.accepted.iter().flat_map(|previous| roles::in_template(&previous.template)));
         roles.remove(ADMIN);
-        &roles - &declared_roles(&accepted.template)
+        &roles - &self.current_roles(accepted)
     }
 
     /// Returns merge patches for the annotations that are missing or outdated. `retired` are the roles yet to be deleted.
@@ -56,11 +69,12 @@ impl Snapshot {
             let mut wanted = protection();
             wanted.retain(|key, _| !live.annotations().contains_key(key));
             if describe(live) == self.mark_name() && self.observed.mark.is_some() {
-                wanted.insert(ROLES.into(), json!(retired | &declared_roles(&accepted.template)).to_string());
-                let image =
-                    accepted.template.spec.as_ref().and_then(|spec| spec.containers.first()?.image.clone());
+                wanted.insert(ROLES.into(), json!(retired | &self.current_roles(accepted)).to_string());
                 let has_run = accepted.rollout.is_none() && self.observed.leader().is_some();
-                wanted.extend(image.filter(|_| has_run).map(|image| (IMAGE.into(), image)));
+                if let Some(image) = accepted.image().filter(|_| has_run) {
+                    wanted.insert(IMAGE.into(), image.into());
+                    wanted.insert(FOLLOWS_ROLES.into(), roles::follows(&accepted.template).to_string());
+                }
             }
             if wanted.iter().any(|(key, value)| live.annotations().get(key) != Some(value)) {
                 let metadata = json!({

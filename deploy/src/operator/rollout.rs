@@ -4,11 +4,15 @@
 //! StatefulSet has such a template, every Pod that is lost stays down, so the template must not stay.
 
 use super::accepted::{Accepted, hash};
+use super::snapshot::Snapshot;
 use crate::observed::{Observed, Pod, Set};
 use balsa_wire::cluster::{Health, Phase};
-use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+
+/// The resource's annotation whose change repeats a rollout that was rolled back.
+pub(super) const RETRY: &str = "balsa.kv/retry";
 
 /// A change of the Pod template that has not succeeded.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
@@ -21,7 +25,18 @@ pub(super) enum Rollout {
         down_since_s: Option<i64>,
     },
     /// The accepted configuration is the last good one again, because the template with this hash failed.
-    RolledBack { template_hash: String, why: String },
+    RolledBack {
+        template_hash: String,
+        why: String,
+        /// The value of the annotation [`RETRY`] at the time of the rollback.
+        retry: Option<String>,
+    },
+}
+
+impl Snapshot {
+    pub(super) fn retry(&self) -> Option<&str> {
+        self.cluster.annotations().get(RETRY).map(String::as_str)
+    }
 }
 
 impl Accepted {
@@ -38,11 +53,12 @@ impl Accepted {
         Accepted { rollout: can_return.then_some(Rollout::Running { last_good, down_since_s: None }), ..next }
     }
 
-    /// Returns why the template of `candidate` was rolled back, if it was.
-    pub(super) fn rejection_of(&self, candidate: &Accepted) -> Option<&str> {
+    /// Returns why the template of `candidate` was rolled back, unless the annotation `retry` has been set since.
+    pub(super) fn rejection_of(&self, candidate: &Accepted, retry: Option<&str>) -> Option<&str> {
         match &self.rollout {
-            Some(Rollout::RolledBack { template_hash, why })
-                if *template_hash == hash(json!(candidate.template)) =>
+            Some(Rollout::RolledBack { template_hash, why, retry: before })
+                if *template_hash == hash(json!(candidate.template))
+                    && (retry.is_none() || retry == before.as_deref()) =>
             {
                 Some(why)
             }
@@ -66,7 +82,8 @@ impl Accepted {
 
     /// Follows a running rollout, and ends it if it has succeeded or failed. `set` must have the accepted template.
     /// Returns whether the configuration was rolled back.
-    pub(super) fn supervise(&mut self, observed: &Observed, set: &Set, now: Timestamp) -> bool {
+    pub(super) fn supervise(&mut self, snapshot: &Snapshot, set: &Set) -> bool {
+        let (observed, now) = (&snapshot.observed, snapshot.now);
         let Some(Rollout::Running { last_good, down_since_s }) = &mut self.rollout else { return false };
         let is_updated = |pod: &Pod| pod.revision == set.revision;
         if observed.is_healthy(set.replicas) && observed.pods.iter().all(is_updated) {
@@ -75,16 +92,15 @@ impl Accepted {
         }
         let is_down = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| is_updated(pod) && !pod.ready);
         let down: Vec<u32> = (0..set.replicas).filter(is_down).collect();
-        if down.is_empty() {
-            *down_since_s = None;
-            return false;
-        }
-        let down_for_s = now.as_second() - *down_since_s.get_or_insert(now.as_second());
-        let is_late = down_for_s >= i64::from(self.spec.progress_deadline_seconds);
+        // A Pod whose host is cordoned or lost would not start with the previous template either, so it has no deadline.
+        let has_host = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| pod.host_obstacle.is_none());
+        *down_since_s = down.iter().any(has_host).then(|| down_since_s.unwrap_or(now.as_second()));
+        let deadline_s = i64::from(self.spec.progress_deadline_seconds);
+        let is_late = down_since_s.is_some_and(|since_s| now.as_second() - since_s >= deadline_s);
         let is_urgent = is_quorum_at_stake(observed, set);
         let why = down.into_iter().find_map(|ordinal| {
             let why = match observed.pod(ordinal) {
-                Some(pod) if is_late => obstacle(observed, pod)?,
+                Some(pod) if is_late && has_host(&ordinal) => obstacle(observed, pod)?,
                 Some(pod) if is_urgent => pod.failure()?,
                 None if is_late => "Kubernetes does not create the Pod; see the StatefulSet's events",
                 _ => return None,
@@ -94,7 +110,8 @@ impl Accepted {
         let Some(why) = why else { return false };
         let mut restored = (**last_good).clone();
         restored.adopt_independent_fields(self);
-        restored.rollout = Some(Rollout::RolledBack { template_hash: hash(json!(self.template)), why });
+        let (template_hash, retry) = (hash(json!(self.template)), snapshot.retry().map(str::to_owned));
+        restored.rollout = Some(Rollout::RolledBack { template_hash, why, retry });
         *self = restored;
         true
     }

@@ -3,12 +3,12 @@
 
 use super::MANAGER;
 use super::accepted::{Accepted, secret_references};
-use crate::Outcome;
 use crate::context::{Context, failed};
 use crate::objects::compare::difference;
-use crate::objects::{INSTANCE, Installation, erase};
+use crate::objects::{INSTANCE, Installation, erase, roles};
 use crate::observed::Observed;
 use crate::resource::{BalsaCluster, ClusterSpec};
+use crate::{Failure, Outcome};
 use balsa_tls::{ClusterKeys, jwt};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -70,7 +70,40 @@ impl Snapshot {
         };
         let pull_secrets = self.accepted.as_ref().map_or(&self.defaults.pull_secrets, |it| &it.pull_secrets);
         let Observed { name, namespace, .. } = &self.observed;
-        Installation { name, namespace, spec, initial_size, default_image, pull_secrets, manager: MANAGER }
+        let image_with_inline_roles = match (&self.accepted, &self.observed.set) {
+            (Some(accepted), _) => accepted.image().filter(|_| !roles::follows(&accepted.template)),
+            (None, Some(set)) => Some(set.image.as_str()).filter(|_| !set.follows_roles),
+            (None, None) => self.recorded_image_with_inline_roles(),
+        };
+        let manager = MANAGER;
+        Installation {
+            name,
+            namespace,
+            spec,
+            initial_size,
+            default_image,
+            pull_secrets,
+            image_with_inline_roles,
+            manager,
+        }
+    }
+
+    /// Returns the resource's roles as JSON, if they are valid.
+    pub(super) fn valid_roles(&self) -> Outcome<String> {
+        let text = self.installation(&self.cluster.spec).roles().to_string();
+        balsa_wire::roles::parse(&text).map_err(|why| Failure(format!("security.roles: {why}")))?;
+        Ok(text)
+    }
+
+    /// Returns the roles that the StatefulSet should declare. They follow the resource even while another of its changes is
+    /// unchecked, invalid or rolled back, because a revocation must not wait.
+    pub(super) fn declared_roles(&self, accepted: &Accepted) -> String {
+        let set = self.objects.get(&format!("StatefulSet {}", self.observed.name));
+        let current = || set?.annotations().get(roles::ANNOTATION).cloned();
+        self.valid_roles()
+            .ok()
+            .or_else(current)
+            .unwrap_or_else(|| self.installation(&accepted.spec).roles().to_string())
     }
 }
 

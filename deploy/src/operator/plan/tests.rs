@@ -63,7 +63,9 @@ fn reconcile(snapshot: &mut Snapshot) -> String {
 /// Applies a step to the snapshot's objects.
 fn store(snapshot: &mut Snapshot, step: &Step) {
     match step {
-        Step::Check(pod) => snapshot.check = Some((**pod).clone()),
+        Step::Check(pod) => {
+            snapshot.check.insert((**pod).clone()).metadata.creation_timestamp = typed(json!(snapshot.now));
+        }
         Step::Create(object) | Step::Apply(object) => {
             snapshot.objects.insert(describe(object), object.clone());
         }
@@ -88,7 +90,97 @@ fn assert_state(snapshot: &Snapshot, reason: Reason, text: &str) {
 fn finish_check(snapshot: &mut Snapshot, code: i32) {
     let state = json!({"terminated": {"exitCode": code, "message": "error: invalid value"}});
     snapshot.check.as_mut().unwrap().status =
-        typed(json!({"containerStatuses": [{"name": "balsa", "state": state}]}));
+        typed(json!({"startTime": snapshot.now, "containerStatuses": [{"name": "balsa", "state": state}]}));
+}
+
+const UNSCHEDULED: &str = "0/3 nodes are available";
+
+fn leave_unscheduled(snapshot: &mut Snapshot) {
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": UNSCHEDULED});
+    snapshot.check.as_mut().unwrap().status = typed(json!({"conditions": [condition]}));
+}
+
+fn pass_check(snapshot: &mut Snapshot) {
+    assert_eq!(reconcile(snapshot), "check");
+    snapshot.check.as_mut().unwrap().status = typed(json!({"phase": "Succeeded"}));
+    reconcile(snapshot);
+}
+
+#[test]
+fn a_check_waits_for_a_machine_until_the_deadline() {
+    let mut snapshot = running("0 1 2", Some(0));
+    snapshot.cluster.spec.progress_deadline_seconds = 600;
+    snapshot.cluster.spec.config.insert("a".into(), json!(1));
+    reconcile(&mut snapshot);
+    leave_unscheduled(&mut snapshot);
+    for (seconds, reason) in [(599, Reason::Validating), (600, Reason::CheckFailed)] {
+        snapshot.now = Timestamp::from_second(seconds).unwrap();
+        assert_state(&snapshot, reason, UNSCHEDULED);
+    }
+    snapshot.check.as_mut().unwrap().status = typed(json!({"startTime": snapshot.now}));
+    assert_state(&snapshot, Reason::Validating, "Checking");
+}
+
+#[test]
+fn the_settings_of_a_new_cluster_are_checked_but_not_those_of_a_returning_one() {
+    let mut snapshot = new(json!({"config": {"tick_mss": 1}}));
+    assert_eq!(reconcile(&mut snapshot), "check");
+    let pod = snapshot.check.take().unwrap().spec.unwrap();
+    assert_eq!(pod.containers[0].args.as_ref().unwrap(), &["pre-stop", "--tick-mss=1"]);
+    assert_eq!(pod.service_account_name, None);
+    snapshot.observed.mark = Some("c1".into());
+    assert!(reconcile(&mut snapshot).ends_with("StatefulSet balsa"));
+}
+
+#[test]
+fn a_change_that_was_rolled_back_is_retried_on_request() {
+    let mut snapshot = running("0 1 2?", Some(0));
+    snapshot.cluster.spec.config.insert("a".into(), json!(1));
+    for number in ["1", "2"] {
+        snapshot.check = None;
+        pass_check(&mut snapshot);
+        for _ in 0..3 {
+            snapshot.now += std::time::Duration::from_secs(180);
+            reconcile(&mut snapshot);
+        }
+        assert_state(
+            &snapshot,
+            Reason::RolledBack,
+            &format!("balsacluster/balsa --overwrite {RETRY}={number}`"),
+        );
+        snapshot.cluster.annotations_mut().insert(RETRY.into(), number.into());
+    }
+}
+
+#[test]
+fn roles_change_without_a_restart_unless_they_are_invalid() {
+    let declared =
+        |snapshot: &Snapshot| snapshot.objects["StatefulSet balsa"].annotations()[roles::ANNOTATION].clone();
+    let mut snapshot = running("0 1 2?", Some(0));
+    snapshot.cluster.spec.security.closed = true;
+    pass_check(&mut snapshot);
+    let template = snapshot.accepted.as_ref().unwrap().template.clone();
+    snapshot.cluster.spec.security.roles = typed(json!({"shop": {"members": ["web"]}}));
+    assert!(!reconcile(&mut snapshot).contains("check"));
+    assert!(declared(&snapshot).contains("web") && snapshot.accepted.as_ref().unwrap().template == template);
+
+    snapshot.cluster.spec.security.roles = typed(json!({"shop": {"members": ["a b"]}}));
+    reconcile(&mut snapshot);
+    assert_state(&snapshot, Reason::InvalidSpec, "security.roles: in the role `shop`, a member is `a b`");
+    assert!(declared(&snapshot).contains("web"));
+}
+
+#[test]
+fn an_image_without_a_version_keeps_its_roles_in_the_template_until_it_changes() {
+    let mut snapshot = running("0 1 2", Some(0));
+    let template = &mut snapshot.accepted.as_mut().unwrap().template;
+    template.metadata.as_mut().unwrap().annotations = None; // as an operator before 0.5.0 has built it
+    snapshot.cluster.spec.security.roles = typed(json!({"shop": {}}));
+    for (tag, is_inline) in [("", true), ("0.4.0", true), ("v0.5.0-rc", false), ("2", false)] {
+        snapshot.cluster.spec.image.tag = tag.into();
+        let template = Accepted::candidate(&snapshot).unwrap().template;
+        assert_eq!(roles::in_template(&template).contains("shop"), is_inline, "{tag}");
+    }
 }
 
 #[test]

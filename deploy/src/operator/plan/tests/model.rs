@@ -1,10 +1,11 @@
 //! A seeded test of the plan against a model of Kubernetes and the nodes.
 //!
-//! Edits, lost Pods, failed machines, foreign changes, a deleted resource and operator crashes overlap at random. Every
+//! Edits, lost Pods, failed and cordoned machines, foreign changes, a deleted resource and operator crashes overlap at random. Every
 //! step is checked when it is executed. Once the faults end, the cluster must converge.
 
 use super::*;
-use crate::objects::declared_roles;
+use crate::objects::roles;
+use crate::operator::rollout::Rollout;
 use balsa_random::Random;
 use balsa_wire::access::RoleState;
 use std::collections::BTreeMap;
@@ -39,6 +40,14 @@ struct World {
     pods: BTreeMap<u32, ModelPod>,
     /// The ordinal whose machine is down.
     failed_machine: Option<u32>,
+    /// The ordinal whose machine accepts no new Pod.
+    cordoned_machine: Option<u32>,
+    /// Whether the Pod of the settings check has to wait for a machine.
+    check_waits: bool,
+    /// Whether the image is too old to read the StatefulSet's annotation with the roles.
+    has_old_image: bool,
+    /// The roles that leaders have recorded as declared.
+    recorded_roles: BTreeSet<String>,
     /// Whether someone else has added a field to the StatefulSet's template.
     has_foreign_field: bool,
     /// The StatefulSet's spec as its controller last saw it.
@@ -63,6 +72,10 @@ impl World {
             snapshot: new(json!({})),
             pods: BTreeMap::new(),
             failed_machine: None,
+            cordoned_machine: None,
+            check_waits: false,
+            has_old_image: seed.is_multiple_of(3),
+            recorded_roles: BTreeSet::new(),
             has_foreign_field: false,
             seen_spec: Value::Null,
             leader: None,
@@ -70,10 +83,19 @@ impl World {
             checked: BTreeSet::new(),
             reached: BTreeSet::new(),
         };
+        world.snapshot.defaults.image = world.image().into();
         world.reconcile(usize::MAX);
         world.snapshot.objects.get_mut(MARK).unwrap().data["data"] = json!({"cluster": "c1"});
         world.settle();
         world
+    }
+
+    fn image(&self) -> &'static str {
+        if self.has_old_image { "balsa:0.4.0" } else { "balsa:1" }
+    }
+
+    fn has_machine(&self, ordinal: u32) -> bool {
+        ![self.failed_machine, self.cordoned_machine].contains(&Some(ordinal))
     }
 
     /// Returns the StatefulSet's spec, or null if there is none.
@@ -98,6 +120,7 @@ impl World {
     fn advance(&mut self, ordinal: u32) {
         self.seen_spec = self.spec();
         let (is_wanted, template) = (ordinal < self.replicas(), self.seen_spec["template"].clone());
+        let has_machine = self.has_machine(ordinal);
         match self.pods.get_mut(&ordinal) {
             None if is_wanted => {
                 let pod = ModelPod { uid: self.random.draw(), template, phase: Phase::Starting };
@@ -105,20 +128,24 @@ impl World {
             }
             Some(pod) if pod.phase == Phase::Stopping => drop(self.pods.remove(&ordinal)),
             Some(pod) if !is_wanted && !self.seen_spec.is_null() => pod.phase = Phase::Stopping,
-            Some(pod) if is_runnable(&pod.template) && self.failed_machine != Some(ordinal) => {
-                pod.phase = Phase::Up
-            }
+            Some(pod) if is_runnable(&pod.template) && has_machine => pod.phase = Phase::Up,
             _ => {}
         }
     }
 
     fn run_check(&mut self) {
-        let Some(pod) = self.snapshot.check.as_ref().filter(|pod| pod.status.is_none()) else { return };
+        let is_waiting =
+            |pod: &&mut Pod| pod.status.as_ref().is_none_or(|status| status.start_time.is_none());
+        let Some(pod) = self.snapshot.check.as_mut().filter(is_waiting) else { return };
+        if self.check_waits {
+            return leave_unscheduled(&mut self.snapshot);
+        }
         if json!(pod).to_string().contains(INVALID) {
             return finish_check(&mut self.snapshot, 2);
         }
         self.checked.insert(pod.annotations()["balsa.kv/template-hash"].clone());
-        self.snapshot.check.as_mut().unwrap().status = typed(json!({"phase": "Succeeded"}));
+        self.snapshot.check.as_mut().unwrap().status =
+            typed(json!({"phase": "Succeeded", "startTime": self.snapshot.now}));
     }
 
     /// Elects a leader if there is a quorum, lets it write its declared roles, and updates the snapshot.
@@ -128,8 +155,17 @@ impl World {
         let has_quorum = up.len() as u32 > replicas / 2;
         let current = self.leader.filter(|leader| up.contains(leader));
         self.leader = has_quorum.then(|| current.unwrap_or_else(|| *self.random.pick(&up)));
-        if let Some(leader) = self.leader {
-            self.roles.extend(declared_roles(&typed(self.pods[&leader].template.clone())));
+        match (self.leader, self.snapshot.objects.get(SET)) {
+            (Some(leader), _) if self.has_old_image => {
+                self.roles.extend(roles::in_template(&typed(self.pods[&leader].template.clone())))
+            }
+            (Some(_), Some(set)) => {
+                let mut declared = roles::names(&set.annotations()[roles::ANNOTATION]);
+                declared.remove("admin");
+                self.roles = &(&self.roles - &self.recorded_roles) | &declared;
+                self.recorded_roles = declared;
+            }
+            _ => {}
         }
 
         let member = |slot| format!("{slot}{}", if up.contains(&slot) { "" } else { "?" });
@@ -140,8 +176,10 @@ impl World {
             let model = &self.pods[&pod.ordinal];
             (pod.uid, pod.revision) = (model.uid.to_string(), hash(model.template.clone()));
             pod.being_deleted = model.phase == Phase::Stopping;
+            pod.host_obstacle =
+                (!self.has_machine(pod.ordinal)).then(|| "its host is cordoned or lost".into());
             if model.phase == Phase::Starting {
-                let can_start = is_runnable(&model.template) && self.failed_machine != Some(pod.ordinal);
+                let can_start = is_runnable(&model.template) && self.has_machine(pod.ordinal);
                 pod.problem = Some(if can_start { "ContainerCreating" } else { "Unschedulable" }.into());
                 (pod.ready, pod.view) = (false, None);
             }
@@ -167,6 +205,7 @@ impl World {
         let mut status = self.snapshot.cluster.status.clone().unwrap_or_default();
         let state = report::update(&mut status, &self.snapshot, plan.states);
         self.reached.insert(format!("{:?}", state.reason));
+        self.check_state(&state, plan.accepted.as_ref());
         self.snapshot.accepted = plan.accepted;
         for step in plan.steps.iter().take(steps_max) {
             self.check_step(step, state.reason);
@@ -183,10 +222,39 @@ impl World {
             }
         }
         self.snapshot.cluster.status = Some(status);
+        if steps_max == usize::MAX {
+            let declared = roles::names(&self.snapshot.objects[SET].annotations()[roles::ANNOTATION]);
+            assert!(
+                declared.iter().eq(self.snapshot.cluster.spec.security.roles.keys()),
+                "the roles wait: {state:?}"
+            );
+        }
         if state.reason == Reason::Healthy {
             self.check_converged();
         }
         state
+    }
+
+    /// Checks that no temporary state counts against a valid change.
+    fn check_state(&mut self, state: &State, accepted: Option<&Accepted>) {
+        if state.message.contains(UNSCHEDULED) {
+            self.reached.insert(format!("{:?} without a machine", state.reason));
+            let created = self.snapshot.check.as_ref().unwrap().creation_timestamp().unwrap().0;
+            let is_late = self.snapshot.now.duration_since(created).as_secs() >= 180;
+            assert_eq!(state.reason, if is_late { Reason::CheckFailed } else { Reason::Validating });
+        }
+        if state.message.contains("to accept Pods again") {
+            self.reached.insert("cordon".into());
+        }
+        let is_rolled_back = |it: Option<&Accepted>| {
+            matches!(it.and_then(|it| it.rollout.as_ref()), Some(Rollout::RolledBack { .. }))
+        };
+        if is_rolled_back(accepted) && !is_rolled_back(self.snapshot.accepted.as_ref()) {
+            let lacks_machine =
+                |ordinal: &u32| !self.has_machine(*ordinal) && self.pods.contains_key(ordinal);
+            let down: Vec<u32> = (0..self.replicas()).filter(|ordinal| !self.is_up(*ordinal)).collect();
+            assert!(self.leader.is_none() || !down.iter().all(lacks_machine), "a machine causes a rollback");
+        }
     }
 
     fn check_step(&mut self, step: &Step, reason: Reason) {
@@ -195,6 +263,7 @@ impl World {
                 let (ordinal, pod) = self.pods.iter().find(|(_, pod)| pod.uid.to_string() == *uid).unwrap();
                 assert_ne!(pod.template, self.spec()["template"], "{name} is up to date");
                 if pod.phase == Phase::Up {
+                    assert!(self.has_machine(*ordinal), "{name} is restarted, but cannot return");
                     assert!(!self.has_foreign_field, "{name} is restarted into a foreign change");
                     let down = (0..self.replicas()).find(|other| other != ordinal && !self.is_up(*other));
                     assert_eq!(down, None, "{name} is restarted while another member is down");
@@ -214,7 +283,8 @@ impl World {
             }
             Step::DeleteRole { role, .. } => {
                 self.reached.insert("DeleteRole".into());
-                let declares = |pod: &ModelPod| declared_roles(&typed(pod.template.clone())).contains(role);
+                let declares =
+                    |pod: &ModelPod| roles::in_template(&typed(pod.template.clone())).contains(role);
                 assert!(!KEPT_ROLES.contains(&role.as_str()), "{role} is deleted");
                 assert!(!self.pods.values().any(declares), "{role} is deleted while a Pod declares it");
                 assert!(
@@ -233,7 +303,7 @@ impl World {
         let template = json!(self.snapshot.installation(spec).pod_template().unwrap());
         assert_eq!(self.pods.len() as u32, spec.replica_count);
         assert!(self.pods.values().all(|pod| pod.phase == Phase::Up && pod.template == template));
-        assert!(template.to_string().contains("balsa:1"), "the image has changed by itself");
+        assert!(template.to_string().contains(self.image()), "the image has changed by itself");
         let roles = spec.security.roles.keys().cloned().chain(KEPT_ROLES.map(str::to_owned));
         assert_eq!(self.roles, roles.collect());
     }
@@ -274,7 +344,7 @@ impl World {
 
     fn random_event(&mut self) {
         let ordinal = self.random.below(5) as u32;
-        match self.random.below(100) {
+        match self.random.below(106) {
             0..30 => (0..5).for_each(|ordinal| self.advance(ordinal)),
             30..36 => self.advance(ordinal),
             36..66 => drop(self.reconcile(usize::MAX)),
@@ -289,13 +359,23 @@ impl World {
             }
             96 => self.has_foreign_field = !self.spec().is_null(),
             97 if ordinal < 2 => self.recreate_resource(),
-            _ => (self.failed_machine, self.has_foreign_field) = (None, false),
+            100..103 => self.cordoned_machine = Some(ordinal),
+            103 => self.check_waits = true,
+            104 => drop(
+                self.snapshot.cluster.annotations_mut().insert(RETRY.into(), self.random.draw().to_string()),
+            ),
+            _ => self.end_faults(),
         }
+    }
+
+    fn end_faults(&mut self) {
+        (self.failed_machine, self.cordoned_machine) = (None, None);
+        (self.has_foreign_field, self.check_waits) = (false, false);
     }
 
     /// Ends all faults, and runs until nothing changes. Returns the final state.
     fn settle(&mut self) -> State {
-        (self.failed_machine, self.has_foreign_field) = (None, false);
+        self.end_faults();
         for _ in 0..100 {
             (0..15).for_each(|ordinal| self.advance(ordinal % 5));
             self.run_check();
@@ -329,7 +409,15 @@ fn no_step_risks_the_quorum_or_uses_an_unchecked_spec() {
         assert_eq!(world.settle().reason, Reason::Healthy);
         reached.extend(world.reached);
     }
-    for expected in ["CheckFailed", "RolledBack", "ForeignChange", "ScalingBlocked", "DeleteRole"] {
+    for expected in [
+        "CheckFailed",
+        "RolledBack",
+        "ForeignChange",
+        "ScalingBlocked",
+        "DeleteRole",
+        "cordon",
+        "Validating without a machine",
+    ] {
         assert!(reached.contains(expected), "no seed reached {expected}");
     }
 }

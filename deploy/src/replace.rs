@@ -1,0 +1,167 @@
+//! The `replace` command, which gives a slot a new Pod with an empty volume. The new node catches up, and then takes the old
+//! member's place.
+//!
+//! This is the only command that deletes a volume. It does so only while the other members form a healthy majority, which has
+//! every acknowledged write.
+
+use crate::context::Context;
+use crate::observed::{Observed, is_healthy_voter};
+use crate::progress::Progress;
+use crate::{Failure, Outcome};
+use balsa_wire::cluster::Member;
+use balsa_wire::verdict::{INTEGRITY, Tone};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use std::time::Duration;
+
+/// The next step of a replacement that is safe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Wait until Kubernetes has noticed the failure. Until then, it would schedule the new Pod on the lost host.
+    Wait,
+    /// Delete the volume and the Pod, whose node shuts down.
+    Delete,
+    /// Delete the volume and the Pod, without waiting for a host that may never confirm it.
+    ForceDelete,
+}
+
+/// Plans the replacement of the member in `slot`. A healthy member is replaced only if it `is_moved`.
+pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
+    let reject = |why: String| Err(Failure(format!("slot {slot} was not replaced: {why}")));
+    let Some(set) = observed.set.as_ref().filter(|set| !set.being_deleted) else {
+        return reject(
+            "there is no such StatefulSet. List them with `kubectl get statefulsets`, and pass --name".into(),
+        );
+    };
+    if slot >= set.replicas {
+        return reject(format!("the StatefulSet has {} replicas, whose slots start at 0", set.replicas));
+    }
+    let Some(leader) = observed.leader() else {
+        return reject(
+            "no leader responds, so its volume may hold the last copy of some writes. Bring the other members back, or \
+             see `recover`"
+                .into(),
+        );
+    };
+    // Each member must confirm the leader's view, which is outdated for a moment after a failure.
+    let confirms = |member: &&Member| {
+        let view =
+            observed.pod(member.slot).filter(|pod| !pod.being_deleted).and_then(|pod| pod.view.as_ref());
+        is_healthy_voter(member)
+            && view.is_some_and(|it| it.node.as_ref() == Some(&member.id) && it.leader == leader.leader)
+    };
+    let healthy: Vec<u32> = leader.members.iter().filter(confirms).map(|member| member.slot).collect();
+    let others = healthy.iter().filter(|other| **other != slot).count();
+    let needed = observed.voters().len() / 2 + 1;
+    if others < needed {
+        return reject(format!(
+            "a majority needs {needed} healthy voters, and without this one the cluster has {others}. Run `status` for details"
+        ));
+    }
+    let mut findings = observed.pods.iter().flat_map(|pod| &pod.findings);
+    if let Some(finding) = findings.find(|it| {
+        it.code == INTEGRITY && (it.tone == Tone::Bad || it.tone > Tone::Good && it.slots == [slot])
+    }) {
+        return reject(format!("its volume may hold data that the others lack. {}", finding.sentence));
+    }
+    if healthy.contains(&slot) && !is_moved {
+        return reject("its member is healthy. To move it to another host, pass --move".into());
+    }
+    Ok(match observed.pod(slot) {
+        Some(pod) if pod.view.is_some() => Step::Delete,
+        Some(pod) if pod.ready => Step::Wait,
+        _ => Step::ForceDelete,
+    })
+}
+
+/// Replaces the member in `slot`, and waits until its successor is a healthy voter. `timeout` applies to each wait.
+pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Duration) -> Outcome<()> {
+    let (mut progress, name) = (Progress::start(), context.pod_name(slot));
+    let mut observed = context.observe().await?;
+    if plan(&observed, slot, is_moved)? == Step::Wait {
+        let has_changed = |seen: &Observed| plan(seen, slot, is_moved) != Ok(Step::Wait);
+        let what = format!("Kubernetes to notice that {name} is down");
+        observed = progress.wait(context, &what, timeout, has_changed).await?;
+    }
+    let grace_s = (plan(&observed, slot, is_moved)? == Step::ForceDelete).then_some(0);
+    // The claim goes first, so that no new Pod can mount it. Kubernetes keeps it until its Pod is gone.
+    if let Some(claim) = observed.claim(slot) {
+        progress.say(&format!("the other members are a healthy majority: deleting {}", claim.name));
+        context.delete_exactly::<PersistentVolumeClaim>(&claim.name, &claim.uid, None).await?;
+    }
+    if let Some(pod) = observed.pod(slot) {
+        progress.say(&format!("deleting {name}"));
+        context.delete_exactly::<Pod>(&name, &pod.uid, grace_s).await?;
+    }
+    let is_new = |member: &Member| observed.members().iter().all(|old| old.id != member.id);
+    let is_replaced = |seen: &Observed| {
+        seen.members().iter().any(|member| member.slot == slot && is_new(member) && is_healthy_voter(member))
+            && seen.pod(slot).is_some_and(|pod| pod.ready)
+    };
+    let seen = progress.wait(context, &format!("the new {name} to catch up"), timeout, is_replaced).await?;
+    let host = seen.pod(slot).and_then(|pod| pod.node.as_deref()).unwrap_or_default();
+    progress.say(&format!("done: {name} runs on {host}; {}", seen.summary()));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::typed;
+    use crate::sample::installation;
+    use serde_json::json;
+
+    #[track_caller]
+    fn assert_rejected(observed: &Observed, slot: u32, words: &str) {
+        let why = plan(observed, slot, false).unwrap_err().to_string();
+        assert!(why.contains(words), "{why}");
+    }
+
+    /// Tries every slot in every combination of healthy, unreachable and lagging members.
+    #[test]
+    fn a_volume_is_deleted_only_beside_a_healthy_majority() {
+        for size in 1..=5 {
+            for number in 0..3_usize.pow(size - 1) {
+                let mark = |slot: u32| {
+                    if slot == 0 { "" } else { ["", "?", "<"][number / 3_usize.pow(slot - 1) % 3] }
+                };
+                let members = Vec::from_iter((0..size).map(|slot| format!("{slot}{}", mark(slot)))).join(" ");
+                for slot in 0..size {
+                    let others = (0..size).filter(|other| *other != slot && mark(*other).is_empty()).count();
+                    let is_safe = 2 * others > size as usize;
+                    let observed = installation(size, &members, Some(0));
+                    assert_eq!(plan(&observed, slot, true).is_ok(), is_safe, "{slot} of {members}");
+                    assert_eq!(plan(&observed, slot, false).is_ok(), is_safe && !mark(slot).is_empty());
+                    assert!(plan(&installation(size, &members, None), slot, true).is_err());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_pod_that_kubernetes_knows_to_be_down_is_deleted_by_force() {
+        assert_eq!(plan(&installation(3, "0 1 2", Some(0)), 2, true), Ok(Step::Delete));
+        let mut observed = installation(3, "0 1 2?", Some(0));
+        assert_eq!(plan(&observed, 2, false), Ok(Step::ForceDelete));
+        observed.pods[2].ready = true;
+        assert_eq!(plan(&observed, 2, false), Ok(Step::Wait));
+        assert_rejected(&observed, 3, "has 3 replicas");
+    }
+
+    #[test]
+    fn a_member_that_is_stopping_or_silent_does_not_count_although_the_leader_calls_it_healthy() {
+        let mut observed = installation(3, "0 1 2?", Some(0));
+        observed.pods[1].being_deleted = true;
+        assert_rejected(&observed, 2, "the cluster has 1");
+        (observed.pods[1].being_deleted, observed.pods[1].view) = (false, None);
+        assert_rejected(&observed, 2, "the cluster has 1");
+    }
+
+    #[test]
+    fn diverged_data_is_not_deleted() {
+        let mut observed = installation(3, "0 1 2?", Some(0));
+        observed.pods[0].findings = typed(
+            json!([{"code": INTEGRITY, "tone": "warning", "slots": [2], "sentence": "It diverged.", "steps": []}]),
+        );
+        assert_rejected(&observed, 2, "It diverged.");
+    }
+}

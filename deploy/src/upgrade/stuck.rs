@@ -1,0 +1,42 @@
+//! The `restart-failed` command, which the chart runs in a Job if an upgrade finds no ready Pod.
+//!
+//! A rolling update replaces one Pod and waits until it is ready. That never happens while the others fail with the old
+//! template, because one node is no quorum. The command needs only to read the StatefulSet, and to read and delete its Pods.
+
+use crate::context::{Context, read_set};
+use crate::observed::{Pod, Set};
+use crate::progress::POLL_INTERVAL;
+use crate::{Failure, Outcome};
+use k8s_openapi::api::core::v1 as core;
+use std::time::{Duration, Instant};
+
+/// Deletes the failed Pods that have an outdated template, until every Pod is either updated or ready.
+pub async fn run(context: &Context, timeout: Duration) -> Outcome<()> {
+    let started = Instant::now();
+    while started.elapsed() < timeout {
+        let set = read_set(&context.set().await?);
+        let mut is_done = set.is_current;
+        for ordinal in (0..set.replicas).filter(|_| set.is_current) {
+            let name = context.pod_name(ordinal);
+            let Some(pod) = context.get(&name).await?.and_then(|pod| context.read_pod(&pod)) else {
+                continue;
+            };
+            if has_failed(&pod, &set) {
+                println!("replacing {name}, which fails with an outdated template");
+                context.delete_exactly::<core::Pod>(&name, &pod.uid, None).await?;
+            }
+            is_done &= pod.ready || pod.revision == set.revision;
+        }
+        if is_done {
+            return Ok(());
+        }
+        tokio::time::sleep(4 * POLL_INTERVAL).await;
+    }
+    Err(Failure("some Pods are still outdated and not ready: run `kubectl balsa status` for details".into()))
+}
+
+/// Returns whether an outdated Pod cannot start. Between two crashes, its container may be running.
+fn has_failed(pod: &Pod, set: &Set) -> bool {
+    let is_waiting = pod.revision != set.revision && !pod.ready && !pod.being_deleted;
+    is_waiting && (pod.problem.is_some() || pod.restarts > 0)
+}
