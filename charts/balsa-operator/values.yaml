@@ -12,6 +12,11 @@ imagePullSecrets: []
 watchNamespaces: []
 # Manage all namespaces, with a ClusterRole
 allNamespaces: false
+# Create ClusterRoles that let the operator read Kubernetes' nodes, and extend the built-in roles view, edit and admin to
+# BalsaClusters. Without them, the operator does not know about cordons, zones or unused hosts
+clusterRoles: true
+# Let clusters set failoverTest.crash. The operator then needs, and gets, the permission to run commands in Pods
+allowCrashTest: false
 
 # Number of operators. One is enough, because clusters run without it
 replicaCount: 1

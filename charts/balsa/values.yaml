@@ -84,8 +84,8 @@ security:
   tlsSecret: ""
   # -- Name of a ConfigMap whose `ca.crt` holds the CA certificates for client certificate authentication (mTLS) on the etcd API
   clientCA: ""
-  # -- RBAC roles by name, in the format of the HTTP API. The nodes create and update these roles. A role that you
-  # remove here stays in effect until you run `balsa role delete`
+  # -- RBAC roles by name, in the format of the HTTP API. The nodes create, update and delete these roles within
+  # seconds, without a restart. The role `admin` keeps its members if you remove it here
   roles: {}
   # -- Grant admin access to anyone who can `kubectl port-forward` to a Pod. Kubernetes' built-in `edit` role allows
   # port-forwarding, as well as `exec`
@@ -138,9 +138,9 @@ networkPolicy:
   clients: []
 
 upgrade:
-  # -- Validate the settings with the new image in a hook Pod before an upgrade restarts any node
+  # -- Validate the settings and roles with the new image in a hook Pod, before an upgrade or rollback restarts any node
   checkSettings: true
-  # -- Resources of that hook Pod, for a namespace whose LimitRange forbids the default: requests of 10m CPU and 32Mi, and limits
+  # -- Resources of the Pods that an upgrade runs, for a namespace whose LimitRange forbids the default: requests of 10m CPU and 32Mi, and limits
   # of 500m and 128Mi
   resources: {}
   # -- Allow an upgrade to restart a healthy member while another member is down, which can make writes unavailable. Set it back
@@ -162,12 +162,12 @@ resources:
   limits:
     memory: 1Gi
 
-# -- Affinity for the nodes' Pods, for hard placement rules. By default, Pods are spread across hosts and zones on a best-effort
-# basis
+# -- Affinity for the nodes' Pods, for hard placement rules. It is merged with a preferred anti-affinity, which spreads
+# the Pods across hosts
 affinity: {}
-# -- Node selector for the nodes' Pods
+# -- Node selector for all Pods
 nodeSelector: {}
-# -- Tolerations for the nodes' Pods
+# -- Tolerations for all Pods
 tolerations: []
 # -- Topology spread constraints for the nodes' Pods. If empty, Pods are spread across hosts and zones on a best-effort basis
 topologySpreadConstraints: []
@@ -244,6 +244,9 @@ failoverTest:
   enabled: true
   # -- Number of times that `helm test` deletes the leader's Pod under load. The last deletion has no grace period
   kills: 3
+  # -- Add a round that kills the leader's process, so that it cannot hand over. The test's ServiceAccount can then run commands
+  # in the nodes' Pods, and so read all data and the cluster key. The containers of those Pods share their process namespace
+  crash: false
   # -- Number of writes, and of reads, that the failover test sends per second
   perSecond: 200
   # -- Resource requests and limits for the failover test's Pod. Without a CPU request, the test can be starved on a busy host and

@@ -23,11 +23,15 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get, list, watch, create, patch, delete]}
   - {apiGroups: [""], resources: [pods], verbs: [get, list, watch, create, delete]}
   - {apiGroups: [""], resources: [pods/portforward], verbs: [get, create]}
+  {{- if $.Values.allowCrashTest }}
+  - {apiGroups: [""], resources: [pods/exec], verbs: [get, create]} # only to grant it to the failover test
+  {{- end }}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch]}
   - {apiGroups: [""], resources: [configmaps], verbs: [get, create, patch, delete]}
   - {apiGroups: [""], resources: [secrets], verbs: [get, create, patch]}
-  - {apiGroups: [""], resources: [services], verbs: [get, create, patch]}
-  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, patch]}
+  # The admission plugin OwnerReferencesPermissionEnforcement requires `delete` to adopt an object.
+  - {apiGroups: [""], resources: [services], verbs: [get, create, patch, delete]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, patch, delete]}
   - {apiGroups: [""], resources: [serviceaccounts], verbs: [get, create, patch, delete]}
   - {apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings], verbs: [get, create, patch, delete]}
   - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, create, patch, delete]}

@@ -40,6 +40,20 @@ groups:
           summary: "{{ $labels.job }} has only {{ $value }} voters left; if one more fails, the quorum is lost"
           description: The cluster works, but cannot lose another member.
           runbook: docs/runbook.md#balsaquorumatrisk
+      # A single host is only a problem if kube-state-metrics knows another.
+      - alert: BalsaQuorumNotSpread
+        expr: |-
+          max by (namespace, job) (
+            balsa_quorum_on_one_host == 1 and (balsa_voter_hosts > 1 or balsa_voter_hosts and on () count(count by (node) (kube_node_info)) > 1)
+            or balsa_quorum_in_one_zone == 1 and balsa_voter_zones > 1
+          )
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} would lose its quorum with one host or zone"
+          description: Run `kubectl balsa status` or `balsa status`, which names the members that share it.
+          runbook: docs/runbook.md#balsaquorumnotspread
       - alert: BalsaMemberDown
         expr: max by (namespace, job) (balsa_members_silent) > 0
         for: 1m

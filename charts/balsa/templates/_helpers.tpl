@@ -103,17 +103,6 @@ BALSA_{{ . | replace "-" "_" | upper | trimPrefix "BALSA_" }}
 {{- include "balsa.isOn" (.Values.security | default dict).closed -}}
 {{- end }}
 
-{{/* The roles that the nodes keep, as JSON. In a closed cluster, the failover test needs one. */}}
-{{- define "balsa.roles" -}}
-{{- $roles := deepCopy (.Values.security.roles | default dict) -}}
-{{- if include "balsa.isClosed" . -}}
-{{- $account := printf "kubernetes:%s/%s-failover" .Release.Namespace (include "balsa.fullname" .) -}}
-{{- $allow := dict "prefix" "failover-test/" "can" (list "read" "write") -}}
-{{- $roles = merge $roles (dict "anonymous" dict "failover-test" (dict "allow" (list $allow) "members" (list $account))) -}}
-{{- end -}}
-{{- if $roles }}{{ toJson $roles }}{{ end -}}
-{{- end }}
-
 {{/* The chart's and the global image pull secrets as a YAML list, or nothing. A secret may be given by its name alone. */}}
 {{- define "balsa.pullSecrets" -}}
 {{- $secrets := list -}}
@@ -187,7 +176,10 @@ app.kubernetes.io/component: failover-test
 {{- if $live -}}
 {{- $notes := $live.metadata.annotations | default dict -}}
 {{- $claim := (first ($live.spec.volumeClaimTemplates | default (list dict))).spec | default dict -}}
-{{ dict "replicas" $live.spec.replicas "initialSize" (index $notes "balsa.kv/initial-size") "replicaCount" (index $notes "balsa.kv/replica-count") "size" (dig "resources" "requests" "storage" "" $claim) "storageClass" (get $claim "storageClassName" | default "") | toJson }}
+{{- $followsRoles := dig "spec" "template" "metadata" "annotations" "balsa.kv/follows-roles" "" $live -}}
+{{- $image := "" -}}
+{{- range $live.spec.template.spec.containers }}{{ if eq .name "balsa" }}{{ $image = .image }}{{ end }}{{ end -}}
+{{ dict "image" $image "followsRoles" $followsRoles "roles" (index $notes "balsa.kv/roles") "replicas" $live.spec.replicas "initialSize" (index $notes "balsa.kv/initial-size") "replicaCount" (index $notes "balsa.kv/replica-count") "size" (dig "resources" "requests" "storage" "" $claim) "storageClass" (get $claim "storageClassName" | default "") | toJson }}
 {{- else -}}
 {}
 {{- end -}}
@@ -234,4 +226,64 @@ cluster that was scaled in since: so fewer replicas than founders are taken, and
 {{/* "true" if the nodes serve etcd's API. Values of an older release do not have it. */}}
 {{- define "balsa.etcd" -}}
 {{- include "balsa.isOn" (.Values.etcd | default dict).enabled -}}
+{{- end }}
+
+{{/* A ServiceAccount that can read the StatefulSet, and read and delete its Pods. Arguments: the root context, the account's
+name, its labels as YAML, and whether it can also run commands in those Pods. */}}
+{{- define "balsa.podAccount" -}}
+{{- $root := index . 0 -}}
+{{- $name := include "balsa.fullname" $root -}}
+{{- $labels := include "balsa.mergeLabels" (list $root (index . 2) dict) | fromYaml -}}
+{{- $metadata := dict "name" (index . 1) "namespace" $root.Release.Namespace "labels" $labels | toYaml | nindent 2 -}}
+{{- $pods := list -}}
+{{- range until 64 }}{{ $pods = append $pods (printf "%s-%d" $name .) }}{{ end -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:{{ $metadata }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:{{ $metadata }}
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ $name }}]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames: {{ toJson $pods }}
+    verbs: [get, delete]
+  {{- if index . 3 }}
+  - apiGroups: [""]
+    resources: [pods/exec]
+    resourceNames: {{ toJson $pods }}
+    verbs: [get, create]
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:{{ $metadata }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ index . 1 }}
+subjects:
+  - kind: ServiceAccount
+    name: {{ index . 1 }}
+    namespace: {{ $root.Release.Namespace }}
+{{- end }}
+
+{{/* The labels and annotations that keep service meshes from injecting a sidecar, which would keep a Pod from finishing. */}}
+{{- define "balsa.noSidecar" -}}
+{{ dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled" "kuma.io/sidecar-injection" "disabled" "consul.hashicorp.com/connect-inject" "false" | toYaml }}
+{{- end }}
+
+{{/* The resources of the Pods that an upgrade runs. */}}
+{{- define "balsa.upgradeResources" -}}
+{{- with (.Values.upgrade).resources -}}
+{{ toYaml . }}
+{{- else -}}
+requests: {cpu: 10m, memory: 32Mi}
+limits: {cpu: 500m, memory: 128Mi}
+{{- end -}}
 {{- end }}

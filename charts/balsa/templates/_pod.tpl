@@ -10,6 +10,9 @@ serviceAccountName: {{ include "balsa.serviceAccount" . }}
 automountServiceAccountToken: true
 terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
 enableServiceLinks: false
+{{- if include "balsa.failoverTest.crash" . }}
+shareProcessNamespace: true # process 1 cannot be killed from within its container
+{{- end }}
 {{- with include "balsa.pullSecrets" . }}
 imagePullSecrets:
   {{- . | nindent 2 }}
@@ -43,6 +46,19 @@ containers:
         valueFrom:
           fieldRef:
             fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+      {{- $configured := list }}
+      {{- range $setting, $value := .Values.config }}
+      {{- if not (kindIs "invalid" $value) }}{{ $configured = append $configured (include "balsa.variable" $setting) }}{{ end }}
+      {{- end }}
+      {{- /* Kubernetes copies the zone label from the host to the Pod since 1.35. */}}
+      {{- range $variable, $path := dict "BALSA_TOPOLOGY_HOST" "spec.nodeName" "BALSA_TOPOLOGY_ZONE" "metadata.labels['topology.kubernetes.io/zone']" }}
+      {{- if not (has $variable $configured) }}
+      - name: {{ $variable }}
+        valueFrom:
+          fieldRef:
+            fieldPath: {{ $path }}
+      {{- end }}
+      {{- end }}
       - name: BALSA_INITIAL_PEERS
         value: {{ include "balsa.initialPeers" . | quote }}
       - name: BALSA_DATA
@@ -78,7 +94,7 @@ containers:
       - name: BALSA_ETCD_CLIENT_CA
         value: /etc/balsa/tls/ca.crt
       {{- end }}
-      {{- with include "balsa.roles" $ }}
+      {{- with include "balsa.rolesVariable" $ }}
       - name: BALSA_ROLES
         value: {{ . | quote }}
       {{- end }}
@@ -156,10 +172,12 @@ volumes:
 nodeSelector:
   {{- include "balsa.texts" . | nindent 2 }}
 {{- end }}
-{{- with .Values.affinity }}
+{{- /* The constraints below do not suffice, because the scheduler ignores them all for a host without a zone label. */}}
+{{- $selector := dict "matchLabels" (include "balsa.selector" . | fromYaml) }}
+{{- $otherHost := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+{{- $spread := dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $otherHost)) }}
 affinity:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+  {{- mergeOverwrite $spread (deepCopy (.Values.affinity | default dict)) | toYaml | nindent 2 }}
 {{- with .Values.tolerations }}
 tolerations:
   {{- toYaml . | nindent 2 }}
@@ -186,5 +204,5 @@ separately, because `kubectl balsa upgrade` changes it without the chart. */}}
 {{- if $spec.Error }}{{ fail (printf "the values do not give a valid Pod: %s" $spec.Error) }}{{ end -}}
 {{- $_ := unset (first $spec.containers) "image" -}}
 {{- $metadata := list (include "balsa.texts" .Values.podLabels) (include "balsa.texts" .Values.podAnnotations) -}}
-{{ list $spec $metadata | toJson | sha256sum | trunc 16 }}
+{{ list $spec $metadata (include "balsa.followsRoles" .) | toJson | sha256sum | trunc 16 }}
 {{- end }}

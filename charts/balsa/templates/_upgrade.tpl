@@ -14,6 +14,7 @@ without access to the cluster. Values kept from an older chart (--reuse-values) 
 {{/* The rollout that this release starts, as JSON; `{}` if it starts none.
   down:     the names of the Pods that are missing, stopping or not ready
   conflict: a healthy Pod that would be restarted, and one that is down at that time
+  isStuck:  whether no Pod is ready, so that the first updated Pod finds no quorum and the rollout never continues
 
 Kubernetes replaces Pods from the highest ordinal down, and waits for each to be ready. It therefore waits for a Pod that is down
 before it touches lower ordinals, but restarts higher ones regardless. */}}
@@ -24,7 +25,8 @@ before it touches lower ordinals, but restarts higher ones regardless. */}}
 {{- /* The release also resets the partition with which `kubectl balsa upgrade` holds Pods back. */ -}}
 {{- if and $set (or (include "balsa.isOutdated" (list . $set.spec.template)) (dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 $set)) -}}
   {{- $down := list -}}
-  {{- range $ordinal := until (min $set.spec.replicas (include "balsa.replicas" .) | int) -}}
+  {{- $size := min $set.spec.replicas (include "balsa.replicas" .) | int -}}
+  {{- range $ordinal := until $size -}}
     {{- $podName := printf "%s-%d" $name $ordinal -}}
     {{- $pod := lookup "v1" "Pod" $.Release.Namespace $podName -}}
     {{- $ready := false -}}
@@ -38,6 +40,7 @@ before it touches lower ordinals, but restarts higher ones regardless. */}}
     {{- end -}}
   {{- end -}}
   {{- $_ := set $rollout "down" $down -}}
+  {{- $_ := set $rollout "isStuck" (and (gt $size 1) (eq (len $down) $size)) -}}
 {{- end -}}
 {{ toJson $rollout }}
 {{- end }}

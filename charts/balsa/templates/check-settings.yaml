@@ -1,16 +1,27 @@
 {{- include "balsa.check" . }}
-{{- /* A pre-upgrade hook: the new image validates the new settings before any Pod stops.
+{{- /* A hook in which the new image validates the new settings and roles, before an upgrade or a rollback stops any Pod. Helm
+can roll back to a revision that failed this check, so the check must run again. An installation is checked only if it has
+settings of its own, because the image may still be missing, and only afterwards, because it may create the pull secrets.
 
 It runs `pre-stop`, which validates the settings as `serve` does and has nothing to wait for in a Pod without a node. Every
 released image has that command, so an upgrade back to an older image is checked, too. */}}
-{{- if and (ne (toString (.Values.upgrade).checkSettings) "false") (include "balsa.rollout" . | fromJson) }}
 {{- $name := include "balsa.fullname" . }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $isNeeded := false }}
+{{- if $live }}
+{{- $isNeeded = or (include "balsa.rollout" . | fromJson) (ne (include "balsa.roles" .) (dig "metadata" "annotations" "balsa.kv/roles" "{}" $live)) }}
+{{- else if and .Release.IsInstall (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+{{- $isNeeded = and (ne (include "balsa.replicas" .) "0") (or (omit (.Values.config | default dict) "log_format") (.Values.security).roles) }}
+{{- end }}
+{{- if and $isNeeded (ne (toString (.Values.upgrade).checkSettings) "false") }}
 {{- $spec := include "balsa.podSpec" . | fromYaml }}
 {{- $node := first $spec.containers }}
 {{- /* The check does not access the backup destination, so it gets neither its credentials nor any volume. */}}
 {{- $env := list }}
-{{- range $node.env }}{{ if not (hasPrefix "AWS_" .name) }}{{ $env = append $env . }}{{ end }}{{ end }}
+{{- range $node.env }}
+{{- if and (eq .name "BALSA_ROLES") (not (include "balsa.hasOwnRoles" $)) }}{{ $_ := set . "value" (include "balsa.roles" $) }}{{ end }}
+{{- if not (hasPrefix "AWS_" .name) }}{{ $env = append $env . }}{{ end }}
+{{- end }}
 {{- $_ := set $node "env" $env }}
 {{- /* The upgrade itself may create the Secrets and ConfigMaps that variables refer to. */}}
 {{- range $node.env }}
@@ -20,15 +31,14 @@ released image has that command, so an upgrade back to an older image is checked
 variables, so that an old misspelling blocks no other change. */}}
 {{- $arguments := list "pre-stop" }}
 {{- $existing := list }}
-{{- range $live.spec.template.spec.containers }}{{ range .env }}{{ $existing = append $existing .name }}{{ end }}{{ end }}
+{{- range dig "spec" "template" "spec" "containers" list $live }}{{ range .env }}{{ $existing = append $existing .name }}{{ end }}{{ end }}
 {{- range $setting, $value := .Values.config }}
 {{- $variable := include "balsa.variable" $setting }}
 {{- if and (include "balsa.text" $value) (not (has $variable $existing)) }}
 {{- $arguments = append $arguments (printf "--%s=%s" (trimPrefix "BALSA_" $variable | lower | replace "_" "-") (include "balsa.text" $value)) }}
 {{- end }}
 {{- end }}
-{{- /* An injected sidecar would keep the Pod from finishing. */}}
-{{- $noSidecar := dict "sidecar.istio.io/inject" "false" "linkerd.io/inject" "disabled" "kuma.io/sidecar-injection" "disabled" "consul.hashicorp.com/connect-inject" "false" }}
+{{- $noSidecar := include "balsa.noSidecar" . | fromYaml }}
 {{- /* Not the nodes' labels: Services and anti-affinity rules must not select this Pod. BALSA_SLOT comes from pod-index. */}}
 {{- $labels := dict "app.kubernetes.io/component" "check-settings" "apps.kubernetes.io/pod-index" "0" }}
 apiVersion: v1
@@ -39,7 +49,7 @@ metadata:
   labels:
     {{- include "balsa.texts" (merge $labels $noSidecar (.Values.podLabels | default dict)) | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: post-install,pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     {{- toYaml $noSidecar | nindent 4 }}
@@ -47,7 +57,7 @@ spec:
   restartPolicy: Never
   activeDeadlineSeconds: 120 # for an image that cannot be pulled
   # The current account, because a new one does not exist yet.
-  serviceAccountName: {{ $live.spec.template.spec.serviceAccountName }}
+  serviceAccountName: {{ dig "spec" "template" "spec" "serviceAccountName" $spec.serviceAccountName $live }}
   {{- pick $spec "automountServiceAccountToken" "enableServiceLinks" "imagePullSecrets" "securityContext" "nodeSelector" "tolerations" | toYaml | nindent 2 }}
   {{- with ($spec.affinity).nodeAffinity }}
   affinity:
@@ -58,11 +68,6 @@ spec:
     - name: check-settings
       args: {{ toJson $arguments }}
       resources:
-        {{- with (.Values.upgrade).resources }}
-        {{- toYaml . | nindent 8 }}
-        {{- else }}
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {cpu: 500m, memory: 128Mi}
-        {{- end }}
+        {{- include "balsa.upgradeResources" . | nindent 8 }}
       {{- pick $node "image" "imagePullPolicy" "env" "securityContext" "terminationMessagePolicy" | toYaml | nindent 6 }}
 {{- end }}

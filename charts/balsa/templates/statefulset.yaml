@@ -14,6 +14,9 @@ metadata:
   annotations:
     balsa.kv/initial-size: {{ include "balsa.initialSize" . | quote }}
     balsa.kv/replica-count: {{ include "balsa.text" .Values.replicaCount | quote }}
+    {{- if not (include "balsa.hasOwnRoles" .) }}
+    balsa.kv/roles: {{ include "balsa.roles" . | quote }}
+    {{- end }}
 spec:
   replicas: {{ include "balsa.replicas" . }}
   serviceName: {{ $headless }}
@@ -40,6 +43,9 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: balsa
         balsa.kv/template-hash: {{ include "balsa.templateHash" . | quote }}
+        {{- if include "balsa.followsRoles" . }}
+        balsa.kv/follows-roles: "true"
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- include "balsa.texts" . | nindent 8 }}
         {{- end }}

@@ -396,3 +396,50 @@ tests:
               summary: a has found a problem with a member's data or identity
               description: Run `balsa status`, which names the problem and the next steps. Delete no data before that.
               runbook: docs/runbook.md#balsaintegrityproblem
+
+  - name: a quorum on one host or in one zone, but not on the only one
+    interval: 10s
+    input_series:
+      - {series: 'balsa_quorum_on_one_host{namespace="n", job="spread", instance="a"}', values: 0x120}
+      - {series: 'balsa_voter_hosts{namespace="n", job="spread", instance="a"}', values: 3x120}
+      - {series: 'balsa_quorum_in_one_zone{namespace="n", job="spread", instance="a"}', values: 1x120}
+      - {series: 'balsa_voter_zones{namespace="n", job="spread", instance="a"}', values: 1x120}
+      - {series: 'balsa_quorum_on_one_host{namespace="n", job="hosts", instance="a"}', values: 1x120}
+      - {series: 'balsa_voter_hosts{namespace="n", job="hosts", instance="a"}', values: 2x120}
+      - {series: 'balsa_quorum_in_one_zone{namespace="n", job="zones", instance="a"}', values: 1x120}
+      - {series: 'balsa_voter_zones{namespace="n", job="zones", instance="a"}', values: 2x120}
+      - {series: 'balsa_quorum_on_one_host{namespace="n", job="single", instance="a"}', values: 1x120}
+      - {series: 'balsa_voter_hosts{namespace="n", job="single", instance="a"}', values: 1x120}
+      - {series: 'kube_node_info{node="a"}', values: 1x120}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: BalsaQuorumNotSpread}
+      - eval_time: 11m
+        alertname: BalsaQuorumNotSpread
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: n, job: hosts}
+            exp_annotations:
+              summary: hosts would lose its quorum with one host or zone
+              description: Run `kubectl balsa status` or `balsa status`, which names the members that share it.
+              runbook: docs/runbook.md#balsaquorumnotspread
+          - exp_labels: {severity: warning, namespace: n, job: zones}
+            exp_annotations:
+              summary: zones would lose its quorum with one host or zone
+              description: Run `kubectl balsa status` or `balsa status`, which names the members that share it.
+              runbook: docs/runbook.md#balsaquorumnotspread
+
+  - name: all members on one of several hosts
+    interval: 10s
+    input_series:
+      - {series: 'balsa_quorum_on_one_host{namespace="n", job="single", instance="a"}', values: 1x120}
+      - {series: 'balsa_voter_hosts{namespace="n", job="single", instance="a"}', values: 1x120}
+      - {series: 'kube_node_info{node="a"}', values: 1x120}
+      - {series: 'kube_node_info{node="b"}', values: 1x120}
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: BalsaQuorumNotSpread
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: n, job: single}
+            exp_annotations:
+              summary: single would lose its quorum with one host or zone
+              description: Run `kubectl balsa status` or `balsa status`, which names the members that share it.
+              runbook: docs/runbook.md#balsaquorumnotspread

@@ -3,6 +3,11 @@
 {{- if ne (toString .Values.failoverTest.enabled) "false" }}true{{ end -}}
 {{- end }}
 
+{{/* "true" if the test has a round that kills the leader's process. */}}
+{{- define "balsa.failoverTest.crash" -}}
+{{- if include "balsa.failoverTest.enabled" . }}{{ include "balsa.isOn" .Values.failoverTest.crash }}{{ end -}}
+{{- end }}
+
 {{/* The test Pod opts out of sidecar injection, because a Pod does not finish while a sidecar container runs. */}}
 {{- define "balsa.failoverTest.podLabels" -}}
 {{- $defaults := dict "sidecar.istio.io/inject" "false" "kuma.io/sidecar-injection" "disabled" -}}
@@ -31,6 +36,14 @@ imagePullSecrets:
 {{- end }}
 securityContext:
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- include "balsa.texts" . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 containers:
   - name: failover-test
     image: {{ include "balsa.image" . }}
@@ -43,6 +56,9 @@ containers:
       - --endpoints={{ join "," $endpoints }}
       - --kills={{ .Values.failoverTest.kills }}
       - --per-second={{ .Values.failoverTest.perSecond }}
+      {{- if include "balsa.failoverTest.crash" . }}
+      - --crash
+      {{- end }}
     {{- with .Values.failoverTest.resources }}
     resources:
       {{- toYaml . | nindent 6 }}

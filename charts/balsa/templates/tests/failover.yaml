@@ -6,49 +6,7 @@ logs if any test hook is not a Pod.
 {{- if include "balsa.failoverTest.enabled" . }}
 {{- $name := include "balsa.fullname" . }}
 {{- $test := printf "%s-failover" $name }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $test }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $test }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
-rules:
-  - apiGroups: [apps]
-    resources: [statefulsets]
-    resourceNames: [{{ $name }}]
-    verbs: [get]
-  - apiGroups: [""]
-    resources: [pods]
-    resourceNames:
-      {{- range $slot := until 64 }}
-      - {{ $name }}-{{ $slot }}
-      {{- end }}
-    verbs: [get, delete]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $test }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: {{ $test }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ $test }}
-    namespace: {{ .Release.Namespace }}
+{{ include "balsa.podAccount" (list . $test (include "balsa.testLabels" .) (include "balsa.failoverTest.crash" .)) }}
 ---
 # A template that never runs by itself: kubectl create job NAME --from=cronjob/{{ $test }}
 apiVersion: batch/v1

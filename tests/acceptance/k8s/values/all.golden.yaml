@@ -83,12 +83,12 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: store-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  name: store-failover
+  namespace: golden
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -187,12 +187,12 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: store-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  name: store-failover
+  namespace: golden
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -200,71 +200,7 @@ rules:
     verbs: [get]
   - apiGroups: [""]
     resources: [pods]
-    resourceNames:
-      - store-0
-      - store-1
-      - store-2
-      - store-3
-      - store-4
-      - store-5
-      - store-6
-      - store-7
-      - store-8
-      - store-9
-      - store-10
-      - store-11
-      - store-12
-      - store-13
-      - store-14
-      - store-15
-      - store-16
-      - store-17
-      - store-18
-      - store-19
-      - store-20
-      - store-21
-      - store-22
-      - store-23
-      - store-24
-      - store-25
-      - store-26
-      - store-27
-      - store-28
-      - store-29
-      - store-30
-      - store-31
-      - store-32
-      - store-33
-      - store-34
-      - store-35
-      - store-36
-      - store-37
-      - store-38
-      - store-39
-      - store-40
-      - store-41
-      - store-42
-      - store-43
-      - store-44
-      - store-45
-      - store-46
-      - store-47
-      - store-48
-      - store-49
-      - store-50
-      - store-51
-      - store-52
-      - store-53
-      - store-54
-      - store-55
-      - store-56
-      - store-57
-      - store-58
-      - store-59
-      - store-60
-      - store-61
-      - store-62
-      - store-63
+    resourceNames: ["store-0","store-1","store-2","store-3","store-4","store-5","store-6","store-7","store-8","store-9","store-10","store-11","store-12","store-13","store-14","store-15","store-16","store-17","store-18","store-19","store-20","store-21","store-22","store-23","store-24","store-25","store-26","store-27","store-28","store-29","store-30","store-31","store-32","store-33","store-34","store-35","store-36","store-37","store-38","store-39","store-40","store-41","store-42","store-43","store-44","store-45","store-46","store-47","store-48","store-49","store-50","store-51","store-52","store-53","store-54","store-55","store-56","store-57","store-58","store-59","store-60","store-61","store-62","store-63"]
     verbs: [get, delete]
 ---
 # Source: balsa/templates/access.yaml
@@ -293,12 +229,12 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: store-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  name: store-failover
+  namespace: golden
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -382,6 +318,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "5"
+    balsa.kv/roles: "{}"
 spec:
   replicas: 5
   serviceName: store-headless
@@ -409,7 +346,8 @@ spec:
         team: platform
       annotations:
         kubectl.kubernetes.io/default-container: balsa
-        balsa.kv/template-hash: "b3d4ab957b9525da"
+        balsa.kv/template-hash: "16a6f540d7acf901"
+        balsa.kv/follows-roles: "true"
         example.com/note: "yes"
     spec:
       serviceAccountName: store
@@ -447,6 +385,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: BALSA_TOPOLOGY_HOST
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            - name: BALSA_TOPOLOGY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: BALSA_INITIAL_PEERS
               value: "0=store-0.store-headless.golden.svc:3300,1=store-1.store-headless.golden.svc:3300,2=store-2.store-headless.golden.svc:3300"
             - name: BALSA_DATA
@@ -593,6 +539,15 @@ spec:
         disk: nvme
       affinity:
         podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: node
+                  app.kubernetes.io/instance: balsa
+                  app.kubernetes.io/name: balsa
+              topologyKey: kubernetes.io/hostname
+            weight: 100
           requiredDuringSchedulingIgnoredDuringExecution:
           - labelSelector:
               matchLabels:
@@ -679,6 +634,13 @@ spec:
             runAsUser: 65532
             seccompProfile:
               type: RuntimeDefault
+          nodeSelector:
+            disk: nvme
+          tolerations:
+            - effect: NoSchedule
+              key: dedicated
+              operator: Equal
+              value: balsa
           containers:
             - name: failover-test
               image: registry.example/balsa:1.2.3

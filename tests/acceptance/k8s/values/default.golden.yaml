@@ -72,12 +72,12 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: balsa-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  name: balsa-failover
+  namespace: golden
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -158,12 +158,12 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: balsa-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  name: balsa-failover
+  namespace: golden
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -171,71 +171,7 @@ rules:
     verbs: [get]
   - apiGroups: [""]
     resources: [pods]
-    resourceNames:
-      - balsa-0
-      - balsa-1
-      - balsa-2
-      - balsa-3
-      - balsa-4
-      - balsa-5
-      - balsa-6
-      - balsa-7
-      - balsa-8
-      - balsa-9
-      - balsa-10
-      - balsa-11
-      - balsa-12
-      - balsa-13
-      - balsa-14
-      - balsa-15
-      - balsa-16
-      - balsa-17
-      - balsa-18
-      - balsa-19
-      - balsa-20
-      - balsa-21
-      - balsa-22
-      - balsa-23
-      - balsa-24
-      - balsa-25
-      - balsa-26
-      - balsa-27
-      - balsa-28
-      - balsa-29
-      - balsa-30
-      - balsa-31
-      - balsa-32
-      - balsa-33
-      - balsa-34
-      - balsa-35
-      - balsa-36
-      - balsa-37
-      - balsa-38
-      - balsa-39
-      - balsa-40
-      - balsa-41
-      - balsa-42
-      - balsa-43
-      - balsa-44
-      - balsa-45
-      - balsa-46
-      - balsa-47
-      - balsa-48
-      - balsa-49
-      - balsa-50
-      - balsa-51
-      - balsa-52
-      - balsa-53
-      - balsa-54
-      - balsa-55
-      - balsa-56
-      - balsa-57
-      - balsa-58
-      - balsa-59
-      - balsa-60
-      - balsa-61
-      - balsa-62
-      - balsa-63
+    resourceNames: ["balsa-0","balsa-1","balsa-2","balsa-3","balsa-4","balsa-5","balsa-6","balsa-7","balsa-8","balsa-9","balsa-10","balsa-11","balsa-12","balsa-13","balsa-14","balsa-15","balsa-16","balsa-17","balsa-18","balsa-19","balsa-20","balsa-21","balsa-22","balsa-23","balsa-24","balsa-25","balsa-26","balsa-27","balsa-28","balsa-29","balsa-30","balsa-31","balsa-32","balsa-33","balsa-34","balsa-35","balsa-36","balsa-37","balsa-38","balsa-39","balsa-40","balsa-41","balsa-42","balsa-43","balsa-44","balsa-45","balsa-46","balsa-47","balsa-48","balsa-49","balsa-50","balsa-51","balsa-52","balsa-53","balsa-54","balsa-55","balsa-56","balsa-57","balsa-58","balsa-59","balsa-60","balsa-61","balsa-62","balsa-63"]
     verbs: [get, delete]
 ---
 # Source: balsa/templates/access.yaml
@@ -264,12 +200,12 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: balsa-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  name: balsa-failover
+  namespace: golden
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -351,6 +287,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "3"
+    balsa.kv/roles: "{}"
 spec:
   replicas: 3
   serviceName: balsa-headless
@@ -377,7 +314,8 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: balsa
-        balsa.kv/template-hash: "81fc45baf900cabe"
+        balsa.kv/template-hash: "b1402e004a7b533a"
+        balsa.kv/follows-roles: "true"
     spec:
       serviceAccountName: balsa
       automountServiceAccountToken: true
@@ -411,6 +349,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: BALSA_TOPOLOGY_HOST
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            - name: BALSA_TOPOLOGY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: BALSA_INITIAL_PEERS
               value: "0=balsa-0.balsa-headless.golden.svc:3300,1=balsa-1.balsa-headless.golden.svc:3300,2=balsa-2.balsa-headless.golden.svc:3300"
             - name: BALSA_DATA
@@ -477,6 +423,17 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/balsa
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: node
+                  app.kubernetes.io/instance: balsa
+                  app.kubernetes.io/name: balsa
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -87,13 +87,13 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: balsa-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
     team: shop
+  name: balsa-failover
+  namespace: golden
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -198,13 +198,13 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: balsa-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
     team: shop
+  name: balsa-failover
+  namespace: golden
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -212,71 +212,7 @@ rules:
     verbs: [get]
   - apiGroups: [""]
     resources: [pods]
-    resourceNames:
-      - balsa-0
-      - balsa-1
-      - balsa-2
-      - balsa-3
-      - balsa-4
-      - balsa-5
-      - balsa-6
-      - balsa-7
-      - balsa-8
-      - balsa-9
-      - balsa-10
-      - balsa-11
-      - balsa-12
-      - balsa-13
-      - balsa-14
-      - balsa-15
-      - balsa-16
-      - balsa-17
-      - balsa-18
-      - balsa-19
-      - balsa-20
-      - balsa-21
-      - balsa-22
-      - balsa-23
-      - balsa-24
-      - balsa-25
-      - balsa-26
-      - balsa-27
-      - balsa-28
-      - balsa-29
-      - balsa-30
-      - balsa-31
-      - balsa-32
-      - balsa-33
-      - balsa-34
-      - balsa-35
-      - balsa-36
-      - balsa-37
-      - balsa-38
-      - balsa-39
-      - balsa-40
-      - balsa-41
-      - balsa-42
-      - balsa-43
-      - balsa-44
-      - balsa-45
-      - balsa-46
-      - balsa-47
-      - balsa-48
-      - balsa-49
-      - balsa-50
-      - balsa-51
-      - balsa-52
-      - balsa-53
-      - balsa-54
-      - balsa-55
-      - balsa-56
-      - balsa-57
-      - balsa-58
-      - balsa-59
-      - balsa-60
-      - balsa-61
-      - balsa-62
-      - balsa-63
+    resourceNames: ["balsa-0","balsa-1","balsa-2","balsa-3","balsa-4","balsa-5","balsa-6","balsa-7","balsa-8","balsa-9","balsa-10","balsa-11","balsa-12","balsa-13","balsa-14","balsa-15","balsa-16","balsa-17","balsa-18","balsa-19","balsa-20","balsa-21","balsa-22","balsa-23","balsa-24","balsa-25","balsa-26","balsa-27","balsa-28","balsa-29","balsa-30","balsa-31","balsa-32","balsa-33","balsa-34","balsa-35","balsa-36","balsa-37","balsa-38","balsa-39","balsa-40","balsa-41","balsa-42","balsa-43","balsa-44","balsa-45","balsa-46","balsa-47","balsa-48","balsa-49","balsa-50","balsa-51","balsa-52","balsa-53","balsa-54","balsa-55","balsa-56","balsa-57","balsa-58","balsa-59","balsa-60","balsa-61","balsa-62","balsa-63"]
     verbs: [get, delete]
 ---
 # Source: balsa/templates/access.yaml
@@ -306,13 +242,13 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: balsa-failover
-  namespace: golden
   labels:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
     team: shop
+  name: balsa-failover
+  namespace: golden
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -405,6 +341,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "5"
     balsa.kv/replica-count: "5"
+    balsa.kv/roles: "{\"anonymous\":{},\"failover-test\":{\"allow\":[{\"can\":[\"read\",\"write\"],\"prefix\":\"failover-test/\"}],\"members\":[\"kubernetes:golden/balsa-failover\"]},\"shop\":{\"allow\":[{\"can\":[\"read\"],\"prefix\":\"shop/\"}],\"members\":[\"kubernetes:shop/web\"]}}"
 spec:
   replicas: 5
   serviceName: balsa-headless
@@ -431,7 +368,8 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: balsa
-        balsa.kv/template-hash: "38420454a550d18c"
+        balsa.kv/template-hash: "e8a58c56c3a3a054"
+        balsa.kv/follows-roles: "true"
     spec:
       serviceAccountName: balsa
       automountServiceAccountToken: true
@@ -467,6 +405,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: BALSA_TOPOLOGY_HOST
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            - name: BALSA_TOPOLOGY_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: BALSA_INITIAL_PEERS
               value: "0=balsa-0.balsa-headless.golden.svc:3300,1=balsa-1.balsa-headless.golden.svc:3300,2=balsa-2.balsa-headless.golden.svc:3300,3=balsa-3.balsa-headless.golden.svc:3300,4=balsa-4.balsa-headless.golden.svc:3300"
             - name: BALSA_DATA
@@ -496,7 +442,7 @@ spec:
             - name: BALSA_ETCD_CLIENT_CA
               value: /etc/balsa/tls/ca.crt
             - name: BALSA_ROLES
-              value: "{\"anonymous\":{},\"failover-test\":{\"allow\":[{\"can\":[\"read\",\"write\"],\"prefix\":\"failover-test/\"}],\"members\":[\"kubernetes:golden/balsa-failover\"]},\"shop\":{\"allow\":[{\"can\":[\"read\"],\"prefix\":\"shop/\"}],\"members\":[\"kubernetes:shop/web\"]}}"
+              value: "{\"anonymous\":{}}"
             - name: AWS_CA_BUNDLE
               value: "/etc/balsa/configmaps/ca/ca.crt"
             - name: AWS_REGION
@@ -606,6 +552,17 @@ spec:
               - configMap:
                   name: "ca"
                   items: [{key: ca.crt, path: ca.crt}]
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: node
+                  app.kubernetes.io/instance: balsa
+                  app.kubernetes.io/name: balsa
+              topologyKey: kubernetes.io/hostname
+            weight: 100
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
