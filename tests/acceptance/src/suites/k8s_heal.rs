@@ -3,7 +3,9 @@
 //! The faults, all under load, are: losing a Pod with its volume, losing Pod 0 with its volume (which must not
 //! bootstrap a second cluster), deleting all Pods at once, draining a node, and disconnecting a node (including the one
 //! that runs cluster DNS). No acknowledged write may be lost. Finally, the last remaining member loses its volume, and
-//! must not silently bootstrap an empty cluster.
+//! must not silently bootstrap an empty cluster. The `hosts` module loses a host for good.
+
+mod hosts;
 
 use super::k8s_failover::{self, Arguments};
 use super::k8s_scale;
@@ -22,10 +24,12 @@ const CUT: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(10);
 const MEMBERS: u32 = 3;
 
-/// Runs the `k8s-heal` test, and returns its measurements. With `quick`, only lost volumes are tested.
+/// Runs the `k8s-heal` test, and returns its measurements. With `quick`, only lost volumes and a lost host are tested.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-heal", async |namespace| heal_and_evaluate(namespace, arguments, quick).await)
-        .await
+    let spread = Namespace::with("balsa-hosts", hosts::run).await?;
+    let healed =
+        Namespace::with("balsa-heal", async |namespace| heal_and_evaluate(namespace, arguments, quick).await);
+    Ok(format!("{spread}; {}", healed.await?))
 }
 
 async fn heal_and_evaluate(namespace: &Namespace, arguments: &Arguments, quick: bool) -> Outcome<String> {

@@ -9,7 +9,9 @@ use super::k8s_backup::steps::ensure_contains;
 use super::readme_curl::Session;
 use balsa_harness::cluster::eventually_at;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
-use balsa_harness::k8s::{Disruptions, Forward, NAME, Namespace, PodWatch, Release, chart, run_command};
+use balsa_harness::k8s::{
+    Disruptions, Forward, NAME, Namespace, PodWatch, Release, chart, documented, paste, run_command,
+};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -33,7 +35,7 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
 }
 
 async fn install(namespace: &Namespace, quick: bool) -> Outcome<String> {
-    let mut settings = vec!["security.closed=true"];
+    let mut settings = vec!["security.closed=true", "failoverTest.crash=true"];
     if quick {
         settings.push("failoverTest.kills=1");
     }
@@ -90,6 +92,8 @@ async fn kind_up(namespace: &Namespace) -> Outcome<String> {
     Session::at(release.wait_for_leader(INSTALL_MAX).await?.store.revision).four_lines(forward.port())?;
     drop(forward);
     run_kind_up(namespace, state.path(), "--set=failoverTest.kills=1").await.context("run kind-up again")?;
+    let other = run_kind_up(namespace, state.path(), "--operator").await.unwrap_or_else(|Failure(why)| why);
+    ensure_contains(&other, "has a Helm release")?;
     let unchanged = release.pods().await? == pods;
     ensure(unchanged, || "kind-up replaced a Pod although nothing had changed".to_owned())?;
 
@@ -142,6 +146,7 @@ async fn check_failover_test(
     for (text, expected) in [
         (", graceful; the leader handed over;", kills - 1),
         (", no grace period;", 1),
+        ("killed with SIGKILL; the leader could not hand over;", 1),
         ("PASS: no request failed", 1),
     ] {
         let count = log.matches(text).count();
@@ -155,9 +160,10 @@ async fn helm_test(namespace: &Namespace, helm: &str) -> Outcome<String> {
     namespace.lab().call(helm, &arguments, "", TEST_LIMIT).await.context("pass helm test")
 }
 
-/// Runs the failover test as a Job, and returns its log.
+/// Runs the failover test as a Job with the manual's commands, and returns its log.
 pub(super) async fn job(namespace: &Namespace) -> Outcome<String> {
-    namespace.kubectl(&["create", "job", "failover", &format!("--from=cronjob/{NAME}-failover")]).await?;
+    let commands = documented("operating/kubernetes.md", "create job failover")?;
+    paste(namespace, &commands.replace("-n balsa ", &format!("-n {} ", namespace.name()))).await?;
     eventually_at(Duration::from_secs(2), "the Job to complete", TEST_LIMIT, async || {
         let true_conditions = r#"--output=jsonpath={.status.conditions[?(@.status=="True")].type}"#;
         let conditions = namespace.kubectl(&["get", "job/failover", true_conditions]).await?;

@@ -5,6 +5,8 @@
 //! restored backup must still require authentication. A cluster from the released chart must survive the upgrade with
 //! authentication still disabled, and then enable it in two steps without locking out any client.
 
+mod application;
+
 use super::readme_curl::Session;
 use balsa_harness::binary;
 use balsa_harness::cluster::eventually;
@@ -56,7 +58,10 @@ async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let done = AtomicBool::new(false);
     let strangers = never_served(&release, &done);
     let steps = async {
-        let figures = serve_authorized_clients(&release).await?;
+        release.wait_until_healthy(MEMBERS, LIMIT).await?;
+        let sidecar =
+            Namespace::with("balsa-shop", async |shop| application::run(&release, shop).await).await?;
+        let figures = format!("{}, {sidecar}", serve_authorized_clients(&release).await?);
         let folder = tempfile::tempdir().context("make a folder for a backup")?;
         let backup = folder.path().join("balsa.backup");
         use_the_tools(&release, binary::text(&backup)?).await?;

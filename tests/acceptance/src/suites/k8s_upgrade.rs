@@ -5,9 +5,10 @@
 //! limit, and a leader must transfer leadership before its Pod stops. The feature level must rise when a write first
 //! needs it, and never before the last Pod has the new image.
 //!
-//! Beforehand, the `degraded` module changes the chart's values while a member is down.
+//! Beforehand, the `degraded` module changes the chart's values while a member is down, and `mistakes` repairs wrong ones.
 
 mod degraded;
+mod mistakes;
 
 use balsa_harness::cluster::{eventually, eventually_at};
 use balsa_harness::failure::{Failure, Outcome, ensure};
@@ -37,7 +38,10 @@ const FOLLOWS: &str = "\"role\":\"Follower\"";
 /// Runs the `k8s-upgrade` test, and returns its measurements. `quick` skips the rolling restart and the plain `helm
 /// upgrade`.
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
-    Namespace::with("balsa-upgrade", async |namespace| roll_and_evaluate(namespace, quick).await).await
+    let repaired = Namespace::with("balsa-mistakes", mistakes::run).await?;
+    let rolled =
+        Namespace::with("balsa-upgrade", async |namespace| roll_and_evaluate(namespace, quick).await).await?;
+    Ok(format!("{repaired}; {rolled}"))
 }
 
 async fn roll_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String> {

@@ -31,7 +31,7 @@ pub use prometheus::Prometheus;
 pub use proxy::Proxy;
 pub use release::{Pod, Release, chart, is_401, released_chart};
 pub use s3::S3Store;
-pub use tool::{deploy, deploy_with};
+pub use tool::{advised, deploy, deploy_with, documented, paste};
 
 /// Selects the node Pods of a release.
 pub const NODE_PODS: &str = "app.kubernetes.io/component=node";

@@ -280,10 +280,10 @@ pub fn chart() -> PathBuf {
     crate::workspace().join("charts/balsa")
 }
 
-/// Unpacks the chart of a released commit into a temporary directory.
+/// Unpacks the charts of a released commit into a temporary directory, and returns the path of the nodes' chart.
 pub fn released_chart(commit: &str) -> Outcome<(TempDir, PathBuf)> {
     let folder = tempfile::tempdir().context("make a folder")?;
-    let script = r#"git -C "$1" archive "$2" charts/balsa | tar -x -C "$3""#;
+    let script = r#"git -C "$1" archive "$2" charts | tar -x -C "$3""#;
     let mut shell = Command::new("bash");
     shell
         .args(["-o", "pipefail", "-c", script, "bash"])

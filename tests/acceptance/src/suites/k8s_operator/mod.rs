@@ -1,12 +1,14 @@
 //! The `k8s-operator` test. `objects` compares the operator with the chart, and `changes` changes a cluster under load.
 //! `gitops` makes mistakes in a resource that Helm installs, `releases` puts a Helm release and a resource side by side, and
-//! `losses` deletes the resource, the quorum and the namespace.
+//! `losses` deletes the resource, the quorum and the namespace. `waiting` has temporary states, and `previous` upgrades 0.4.0.
 
 mod changes;
 mod gitops;
 mod losses;
 mod objects;
+mod previous;
 mod releases;
+mod waiting;
 
 use crate::suites::k8s_backup::steps::ensure_contains;
 use balsa_harness::cluster::eventually_at;
@@ -26,7 +28,7 @@ const PROTECTION: [&str; 3] = [
     "argocd.argoproj.io/compare-options",
 ];
 
-const PARTS: [&str; 5] = ["objects", "changes", "releases", "gitops", "losses"];
+const PARTS: [&str; 7] = ["objects", "changes", "releases", "gitops", "losses", "waiting", "previous"];
 const QUICK_PARTS: usize = 3;
 
 /// The arguments of `k8s-operator`.
@@ -51,6 +53,8 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
             "changes" => changes::run(namespace, quick).await,
             "releases" => releases::run(namespace).await,
             "gitops" => gitops::run(namespace).await,
+            "waiting" => waiting::run(namespace).await,
+            "previous" => previous::run(namespace).await,
             _ => {
                 Namespace::with("balsa-s3", async |it| {
                     losses::run(namespace, &S3Store::start(it).await?).await

@@ -59,11 +59,11 @@ async fn repair(release: &Release<'_>) -> Outcome<()> {
     release.upgrade(&[INVALID, "upgrade.checkSettings=false"]).await?;
     let status = eventually("status to show the crash", ROLLOUT_LIMIT, async || {
         let status = deploy(release.namespace(), &["status"]).await.unwrap_or_else(|Failure(output)| output);
-        Ok((status.contains(INVALID_ERROR) && status.contains("delete pvc")).then_some(status))
+        Ok((status.contains(INVALID_ERROR) && status.contains("replace 2`")).then_some(status))
     })
     .await?;
     println!("{status}");
-    ensure(status.find(INVALID_ERROR) < status.find("delete pvc"), || {
+    ensure(status.find(INVALID_ERROR) < status.find("replace 2`"), || {
         format!("the cause comes too late: {status}")
     })?;
     release.upgrade(&[VALID, "upgrade.checkSettings=true"]).await?;
@@ -105,7 +105,7 @@ async fn wait_for_rollout(release: &Release<'_>) -> Outcome<()> {
     release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await.map(drop)
 }
 
-fn ensure_rejected(outcome: Outcome<()>, reason: &str) -> Outcome<()> {
+pub(super) fn ensure_rejected(outcome: Outcome<()>, reason: &str) -> Outcome<()> {
     let Err(Failure(output)) = outcome else {
         return Err(Failure(format!("a change was accepted, but should have been rejected with `{reason}`")));
     };
