@@ -16,7 +16,7 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
 
     // Revisions 1 and 2: a first installation whose Pods crash, and its correction.
     ensure_rejected(Release::install(namespace, &[INVALID]).await.map(drop), "fast")?;
-    helm(&format!("upgrade {NAME} charts/balsa --reset-values {image} --wait --timeout 2m")).await?;
+    helm(&format!("upgrade {NAME} charts/balsa --reset-values {image}")).await?;
     release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?;
 
     // Revision 3 is rejected, and revision 4 breaks a Pod.
