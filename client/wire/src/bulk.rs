@@ -23,6 +23,9 @@ pub struct BulkRequest {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Unchanged, required = false))]
     pub unchanged: Option<Unchanged>,
+    /// Checks the permissions, the limits and the space, but not the conditions, and writes nothing. Works at every feature level.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// A put or delete of one key, with exactly one of `value`, `value_base64` and `delete`. A put keeps the key's lease.

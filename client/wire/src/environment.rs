@@ -101,7 +101,7 @@ const KNOWN: [&str; 85] = [
 /// Known environment variables that are not settings, without the `BALSA_` prefix: first those that the CLI sets for
 /// child processes, then those that the test suite uses. An entry that ends in `_` matches every name that starts with
 /// the entry.
-const OTHERS: &str = "LEADER_ LOCK_TOKEN \
+const OTHERS: &str = "LEADER_ LOCK_TOKEN PARENT_CONNECTION \
     AGE BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
     PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_ WEED";
 

@@ -89,9 +89,12 @@ pub struct RevertRequest {
     /// The `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Returns the planned changes without applying them. Fails if the permissions or the space would not suffice.
+    /// Returns the planned changes without applying them. Fails if the space would not suffice.
     #[serde(default)]
     pub dry_run: bool,
+    /// Fails with `precondition_failed` instead of writing a batch that would leave a key alone. Ignored in a dry run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_or_nothing: bool,
 }
 
 /// The response to `POST /v1/undo`, which covers one batch of keys.
@@ -105,10 +108,13 @@ pub struct RevertAnswer {
     pub deleted: Vec<String>,
     /// The keys that already had their previous state.
     pub already_reverted: Vec<String>,
-    /// The keys that were left alone, because another revision wrote them later.
+    /// The keys that were left alone, because they are no longer as the revisions left them.
     pub changed_since: Vec<String>,
     /// The keys that were left alone, because they were created, deleted or handed over with a TTL or a lease.
     pub leased: Vec<String>,
+    /// In a dry run, the error with which the real run would fail because the caller lacks a permission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denied: Option<Denial>,
     /// The position at which the next request continues; absent after the last key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
@@ -125,6 +131,16 @@ pub struct RevertAnswer {
     #[serde(default, skip_serializing_if = "Revisions::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub related: Revisions,
+}
+
+/// The access error that a dry run predicts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Denial {
+    /// The error code, such as `forbidden`.
+    pub code: String,
+    /// A human-readable explanation, which names the missing permission.
+    pub detail: String,
 }
 
 /// The fields of a [`RevertRequest`] that nodes of 0.3 accept.

@@ -99,7 +99,8 @@ pub struct About {
 /// Returns the descriptions of all error codes that a node can send.
 pub fn all_codes() -> impl Iterator<Item = About> {
     let access = AccessCode::ALL.iter().map(|code| code.about());
-    Code::ALL.iter().map(|code| code.about()).chain(access)
+    let extra = ExtraCode::ALL.iter().map(|code| code.about());
+    Code::ALL.iter().map(|code| code.about()).chain(access).chain(extra)
 }
 
 macro_rules! codes {
@@ -194,7 +195,17 @@ codes! {
 }
 
 codes! {
-    /// Stable error codes. Existing codes keep their meaning; later additions are in [`AccessCode`].
+    /// Error codes that are newer than [`Code`] and [`AccessCode`]. A [`Problem`] parses them as [`Code::Other`].
+    #[non_exhaustive]
+    enum ExtraCode;
+
+    /// The node is not a member of the cluster that `expected_cluster` names.
+    WrongCluster = 421, "wrong_cluster", "The node belongs to another cluster",
+        "Check the address, and any load balancer or port-forward. A restored or recovered cluster has a new ID";
+}
+
+codes! {
+    /// Stable error codes. Existing codes keep their meaning; later additions are in [`AccessCode`] and [`ExtraCode`].
     enum Code [
         /// A code that this build does not know. Handle the error by its HTTP status.
         #[serde(other, rename = "other")]

@@ -17,7 +17,6 @@ const BEGIN: &str = "-----BEGIN ";
 const PRIVATE: &str = "PRIVATE KEY";
 /// The prefix of a private key for age, the format of encrypted backups.
 const AGE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
-const S3_SCHEME: &str = "s3://";
 const DASHES: &str = "-----";
 /// The minimum number of alphanumeric characters after a token ID that are masked as a secret. Truncated tokens are
 /// masked too.
@@ -59,7 +58,7 @@ pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
     }
 }
 
-/// Masks the tokens, private keys and S3 credentials in a message. Users sometimes pass a secret where a path or an ID is expected, and
+/// Masks the tokens, private keys, S3 credentials and passwords of URLs in a message. Users sometimes pass a secret where a path or an ID is expected, and
 /// error messages quote those arguments.
 pub fn masked(message: &str) -> String {
     let message = S3_SECRETS.iter().fold(message.to_owned(), |message, secret| message.replace(secret, MASK));
@@ -69,22 +68,25 @@ pub fn masked(message: &str) -> String {
         }
         _ => part.to_owned(),
     });
-    without_tokens(&without_s3_credentials(&parts.collect::<Vec<_>>().join(BEGIN)))
+    without_tokens(&without_passwords(&parts.collect::<Vec<_>>().join(BEGIN)))
 }
 
-/// Masks the credentials in every URL of the form `s3://ID:SECRET@BUCKET`. A secret may contain slashes.
-fn without_s3_credentials(message: &str) -> String {
+/// Masks the credentials in every URL of the form `SCHEME://USER:PASSWORD@HOST`. A password may contain slashes.
+fn without_passwords(message: &str) -> String {
     let words = message.split_inclusive(char::is_whitespace).map(|word| {
-        let parts =
-            word.split_once(S3_SCHEME).and_then(|(before, url)| Some((before, url.rsplit_once('@')?)));
+        let parts = word.split_once("://").and_then(|(scheme, url)| Some((scheme, url.rsplit_once('@')?)));
         match parts {
-            Some((before, (user, bucket))) if user.split('/').next().is_some_and(|id| id.contains(':')) => {
-                format!("{before}{S3_SCHEME}{MASK}@{bucket}")
-            }
+            Some((scheme, (user, host))) if has_password(user) => format!("{scheme}://{MASK}@{host}"),
             _ => word.to_owned(),
         }
     });
     words.collect()
+}
+
+/// Returns whether the part of a URL between its scheme and an `@` is `USER:PASSWORD`, rather than `HOST:PORT/PATH`.
+fn has_password(text: &str) -> bool {
+    let (authority, path) = text.split_once('/').map_or((text, None), |(start, rest)| (start, Some(rest)));
+    authority.split_once(':').is_some_and(|(_, after)| path.is_none() || after.parse::<u16>().is_err())
 }
 
 fn without_tokens(message: &str) -> String {
@@ -133,6 +135,15 @@ mod tests {
         }
         assert_eq!(text_of("\u{FEFF}a\n".repeat(2).as_bytes()), "a\na\n");
         assert!(text_of(b"# caf\xE9\n-----BEGIN").ends_with("\n-----BEGIN"));
+    }
+
+    #[test]
+    fn the_password_of_any_url_is_masked() {
+        for password in ["p", "1234", "p@ss", "a/b", "a:b"] {
+            assert_eq!(masked(&format!("at `https://me:{password}@a:1`")), "at `https://***@a:1`");
+        }
+        let harmless = "http://a:3000/v1/kv/me@example.com";
+        assert_eq!(masked(harmless), harmless);
     }
 
     #[test]

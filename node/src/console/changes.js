@@ -51,10 +51,11 @@ export function Changes() {
   /** Previews a revert with all keys that the user may read, whatever prefix the list shows. @param {number} revision */
   const preview = async revision => {
     const scope = rights.read.find(allowed => prefix.startsWith(allowed)) ?? prefix;
-    let set = String(revision), { totals, related } = await revert(set, scope, true, progress('Checked'));
+    let set = String(revision), { totals, related, denied } = await revert(set, scope, true, progress('Checked'));
     const ask = () => askPerson({
-      title: `Revert revision ${set.replaceAll(',', ', ')}?`, action: totals.put.count + totals.deleted.count ? 'Revert' : undefined,
+      title: `Revert revision ${set.replaceAll(',', ', ')}?`, action: !denied && totals.put.count + totals.deleted.count ? 'Revert' : undefined,
       text: [
+        denied && html`<p class="old">You may not revert this: ${denied}</p>`,
         related && html`<p class="old">This is only a part of an operation, which seems to include revision ${related.replaceAll(',', ', ')}. <button type="button" class="button" onClick=${() => widen().catch(error => setWhy(error.message))}>Include them</button></p>`,
         scope && html`<p class="old">This reverts only the keys under ${plain(scope)}, because you may not read all keys.</p>`,
         scope !== prefix && html`<p class="old">This also reverts the revision's keys outside ${plain(prefix)}.</p>`,
@@ -67,7 +68,7 @@ export function Changes() {
     });
     const widen = async () => {
       const wider = `${set},${related}`;
-      ({ totals, related } = await revert(wider, scope, true, progress('Checked')));
+      ({ totals, related, denied } = await revert(wider, scope, true, progress('Checked')));
       set = wider;
       ask();
     };

@@ -144,7 +144,7 @@ export function Keys({ place }) {
       const { deleted, revisions } = JSON.parse(done.text);
       go({ key: '' });
       load(search);
-      const restore = () => revert(revisions, prefix, true, () => {}).then(() => revert(revisions, prefix, false, keys => toast(`Handled ${count(keys)} keys …`)))
+      const restore = () => revert(revisions, prefix, true, () => {}).then(({ denied }) => denied ? Promise.reject(new Error(denied)) : revert(revisions, prefix, false, keys => toast(`Handled ${count(keys)} keys …`)))
         .then(({ totals }) => { toast(`${count(totals.put.count)} keys restored.`); load(search); }, error => setWhy(error.message));
       toast(`${count(deleted)} keys deleted.`, revisions && 'Restore them', restore);
     },

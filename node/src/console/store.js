@@ -107,12 +107,12 @@ const NAMED = 5;
 /**
  * Reverts revisions batch by batch, or previews that. `related` has other revisions that seem to belong to the same operation.
  * @param {string} revisions @param {string} prefix @param {boolean} dry_run @param {(keys: number) => void} onProgress
- * @returns {Promise<{ totals: Totals, related?: string }>}
+ * @returns {Promise<{ totals: Totals, related?: string, denied?: string }>}
  */
 export async function revert(revisions, prefix, dry_run, onProgress) {
   /** @type {Totals} */
   const totals = Object.fromEntries(REVERT_LISTS.map(name => [name, { count: 0, first: [] }]));
-  for (let cursor, related, done = 0; ;) {
+  for (let cursor, related, denied, done = 0; ;) {
     const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ revisions, prefix, cursor, dry_run }) };
     const answer = await (dry_run ? ask : write)('v1/undo', request);
     if (answer.status !== 200) throw failed(answer);
@@ -123,7 +123,8 @@ export async function revert(revisions, prefix, dry_run, onProgress) {
       done += batch[name].length;
     }
     related ??= batch.related;
-    if (!batch.cursor) return { totals, related };
+    denied ??= batch.denied?.detail;
+    if (!batch.cursor) return { totals, related, denied };
     cursor = batch.cursor;
     onProgress(done);
   }

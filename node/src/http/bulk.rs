@@ -38,11 +38,13 @@ pub(super) async fn post(
     let bytes_max = BODY_BYTES_MAX.min(limits.write_bytes_in_flight / 2).max(txn::body_bytes_max(limits));
     let write = receive::read_write(&context, &head, body, bytes_max).await?;
     let expected = r#"{"changes": [{"key": KEY, "revision": N, "value": JSON}], "unchanged"?: {"prefix": PREFIX, "since": N}}"#;
-    let BulkRequest { changes, unchanged, .. } = body::parse(&write.body, expected)?;
+    let BulkRequest { changes, unchanged, dry_run, .. } = body::parse(&write.body, expected)?;
     let changes = changes.into_iter().enumerate().map(|(at, change)| parse_change(&context, at, change));
     let mut bulk = Bulk { changes: changes.collect::<Result<_, _>>()?, unchanged: None };
     bulk.check().map_err(txn::rejected)?;
-    require_level(&context).await?;
+    if !dry_run {
+        require_level(&context).await?;
+    }
     if let Some(unchanged) = unchanged {
         bulk.unchanged = Some(advance(&context, unchanged).await?);
     }
@@ -50,6 +52,16 @@ pub(super) async fn post(
         return Err(
             BodyError::TooLarge { what: "sum of all keys and values", limit_bytes: TXN_BYTES_MAX }.into()
         );
+    }
+    let mut response = BulkAnswer::default();
+    if dry_run {
+        let needs_space = bulk.changes.iter().any(|change| change.value.is_some());
+        context.check_write(&Operation::Bulk(bulk)).await?;
+        if let Some(why) = context.status().storage_full.clone().filter(|_| needs_space) {
+            return Err(Error::from(WriteError::StorageFull { why }).into());
+        }
+        response.revision = context.view().revision();
+        return Ok(Json(response).into_response());
     }
     let has_effect = bulk.changes.iter().any(|change| change.value.is_some() || change.revision != 0);
     let (done, replayed) =
@@ -60,7 +72,6 @@ pub(super) async fn post(
     if has_effect {
         context.audit_batch(head.operation().unwrap_or("bulk"), done.revision);
     }
-    let mut response = BulkAnswer::default();
     response.revision = done.revision;
     Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }

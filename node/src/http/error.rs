@@ -19,8 +19,9 @@ use balsa_engine::request::AdminError;
 use balsa_status::error::{classify_write, read_code, unavailable_code};
 use balsa_wire::access::AccessProblem;
 use balsa_wire::header::{TIMEOUT_MS_MAX, TIMEOUT_MS_MIN};
+use balsa_wire::history::Denial;
 use balsa_wire::percent::DecodeError;
-use balsa_wire::problem::{self, AccessCode, Code, Outcome, Problem};
+use balsa_wire::problem::{self, AccessCode, Code, ExtraCode, Outcome, Problem};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -30,6 +31,9 @@ pub(super) enum HttpError {
     /// The service layer rejected the request or could not complete it.
     #[error(transparent)]
     Service(#[from] Error),
+    /// The request is meant for another cluster.
+    #[error("`expected_cluster` names another cluster than this node's, which is {}", own.as_deref().unwrap_or("none yet"))]
+    WrongCluster { own: Option<String> },
     /// The request path cannot be percent-decoded.
     #[error("the path cannot be decoded: {0}")]
     Path(DecodeError),
@@ -145,6 +149,9 @@ impl HttpError {
             return problem_response(problem.status, &problem);
         }
         let problem = Problem { outcome, ..self.problem() };
+        if let HttpError::WrongCluster { .. } = self {
+            return extra_response(ExtraCode::WrongCluster, problem);
+        }
         let response = problem_response(problem.status, &problem);
         match *self {
             HttpError::Service(
@@ -189,6 +196,7 @@ impl HttpError {
     fn code(&self) -> Code {
         match self {
             HttpError::Service(error) => service_code(error),
+            HttpError::WrongCluster { .. } => Code::Other, // it has an `ExtraCode`
             HttpError::Path(_) | HttpError::Fragment => Code::InvalidKey,
             HttpError::ReservedName { .. } => Code::ReservedName,
             HttpError::Query(QueryError::Unknown { .. }) => Code::UnknownParameter,
@@ -274,6 +282,22 @@ fn access_problem(denied: &AccessError) -> AccessProblem {
         needs: missing.and_then(|missing| required_permission(missing)),
         ..AccessProblem::new(code, denied.to_string())
     }
+}
+
+/// Describes an access error for a response that only predicts it.
+pub(super) fn denial(denied: &AccessError) -> Denial {
+    let AccessProblem { code, detail, .. } = access_problem(denied);
+    Denial { code: code.about().code.to_owned(), detail }
+}
+
+/// Renders a problem with a code that its field `code` cannot hold.
+fn extra_response(code: ExtraCode, problem: Problem) -> Response {
+    let about = code.about();
+    let kind = format!("urn:balsa:problem:{}", about.code);
+    let mut body =
+        serde_json::json!(Problem { kind, title: about.title.to_owned(), status: about.status, ..problem });
+    body["code"] = about.code.into();
+    problem_response(about.status, &body)
 }
 
 fn problem_response(status: u16, problem: &impl Serialize) -> Response {

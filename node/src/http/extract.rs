@@ -35,6 +35,7 @@ impl FromRequestParts<RouteState> for RequestContext {
         if parts.extensions.get::<Arc<Activity>>().is_some_and(|activity| activity.take_fragment()) {
             return Err(HttpError::Fragment);
         }
+        super::expected_cluster::check(service, parts)?;
         let trace = parts.extensions.remove::<Arc<RequestTrace>>().ok_or(Error::UnexpectedReply)?;
         let mut context = RequestContext::new(Arc::clone(service), trace);
         if let Some(timeout) = requested_timeout(&parts.headers)? {

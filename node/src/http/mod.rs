@@ -5,7 +5,7 @@
 //! - `router`, `path`, `middleware`, `extract`: the axum router, its layers and its extractors.
 //! - `kv`, `range`, `folders`, `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`, `access`, `health`,
 //!   `console`: the handlers, one file for each resource.
-//! - [`query`], `conditions`, `request_id`, `receive`, `body`: request parsing.
+//! - [`query`], `conditions`, `expected_cluster`, `request_id`, `receive`, `body`: request parsing.
 //! - `error`, `headers`, `item`, `page`, `sse`: response bodies and headers.
 //!
 //! Invariants: a request that this module rejects was never proposed. Unsupported parts of a request are rejected, never
@@ -21,6 +21,7 @@ mod conditions;
 mod connection;
 mod console;
 mod error;
+mod expected_cluster;
 mod extract;
 mod folders;
 mod headers;

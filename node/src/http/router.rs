@@ -47,6 +47,7 @@ impl HttpApi {
     {
         // These layers wrap the whole router, because a path must be normalized before it is routed.
         let stack = ServiceBuilder::new()
+            .map_request(super::expected_cluster::take)
             .map_request(path::normalize_request)
             .map_response(|response| self.add_common_headers(response))
             .service(self.router.clone());

@@ -1,6 +1,6 @@
 //! `POST /v1/undo`: reverts one batch of the keys that a set of revisions changed, and keeps all other writes.
 
-use super::error::HttpError;
+use super::error::{HttpError, denial};
 use super::extract::RequestHead;
 use super::page::Cursor;
 use super::range::KeyInterval;
@@ -33,6 +33,7 @@ struct Undo {
     /// In a dry run, the space that the earlier batches would have taken.
     planned_bytes: u64,
     dry_run: bool,
+    all_or_nothing: bool,
 }
 
 pub(super) async fn post(
@@ -52,13 +53,22 @@ pub(super) async fn post(
         let has_room = check_space(&context, &undo, &batch);
         if undo.dry_run {
             if let Some(operation) = &batch.write {
-                context.check_write(operation).await?;
+                match context.check_write(operation).await {
+                    Err(Error::Access(denied)) => response.denied = Some(denial(&denied)),
+                    checked => checked?,
+                }
             }
             has_room?;
             response.writes = Some(batch.changes);
             return Ok(Json(describe(&batch, undo.planned_bytes + batch.stored_bytes, response)));
         }
         has_room?;
+        let is_left_alone = |action| matches!(action, RevertAction::ChangedSince | RevertAction::Leased);
+        let is_incomplete =
+            undo.all_or_nothing && batch.keys.iter().any(|(_, action)| is_left_alone(*action));
+        if is_incomplete {
+            batch.write = None;
+        }
         // Even without a write, a retry must learn what its earlier attempts have written.
         let operation =
             batch.write.take().or_else(|| write.request_id.is_some().then(|| Operation::Txn(Txn::default())));
@@ -82,6 +92,10 @@ pub(super) async fn post(
                 continue;
             }
         }
+        // If an earlier attempt has written the batch, the keys have changed only afterwards.
+        if is_incomplete && written.is_empty() {
+            return Err(Error::KeysChanged { replayed: false }.into());
+        }
         response.revisions = written;
         return Ok(Json(describe(&batch, 0, response)));
     }
@@ -99,6 +113,7 @@ impl Undo {
             include_leased,
             cursor,
             dry_run,
+            all_or_nothing,
             ..
         } = request;
         let invalid = |why: &str| Err(HttpError::Field(why.to_owned()));
@@ -128,7 +143,18 @@ impl Undo {
                 .ok_or(HttpError::Parameters("invalid `cursor`; use the one from the previous response"))?,
         };
         let (is_one_key, is_first) = (key.is_some(), cursor.is_none());
-        Ok(Undo { revisions, only, span, is_one_key, include_leased, is_first, from, planned_bytes, dry_run })
+        Ok(Undo {
+            revisions,
+            only,
+            span,
+            is_one_key,
+            include_leased,
+            is_first,
+            from,
+            planned_bytes,
+            dry_run,
+            all_or_nothing,
+        })
     }
 
     fn scope(&self) -> Scope<'_> {

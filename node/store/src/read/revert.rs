@@ -1,8 +1,9 @@
 //! Planning the revert of a set of revisions, in batches that each fit into one write.
 //!
-//! A key is reverted if its newest change is in the set. It returns to its state before the *run* that ends with this change: the
-//! changes of the key that are in the set and follow each other. So a write by another client stays, whether it came later or in
-//! between. The set is read from old to new, and a key is handled at the first change of a run.
+//! A key is reverted if it is still as its last change in the set left it. Later changes that cancel each other do not count, so
+//! reverts work like a stack. The key returns to its state before the *run* that ends with that change: the changes of the key that
+//! are in the set and follow each other. So a write by another client stays, whether it came later or in between. The set is read
+//! from old to new, and a key is handled at the first change of its last run.
 //!
 //! A batch is computed from the current state alone, so a revert can be interrupted and repeated.
 
@@ -35,7 +36,7 @@ const ROW_BYTES: usize = 64;
 pub struct Revert<'a> {
     /// The revisions, as ascending ranges that do not overlap. There is at least one, and none is 0.
     pub revisions: &'a [RangeInclusive<u64>],
-    /// If set, only the keys of this revision are reverted, and only if it is their newest change.
+    /// If set, only the keys of this revision are reverted, and only if they are still as it left them.
     pub only: Option<u64>,
     /// The keys.
     pub keys: KeyRange<'a>,
@@ -57,7 +58,7 @@ pub enum RevertAction {
         /// Whether the key exists.
         exists: bool,
     },
-    /// The key is left alone, because it was written again.
+    /// The key is left alone, because it was changed again.
     ChangedSince,
     /// The key is left alone, because it was created, deleted or handed over with a lease. It may stand for a lock or a live
     /// process.
@@ -127,6 +128,11 @@ impl View {
         let next = next.map(|(revision, key)| RevertPosition { oldest: planner.oldest, revision, key });
         Ok(RevertBatch { next, ..planner.batch })
     }
+}
+
+/// Returns the parts of a value that a client has chosen.
+fn content(value: &Value) -> (&Bytes, Option<&str>, u64) {
+    (&value.value, value.content_type.as_deref(), value.lease)
 }
 
 /// A batch under construction.
@@ -201,15 +207,16 @@ impl Planner<'_> {
             before = view.previous_version(key, before)?;
         }
         let newest = view.version_at(key, view.revision())?;
-        let is_last_run =
-            newest.revision == revision || revert.only.is_none() && self.is_run(key, revision, &newest)?;
-        if !is_last_run && revert.only.is_none() && revert.has(newest.revision) {
+        let last = self.last_in_set(key, newest.clone())?;
+        if revert.only.is_none() && !self.is_run(key, revision, &last)? {
             return Ok(true);
         }
         let (written_at, before, now) = (newest.revision, before.into_value(), newest.into_value());
+        let last = last.into_value();
+        let is_unchanged = last.as_ref().map(content) == now.as_ref().map(content);
         let action = match self.choose(before.as_ref(), now.as_ref()) {
             None => RevertAction::AlreadyReverted { revision: written_at, exists: now.is_some() },
-            Some(_) if !is_last_run => RevertAction::ChangedSince,
+            Some(_) if !is_unchanged => RevertAction::ChangedSince,
             Some(action) => action,
         };
         let value_bytes = before.as_ref().map_or(0, |before| {
@@ -254,9 +261,22 @@ impl Planner<'_> {
         Some(if involves_lease && !self.revert.include_leased { RevertAction::Leased } else { action })
     }
 
-    /// Returns whether all changes of a key from `revision` to `newest` are in the set.
-    fn is_run(&mut self, key: &[u8], revision: u64, newest: &Version) -> Result<bool, HistoryError> {
-        let mut version = newest.clone();
+    /// Returns the version of a key after its last change in the set, given its newest version. It must have such a change.
+    fn last_in_set(&mut self, key: &[u8], mut version: Version) -> Result<Version, HistoryError> {
+        let ranges = self.revert.revisions;
+        loop {
+            let below = ranges[..ranges.partition_point(|range| *range.start() <= version.revision)].last();
+            match below.map(|range| *range.end()).filter(|end| *end < version.revision) {
+                Some(end) => version = self.view.version_at(key, end)?,
+                None => return Ok(version),
+            }
+            self.steps += 1;
+        }
+    }
+
+    /// Returns whether all changes of a key from `revision` to `last` are in the set.
+    fn is_run(&mut self, key: &[u8], revision: u64, last: &Version) -> Result<bool, HistoryError> {
+        let mut version = last.clone();
         loop {
             match self.revert.range_start(version.revision) {
                 None => return Ok(false),

@@ -4,7 +4,7 @@ use super::parameters;
 use super::schemas::reference;
 use balsa_node::http::query::Param;
 use balsa_node::routes::{Access, Route};
-use balsa_wire::problem::{About, AccessCode, CONTENT_TYPE, Code, all_codes};
+use balsa_wire::problem::{About, AccessCode, CONTENT_TYPE, Code, ExtraCode, all_codes};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -82,10 +82,11 @@ impl Operation {
             tag,
             summary,
             description: "",
-            parameters: parameters::of_path(path),
+            parameters: [parameters::of_path(path), vec![reference("parameters", "ExpectedCluster")]]
+                .concat(),
             body: None,
             success: Vec::new(),
-            codes: codes.collect(),
+            codes: codes.chain([ExtraCode::WrongCluster.about()]).collect(),
         }
     }
 

@@ -192,6 +192,12 @@ pub(super) fn request_headers() -> Value {
              within its `--request-timeout-ms`, so that the client learns whether the write was applied.",
             "^[1-9][0-9]{3,6}$",
         ),
+        "ExpectedCluster": {
+            "name": header::EXPECTED_CLUSTER_PARAMETER,
+            "in": "query",
+            "description": "Fail with `wrong_cluster` unless the node belongs to the cluster with this ID, as in `Balsa-Cluster`.",
+            "schema": { "type": "string" },
+        },
         "IfMatch": one(
             "If-Match",
             "Write only if the key has this revision, in quotes; `*`: only if the key exists.",

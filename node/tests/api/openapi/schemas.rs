@@ -65,6 +65,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<usage::Load>(&mut all);
     derive::<history::RevertRequest>(&mut all);
     derive::<history::RevertAnswer>(&mut all);
+    derive::<history::Denial>(&mut all);
     derive::<cluster::FeatureLevel>(&mut all);
     derive::<history::CompactRequest>(&mut all);
     derive::<history::CompactAnswer>(&mut all);

@@ -271,10 +271,12 @@ fn check_stamps(view: &View, model: &Model) {
         }
         assert!(planned.iter().map(|(key, _)| key).eq(changed.iter().copied()), "{planned:?}, {changed:?}");
         for (key, action) in planned {
-            let is_newest = model.past[&key].keys().last() == Some(&revision);
+            let content = |value: &Value| (value.value.clone(), value.content_type.clone(), value.lease);
+            let is_unchanged =
+                model.value_at(&key, revision).map(content) == model.keys.get(&key).map(content);
             assert!(
                 matches!(action, RevertAction::AlreadyReverted { .. })
-                    || is_newest != (action == RevertAction::ChangedSince)
+                    || is_unchanged != (action == RevertAction::ChangedSince)
             );
         }
         if !changed.is_empty() {

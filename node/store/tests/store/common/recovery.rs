@@ -74,8 +74,13 @@ pub(crate) fn check_revert(view: &View, model: &Model) {
     let changed: Vec<Bytes> = changed.map(|(_, key)| key).collect();
     assert_eq!((changes, listed), (changed.len() as u64, BTreeSet::from_iter(changed)), "{set:?}");
     for (key, past) in &model.past {
-        let kept = past.iter().rev().find(|(revision, _)| !set.contains(revision));
-        let (before, now) = (kept.and_then(|(_, value)| value.as_ref()), model.keys.get(key));
+        // Later changes that have cancelled each other are skipped.
+        let now = model.keys.get(key);
+        let last = past.iter().rev().find(|(revision, _)| set.contains(revision));
+        let last = last.filter(|(_, value)| value.as_ref().map(content) == now.map(content));
+        let earlier = past.range(..=last.map_or(u64::MAX, |(revision, _)| *revision));
+        let before =
+            earlier.rev().find(|(revision, _)| !set.contains(revision)).and_then(|(_, value)| value.as_ref());
         let with_lease =
             |value: &Value, lease| Some((value.value.clone(), value.content_type.clone(), lease));
         // Even an old view has the newest leases.
