@@ -2,7 +2,7 @@
 
 import { EventEmitter, once } from 'node:events';
 import { CacheFile } from './cache.js';
-import { BalsaError, ClusterChanged, Compacted, NotApplied, Unavailable } from './errors.js';
+import { BalsaError, ClusterChanged, Compacted, Unavailable } from './errors.js';
 import { readRange } from './ranges.js';
 import { Resource } from './resource.js';
 import { type Snapshot, changed } from './snapshot.js';
@@ -145,9 +145,6 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
       Infinity,
       onPage,
     );
-    const expected = this.#transport.settings.expectedCluster ?? cluster;
-    if (cluster !== expected)
-      throw new NotApplied(`the endpoints belong to cluster ${cluster}, not ${expected}; after a restore, accept it and restart`);
     this.closing.throwIfAborted();
     [this.#cluster, this.#confirmed, this.#target, this.error] = [cluster, started, undefined, undefined];
     this.#stream = new Stream(this.#transport, query, this.closing, revision, cluster);
@@ -163,7 +160,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
       try {
         await (this.#stream ? this.#receive(this.#stream) : this.#load());
       } catch (error) {
-        if (error instanceof Compacted || error instanceof ClusterChanged) this.#dropStream();
+        if (this.#stream && (error instanceof Compacted || error instanceof ClusterChanged)) this.#dropStream();
         else if (!this.closing.aborted) {
           if (!(error instanceof BalsaError)) this.#dropStream(); // the state may have missed a change
           this.error = error as Error;

@@ -30,6 +30,8 @@ interface Context {
 export class Settings {
   readonly endpoints: string[];
   readonly expectedCluster: string | undefined;
+  /** The endpoints that must show the expected cluster's ID before they get the token. */
+  readonly unproven = new Set<string>();
   readonly timeoutMs: number;
   readonly #ca: string | undefined;
   readonly #tokenFile: string | undefined;
@@ -42,23 +44,27 @@ export class Settings {
     this.timeoutMs = options.timeoutMs ?? 10_000;
     if (!(this.timeoutMs > 0 && this.timeoutMs <= 540_000))
       throw new SettingsError('timeoutMs must be above 0 and at most 540000');
-    const given = options.endpoints ?? variable('BALSA_ENDPOINTS');
     const name = options.context ?? variable('BALSA_CONTEXT');
+    const given = options.endpoints ?? endpointsVariable(name);
     const saved = name || !given ? readContext(name) : {};
-    const listed = String(given ?? saved.endpoints ?? 'http://127.0.0.1:3000').match(/[^\s,;"']+/g) ?? [];
-    this.endpoints = [...new Set(listed.map(urlOf))];
+    this.endpoints = urlsOf(given ?? saved.endpoints ?? 'http://127.0.0.1:3000');
     if (new Set(this.endpoints.map(url => url.split(':')[0])).size !== 1) {
       throw new SettingsError('give at least one endpoint, and let either all or none begin with https://');
     }
     const token = options.token || (options.tokenFile ? undefined : variable('BALSA_TOKEN'));
-    const file = token
-      ? undefined
-      : options.tokenFile || (variable('BALSA_TOKEN_FILE') ?? saved.token_file ?? podSecret('token'));
+    let file = token ? undefined : options.tokenFile || variable('BALSA_TOKEN_FILE');
+    this.expectedCluster = variable('BALSA_EXPECTED_CLUSTER') ?? saved.cluster;
+    if (!token && !file && saved.token_file) {
+      // A context's token is for its cluster only, so other endpoints than its own must show that they belong to it.
+      const own = urlsOf(saved.endpoints ?? '');
+      for (const url of this.endpoints) if (!own.includes(url)) this.unproven.add(url);
+      if (!this.unproven.size || this.expectedCluster === saved.cluster) file = saved.token_file;
+    }
+    if (!token) file ??= podSecret('token');
     this.#tokenFile = file && resolve(file);
     this.#token = checkedToken(file ? readText(file, 'the token file') : token);
     if (file && !this.#token) throw new SettingsError('the token file is empty');
     this.#ca = options.ca || (variable('BALSA_CA') ?? saved.ca ?? podSecret('ca.crt'));
-    this.expectedCluster = variable('BALSA_EXPECTED_CLUSTER') ?? saved.cluster;
   }
 
   /** Reads the CA certificates. Without any, Node's own are used. */
@@ -89,6 +95,15 @@ export class Settings {
 /** Returns whether a token may be sent: never without TLS to another machine. */
 export const protectsTokens = (endpoint: string): boolean =>
   /^https:|^http:\/\/(localhost|127(\.\d+){3}|\[::1\])([:/]|$)/.test(endpoint);
+
+/** Ignores the endpoints that a parent command such as `balsa lock` has set, if another context than the parent's is named. */
+function endpointsVariable(context: string | undefined): string | undefined {
+  const endpoints = variable('BALSA_ENDPOINTS');
+  const [parentsContext, parentsEndpoints] = (process.env.BALSA_PARENT_CONNECTION ?? '').split(' ');
+  return endpoints === parentsEndpoints && (context ?? parentsContext) !== parentsContext ? undefined : endpoints;
+}
+
+const urlsOf = (list: string | readonly string[]): string[] => [...new Set((String(list).match(/[^\s,;"']+/g) ?? []).map(urlOf))];
 
 function urlOf(endpoint: string): string {
   const hasScheme = endpoint.includes('://');

@@ -231,11 +231,34 @@ export class Transport {
     token: string | undefined,
     limit: number,
   ): Promise<Reply> {
-    if (this.settings.expectedCluster && call.method !== 'GET') await this.#checkCluster(endpoint, limit, call);
+    const { expectedCluster, unproven } = this.settings;
+    if (!expectedCluster) return this.#request(endpoint, call, headers, token, limit);
+    if (unproven.has(endpoint)) {
+      const { signal, lane } = call;
+      await this.#request(endpoint, { kind: 'read', method: 'GET', path: '/livez', signal, lane }, {}, undefined, limit);
+      unproven.delete(endpoint);
+    }
+    try {
+      return await this.#request(endpoint, call, headers, token, limit, expectedCluster);
+    } catch (error) {
+      if (!hasCode(error, 'unknown_parameter') || !messageOf(error).includes('expected_cluster')) throw error;
+      // A node before 0.5 rejects the parameter, but its response has shown the right cluster.
+      return this.#request(endpoint, call, headers, token, limit);
+    }
+  }
+
+  async #request(
+    endpoint: string,
+    call: Call,
+    headers: Record<string, string>,
+    token: string | undefined,
+    limit: number,
+    expectedCluster?: string,
+  ): Promise<Reply> {
     if (token && protectsTokens(endpoint)) headers.authorization = `Bearer ${token}`;
     // The node's own timeout comes first, so that its response states the outcome.
     if (limit >= 1_200 && call.kind !== 'wait') headers['balsa-timeout-ms'] = String(Math.round(limit - 200));
-    const query = Object.entries(call.query ?? {}).flatMap(([name, value]) =>
+    const query = Object.entries({ ...call.query, expected_cluster: expectedCluster }).flatMap(([name, value]) =>
       value === undefined ? [] : [`${name}=${encodeURIComponent(value)}`],
     );
     const url = `${endpoint}${call.path}${query.length ? '?' : ''}${query.join('&')}`;
@@ -272,6 +295,7 @@ export class Transport {
       clearTimeout(timer);
       unlink();
     }
+    this.#checkCluster(endpoint, call, response);
     if (!isSuccess || data === undefined)
       throw failure(endpoint, call, response.statusCode!, data as Problem | undefined, !!token && !headers.authorization);
     const cluster = (response.headers['balsa-cluster'] as string | undefined) ?? null;
@@ -279,16 +303,13 @@ export class Transport {
     return { cluster, data, text, response };
   }
 
-  async #checkCluster(endpoint: string, limit: number, { signal, lane }: Call): Promise<void> {
-    const { cluster: found, response } = await this.#attempt(
-      endpoint,
-      { kind: 'read', method: 'GET', path: '/livez', signal, lane },
-      {},
-      undefined,
-      limit,
-    );
-    const expected = this.settings.expectedCluster;
-    if (found === expected) return;
+  /** Throws if a response comes from another cluster than is expected. */
+  #checkCluster(endpoint: string, call: Call, response: IncomingMessage): void {
+    const found = (response.headers['balsa-cluster'] as string | undefined) ?? null,
+      expected = this.settings.expectedCluster;
+    if (!expected || found === expected || !('balsa-revision' in response.headers)) return;
+    if (!response.complete) response.destroy();
+    call.isInDoubt ||= response.statusCode! < 400 || response.statusCode! >= 500;
     // A node without a leader may be a former member, while other endpoints are right.
     const kind = 'balsa-leader' in response.headers ? ClusterChanged : Unavailable;
     throw new kind(`${endpoint} belongs to cluster ${found}, not ${expected}; after a restore, run \`balsa context accept\``);

@@ -15,6 +15,7 @@ import tempfile
 import threading
 import time
 import unittest
+import unittest.mock
 import warnings
 
 import balsa
@@ -46,6 +47,13 @@ class Cases(unittest.TestCase):
     def setUp(self):
         self.db = balsa.connect()
         self.addCleanup(self.db.close)
+
+    def test_no_call_is_served_by_another_cluster(self):
+        with unittest.mock.patch.dict(os.environ, BALSA_EXPECTED_CLUSTER="0123456789abcdef"), balsa.connect() as other:
+            self.assertRaises(balsa.ClusterChanged, other.get, "elsewhere")
+            self.assertRaises(balsa.ClusterChanged, other.put, "elsewhere", 1)
+            self.assertRaises(balsa.ClusterChanged, other.mirror, "elsewhere")
+        self.assertIsNone(self.db.get("elsewhere"))
 
     def test_a_forked_child_follows_mirrors_and_leaves_locks_alone(self):
         config, lock = self.db.mirror("forked/"), self.db.lock("forked", ttl=30)

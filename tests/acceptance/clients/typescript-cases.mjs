@@ -4,7 +4,7 @@ import { Blob } from 'node:buffer';
 import { createHook } from 'node:async_hooks';
 import { mkdtempSync, readdirSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
-import { Conflict, LockLost, OutcomeUnknown, Txn, connect } from 'balsa-client';
+import { ClusterChanged, Conflict, LockLost, OutcomeUnknown, Txn, connect } from 'balsa-client';
 
 const db = connect();
 await db.put('bytes', new Uint8Array([97]).buffer, { contentType: 'image/png' });
@@ -14,6 +14,14 @@ await assert.rejects(db.put('a', '1', { contentType: 'application/json' }), Type
 await assert.rejects(db.put('a', 1, { if_revision: 7 }), TypeError);
 await db.put('large', { id: 2 ** 60 });
 await assert.rejects(db.update('large', value => ({ ...value, n: 1 })), RangeError);
+
+process.env.BALSA_EXPECTED_CLUSTER = '0123456789abcdef';
+const other = connect();
+delete process.env.BALSA_EXPECTED_CLUSTER;
+for (const call of ['get', 'mirror']) await assert.rejects(other[call]('elsewhere'), ClusterChanged);
+await assert.rejects(other.put('elsewhere', 1), ClusterChanged);
+await other.close();
+assert.equal(await db.get('elsewhere'), undefined);
 
 const fence = await db.lock('fence');
 assert.equal((await db.txn(new Txn().put('fenced', 'held'), { fence })).succeeded, true);

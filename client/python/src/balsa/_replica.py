@@ -75,8 +75,7 @@ class Replica:
     async def load(self) -> None:
         started = now()
         items = await read_range(self._transport, {"prefix": self._prefix}, None, Lane.UPKEEP, self._advance)
-        if (expected := self._transport.settings.expected_cluster) not in (None, cluster := items._cluster):
-            raise NotApplied(f"the endpoints belong to cluster {cluster}, not {expected}; after a restore, accept it and restart")
+        cluster = items._cluster
         self._stream = Stream(self._transport, {"prefix": self._prefix}, items.revision, cluster)
         self._cluster, self._target = cluster, None
         self.state = self._live = Snapshot({item.key[len(self._prefix) :]: item.value for item in items}, items.revision)
@@ -101,9 +100,10 @@ class Replica:
             while self._is_active():
                 try:
                     await (self._receive(self._stream) if self._stream else self.load())
-                except (Compacted, ClusterChanged):
-                    self._drop_stream()
                 except Exception as error:
+                    if self._stream and isinstance(error, (Compacted, ClusterChanged)):
+                        self._drop_stream()
+                        continue
                     if not isinstance(error, BalsaError):
                         self._drop_stream()  # the state may have missed a change
                     self.fail(error)

@@ -51,6 +51,8 @@ class Settings:
     ca: FilePath | None = field(repr=False)
     expected_cluster: str | None
     timeout: float
+    # The endpoints that must show the expected cluster's ID before they get the token.
+    unproven: set[str] = field(default_factory=set)
     # The CA certificates as they were last read. A forked worker may have given up the right to read the file.
     _certificates: str | None = field(default=None, repr=False)
 
@@ -83,18 +85,23 @@ def resolve(
         raise SettingsError("the endpoints or the context's name is empty")
     if not 0 < timeout <= 540:
         raise SettingsError("the timeout must be above 0 and at most 540 seconds")
-    endpoints, context = endpoints or _variable("BALSA_ENDPOINTS"), context or _variable("BALSA_CONTEXT")
+    context = context or _variable("BALSA_CONTEXT")
+    endpoints = endpoints or _endpoints_variable(context)
     saved = _context(context) if context or not endpoints else {}
     endpoints = endpoints or saved.get("endpoints") or "http://127.0.0.1:3000"
-    listed = re.findall(r"""[^\s,;"']+""", endpoints if isinstance(endpoints, str) else ",".join(endpoints))
-    urls = list(dict.fromkeys(map(_url, listed)))
+    urls = _urls(endpoints)
     if len({url.partition(":")[0] for url in urls}) != 1:
         raise SettingsError("give at least one endpoint, and let either all or none begin with https://")
+    expected, unproven = _variable("BALSA_EXPECTED_CLUSTER") or saved.get("cluster"), set[str]()
     if not token and not token_file:
-        token = _variable("BALSA_TOKEN")
-        token_file = _variable("BALSA_TOKEN_FILE") or saved.get("token_file") or _pod_secret("token")
+        token, token_file = _variable("BALSA_TOKEN"), _variable("BALSA_TOKEN_FILE")
+    if not token and not token_file and "token_file" in saved:
+        # A context's token is for its cluster only, so other endpoints than its own must show that they belong to it.
+        unproven = set(urls) - set(_urls(saved.get("endpoints", "")))
+        token_file = saved["token_file"] if not unproven or expected == saved.get("cluster") else None
+    token_file = token_file or _pod_secret("token")
     ca = ca or _variable("BALSA_CA") or saved.get("ca") or _pod_secret("ca.crt")
-    return Settings(urls, Token(token, token_file), ca, _variable("BALSA_EXPECTED_CLUSTER") or saved.get("cluster"), timeout)
+    return Settings(urls, Token(token, token_file), ca, expected, timeout, unproven)
 
 
 def protects_tokens(endpoint: str) -> bool:
@@ -104,6 +111,18 @@ def protects_tokens(endpoint: str) -> bool:
         return url.scheme == "https" or url.host == "localhost" or ipaddress.ip_address(url.host).is_loopback
     except ValueError:
         return False
+
+
+def _endpoints_variable(context: str | None) -> str | None:
+    """Ignores the endpoints that a parent command such as `balsa lock` has set, if another context than the parent's is named."""
+    endpoints = _variable("BALSA_ENDPOINTS")
+    parents_context, _, parents_endpoints = os.environ.get("BALSA_PARENT_CONNECTION", "").partition(" ")
+    return None if endpoints == parents_endpoints and context not in (None, parents_context) else endpoints
+
+
+def _urls(endpoints: str | list[str]) -> list[str]:
+    listed = re.findall(r"""[^\s,;"']+""", endpoints if isinstance(endpoints, str) else ",".join(endpoints))
+    return list(dict.fromkeys(map(_url, listed)))
 
 
 def _url(endpoint: str) -> str:

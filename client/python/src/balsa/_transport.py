@@ -245,9 +245,21 @@ class Transport:
 
     async def _attempt(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
         """Sends a call once. Raises `Unavailable` if another attempt can help."""
-        if self.settings.expected_cluster and call.method != "GET":
-            await self._check_cluster(endpoint, limit, call.lane)
-        headers = dict(call.headers)
+        if not (expected := self.settings.expected_cluster):
+            return await self._request(endpoint, call, token, limit, {})
+        if endpoint in self.settings.unproven:
+            await self._request(endpoint, Call(Kind.READ, "GET", "/livez", lane=call.lane), None, limit, {})
+            self.settings.unproven.discard(endpoint)
+        try:
+            return await self._request(endpoint, call, token, limit, {"expected_cluster": expected})
+        except NotApplied as error:
+            if error.code != "unknown_parameter" or "expected_cluster" not in str(error):
+                raise
+        # A node before 0.5 rejects the parameter, but its response has shown the right cluster.
+        return await self._request(endpoint, call, token, limit, {})
+
+    async def _request(self, endpoint: str, call: Call, token: str | None, limit: float, more: dict[str, str]) -> httpx.Response:
+        headers, query = dict(call.headers), {**(call.query or {}), **more}
         if token and self._gets_token[endpoint]:
             headers["authorization"] = f"Bearer {token}"
         if limit >= 1.2 and call.kind is not Kind.WAIT:
@@ -255,7 +267,7 @@ class Transport:
             headers["balsa-timeout-ms"] = str(round((limit - 0.2) * 1000))
         timeouts = {"connect": limit / 2, "write": limit, "read": limit}
         try:
-            url = httpx.URL(endpoint + call.path, params=call.query) if call.query else endpoint + call.path
+            url = httpx.URL(endpoint + call.path, params=query) if query else endpoint + call.path
             request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
             response = await self._exchange(request, call)
         except httpx.InvalidURL as error:
@@ -265,13 +277,14 @@ class Transport:
         except (httpx.RequestError, ssl.SSLError) as error:
             call.is_in_doubt = True
             raise Unavailable(f"no response from {endpoint}: {str(error) or type(error).__name__}") from error
-        if response.is_success and "balsa-revision" in response.headers:
+        mismatch = self._mismatch(endpoint, call, response)
+        if response.is_success and "balsa-revision" in response.headers and not mismatch:
             timeouts["read"] = SILENCE_MAX_SECONDS  # applies to the body of a stream
             self._note_cluster(response.headers.get("balsa-cluster"))
             return response
         if call.connection:
             call.connection.close()
-        raise self._error_of(endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers)
+        raise mismatch or self._error_of(endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers)
 
     async def _exchange(self, request: httpx.Request, call: Call) -> httpx.Response:
         runtime = self.runtime
@@ -307,13 +320,15 @@ class Transport:
                 self.settings.load_ca(self.local.tls)  # the cluster key may have been rotated
         return Unavailable(f"cannot connect to {endpoint}: {str(error) or type(error).__name__}{hint}")
 
-    async def _check_cluster(self, endpoint: str, limit: float, lane: Lane) -> None:
-        response = await self._attempt(endpoint, Call(Kind.READ, "GET", "/livez", lane=lane), None, limit)
+    def _mismatch(self, endpoint: str, call: Call, response: httpx.Response) -> BalsaError | None:
+        """Returns the error for a response from another cluster than is expected."""
         found, expected = response.headers.get("balsa-cluster"), self.settings.expected_cluster
-        if found != expected:
-            # A node without a leader may be a former member, while other endpoints are right.
-            kind = ClusterChanged if "balsa-leader" in response.headers else Unavailable
-            raise kind(f"{endpoint} belongs to cluster {found}, not {expected}; after a restore, run `balsa context accept`")
+        if expected in (None, found) or "balsa-revision" not in response.headers:
+            return None
+        call.is_in_doubt |= not response.is_client_error
+        # A node without a leader may be a former member, while other endpoints are right.
+        kind = ClusterChanged if "balsa-leader" in response.headers else Unavailable
+        return kind(f"{endpoint} belongs to cluster {found}, not {expected}; after a restore, run `balsa context accept`")
 
     def _note_cluster(self, cluster: str | None) -> None:
         """Drops the sessions of a replaced cluster, whose numbers may now belong to other clients."""
