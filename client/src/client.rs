@@ -1,10 +1,10 @@
 //! [`Client`], its [`Builder`], and cluster administration. Other methods are defined next to the request types that they return.
 
 use crate::connections::Scheme;
-use crate::credentials::{Token, variable};
+use crate::credentials::{DEFAULTS, Token, set_variable};
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, SetupError, WriteError};
-use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
+use crate::transport::{ExactlyOnce, ExpectedCluster, Request, Retry, Transport, parse, plain, random};
 use balsa_wire::address;
 use balsa_wire::cluster::{
     AddMember, ClusterAnswer, FeatureLevel, MembershipAnswer, Role, TransferLeadership,
@@ -54,6 +54,8 @@ pub struct Builder {
     token_file: Option<PathBuf>,
     is_anonymous: bool,
     expected_cluster: Option<String>,
+    /// Whether the client is for another cluster than the process's own, whose ID and context's token therefore do not apply.
+    is_for_other_cluster: bool,
 }
 
 impl Builder {
@@ -98,9 +100,14 @@ impl Builder {
         self
     }
 
-    /// Rejects writes to any cluster but the one with this ID, at the cost of one more round trip for each. Mirrors do not follow
-    /// another cluster either. The default is the
-    /// variable `BALSA_EXPECTED_CLUSTER`.
+    /// Uses neither the expected cluster of this process, nor the token of its context.
+    #[cfg(feature = "cli")]
+    pub(crate) fn for_other_cluster(mut self) -> Builder {
+        self.is_for_other_cluster = true;
+        self
+    }
+
+    /// Makes every request fail at any cluster but the one with this ID. The default is the variable `BALSA_EXPECTED_CLUSTER`.
     pub fn expect_cluster(mut self, id: impl Into<String>) -> Builder {
         self.expected_cluster = Some(id.into());
         self
@@ -125,12 +132,12 @@ impl Builder {
         {
             0 => Scheme::Http,
             all if all == self.endpoints.len() => {
-                Scheme::encrypted(self.ca).map_err(SetupError::into_build_error)?
+                Scheme::encrypted(self.ca.clone()).map_err(SetupError::into_build_error)?
             }
             _ => return Err(SetupError::MixedSchemes.into_build_error()),
         };
         for endpoint in &self.endpoints {
-            let address = address::with_path(endpoint).map_err(|_| BuildError::Endpoint(endpoint.clone()))?;
+            let address = address::with_path(endpoint).map_err(|_| self.invalid(endpoint))?;
             if !addresses.contains(&address) {
                 addresses.push(address);
             }
@@ -140,18 +147,30 @@ impl Builder {
         }
         // Start at a random endpoint, so that clients that start together spread over the nodes.
         let start = usize::try_from(random()).unwrap_or(0);
+        let defaults = DEFAULTS.get().filter(|_| !self.is_for_other_cluster);
         let token = match (self.token, self.token_file) {
             (Some(token), _) => Token::given(&token),
             (None, Some(path)) => Token::in_file(path),
             (None, None) if self.is_anonymous => Token::None,
-            (None, None) => Token::from_environment(),
+            (None, None) => Token::from_environment(defaults),
         };
         token.check().map_err(SetupError::into_build_error)?;
         let endpoints = Endpoints::new(addresses, start);
         let transport = Transport::new(endpoints, scheme, token, self.timeout, self.exactly_once);
         let mut transport = transport.map_err(SetupError::into_build_error)?;
-        transport.expected_cluster = self.expected_cluster.or_else(|| variable("BALSA_EXPECTED_CLUSTER"));
+        transport.expected_cluster = match (self.expected_cluster, defaults) {
+            (Some(id), _) => Some(ExpectedCluster::new(id)),
+            (None, Some(defaults)) => defaults.expected_cluster.clone(),
+            (None, None) if self.is_for_other_cluster => None,
+            (None, None) => set_variable("BALSA_EXPECTED_CLUSTER").map(ExpectedCluster::new),
+        };
         Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
+    }
+
+    /// Returns the error for an invalid endpoint. If the list has a password, which a comma may have split, it names only the host.
+    fn invalid(&self, endpoint: &str) -> BuildError {
+        let host = self.endpoints.iter().rev().find_map(|other| other.rsplit_once('@'));
+        BuildError::Endpoint(host.map_or_else(|| endpoint.to_owned(), |(_, host)| format!("***@{host}")))
     }
 }
 
@@ -183,6 +202,7 @@ impl Client {
             token_file: None,
             is_anonymous: false,
             expected_cluster: None,
+            is_for_other_cluster: false,
         }
     }
 
@@ -332,6 +352,15 @@ mod tests {
         assert_eq!(rejected, BuildError::Endpoint("ftp://b:2".into()));
         assert_eq!(rejected.to_string(), "`ftp://b:2` is not an endpoint: nodes speak HTTP; use http://b:2");
         assert!(Client::connect("a:1,https://b:2").unwrap_err().to_string().contains("either all"));
+        for list in [
+            "https://me:secret@a:1",
+            "me:secret@a:1",
+            "http://me:secret,secret@a:1",
+            "http://me:secret/x@a:1",
+        ] {
+            let error = Client::connect(list).unwrap_err().to_string();
+            assert!(!error.contains("secret"), "{error}");
+        }
         assert!(Client::connect("a:1, http://b:2,").is_ok());
     }
 }

@@ -2,6 +2,7 @@
 //! or a Pod's mounted secrets.
 
 use crate::error::SetupError;
+use crate::transport::ExpectedCluster;
 #[cfg(feature = "tls")]
 use crate::trust::TrustRoots;
 use balsa_wire::problem::Problem;
@@ -21,9 +22,18 @@ const POD_SECRETS_DIR: &str = "/var/run/secrets/balsa";
 /// How often a token file is reread, because Kubernetes rotates the token.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Values for variables that are not set. The command line tool stores its context here, so that every client of the process
-/// uses it.
-pub(crate) static FALLBACKS: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
+/// The settings of the command line tool's connection, for every client of its process.
+pub(crate) static DEFAULTS: OnceLock<Defaults> = OnceLock::new();
+
+#[derive(Default)]
+pub(crate) struct Defaults {
+    /// Applies unless `BALSA_CA` is set.
+    #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only TLS needs certificates"))]
+    pub(crate) ca: Option<String>,
+    /// Applies unless a variable gives a token.
+    pub(crate) token_file: Option<String>,
+    pub(crate) expected_cluster: Option<ExpectedCluster>,
+}
 
 /// The source of a client's bearer token.
 #[derive(Debug, Default)]
@@ -70,12 +80,13 @@ impl Token {
         Token::File(path, Mutex::default())
     }
 
-    /// Finds the default token: `BALSA_TOKEN`, then `BALSA_TOKEN_FILE`, then the token mounted in this Pod.
-    pub(crate) fn from_environment() -> Token {
-        if let Some(token) = variable("BALSA_TOKEN") {
+    /// Finds the default token: `BALSA_TOKEN`, then `BALSA_TOKEN_FILE`, then that of `defaults`, then the token mounted in this Pod.
+    pub(crate) fn from_environment(defaults: Option<&Defaults>) -> Token {
+        if let Some(token) = set_variable("BALSA_TOKEN") {
             return Token::given(&token);
         }
-        let file = variable("BALSA_TOKEN_FILE").map(PathBuf::from);
+        let file =
+            set_variable("BALSA_TOKEN_FILE").or_else(|| defaults?.token_file.clone()).map(PathBuf::from);
         let of_pod = || Some(Path::new(POD_SECRETS_DIR).join("token")).filter(|path| path.exists());
         file.or_else(of_pod).map_or(Token::None, Token::in_file)
     }
@@ -142,7 +153,7 @@ fn token_in(path: &Path) -> Result<String, SetupError> {
 /// secrets or the system.
 #[cfg(feature = "tls")]
 pub(crate) fn ca_from_environment() -> Result<TrustRoots, SetupError> {
-    ca_in(variable("BALSA_CA"))
+    ca_in(set_variable("BALSA_CA").or_else(|| DEFAULTS.get()?.ca.clone()))
 }
 
 #[cfg(feature = "tls")]
@@ -165,13 +176,6 @@ pub(crate) fn is_token_file_ignored() -> bool {
         // Reading a pipe could block, or consume the command's input.
         !Path::new(&file).is_file() || !token_in(file.as_ref()).is_ok_and(|other| other == token.trim())
     })
-}
-
-/// Returns the value of a variable, or else its fallback.
-pub(crate) fn variable(name: &str) -> Option<String> {
-    let fallback =
-        || FALLBACKS.get()?.iter().find(|(other, _)| *other == name).map(|(_, value)| value.clone());
-    set_variable(name).or_else(fallback)
 }
 
 /// Returns the value of a variable, unless it is unset or empty.

@@ -126,15 +126,6 @@ impl Source {
                 }
             }
         }
-        if let Some(expected) =
-            client.transport().expected_cluster.as_ref().filter(|id| Some(*id) != range.cluster.as_ref())
-        {
-            let found = range.cluster.unwrap_or_default();
-            let why = format!(
-                "the endpoints belong to cluster {found}, not {expected}; after a restore, accept it and start again"
-            );
-            return Err(ReadError { cause: Cause::Invalid(why) });
-        }
         let watch = watch.from(snapshot.revision + 1).in_cluster(range.cluster);
         Ok((State { snapshot: Arc::new(snapshot), confirmed_at, error: None }, watch))
     }

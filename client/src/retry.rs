@@ -126,7 +126,12 @@ impl RetryState {
                 // A 5xx response that is not from a Balsa node probably comes from a proxy that cannot reach its node.
                 self.retry_in_doubt(cause, EndpointFault::Declined, random)
             }
-            Attempt::Foreign { cause: cause @ Cause::Invalid(_), .. } => self.fail(cause),
+            Attempt::Foreign { status, cause: cause @ Cause::Invalid(_) } => {
+                if status < 400 {
+                    self.note_doubt(); // another cluster has accepted the request
+                }
+                self.fail(cause)
+            }
             Attempt::Foreign { status, cause } => {
                 if status < 400 {
                     self.note_doubt(); // a proxy may have forwarded the request, so its outcome is unknown

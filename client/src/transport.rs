@@ -8,6 +8,8 @@ mod admin;
 mod expected_cluster;
 mod hedged;
 
+pub(crate) use expected_cluster::{ExpectedCluster, IDENTITY_PATH};
+
 use crate::boot_clock::BootInstant;
 use crate::connections::{Connections, Permit, Scheme, describe};
 use crate::connector::ConnectTimeouts;
@@ -24,7 +26,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further, so that a
@@ -104,8 +106,9 @@ pub(crate) struct Transport {
     /// the cluster must retain the responses to all later requests in the same session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
-    /// The ID of the only cluster that may receive writes.
-    pub(crate) expected_cluster: Option<String>,
+    pub(crate) expected_cluster: Option<ExpectedCluster>,
+    /// The ID of the first cluster that has served a request.
+    pub(crate) reached_cluster: OnceLock<String>,
 }
 
 /// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that concurrent
@@ -148,6 +151,7 @@ impl Transport {
             waiting_session: OpenSession::default(),
             attempt_timeout,
             expected_cluster: None,
+            reached_cluster: OnceLock::new(),
         })
     }
 
@@ -252,15 +256,17 @@ impl Transport {
                 return Err(retry_state.at_deadline().1);
             }
             let (began, limit) = (Instant::now(), left.min(self.attempt_timeout));
-            let beginning = async {
-                let response = self.begin(self.build_request(&endpoint, request)?, &endpoint).await?;
+            let at = endpoint.as_str();
+            let beginning = self.at_expected_cluster(at, request, limit, |request| async move {
+                let response = self.begin(self.build_request(at, &request)?, at, &request).await?;
                 if response.status().is_success() {
                     Ok(response)
                 } else {
-                    Err(self.read_error(&endpoint, response, limit, deadline).await)
+                    Err(self.read_error(at, response, limit, deadline).await)
                 }
-            };
-            let attempt = match tokio::time::timeout(limit, beginning).await {
+            });
+            let begun = tokio::time::timeout(limit, beginning).await;
+            let attempt = match begun {
                 Ok(Ok(response)) => return Ok((response, endpoint)),
                 Ok(Err(attempt)) => attempt,
                 Err(_) => Attempt::Broken(timed_out(&endpoint)),
@@ -315,7 +321,9 @@ impl Transport {
             .connections
             .request(endpoint, request.method.clone(), &request.target)
             .map_err(Attempt::NotSent)?;
-        if let Some(token) = self.token.for_endpoint(endpoint, self.connections.is_encrypted) {
+        if request.target != IDENTITY_PATH
+            && let Some(token) = self.token.for_endpoint(endpoint, self.connections.is_encrypted)
+        {
             builder = builder.bearer_auth(token);
         }
         for (name, value) in &request.headers {
@@ -325,7 +333,12 @@ impl Transport {
     }
 
     /// Sends a request, waits for the response headers, and records the leader address that they name.
-    async fn begin(self: &Arc<Self>, builder: RequestBuilder, endpoint: &str) -> Result<Response, Attempt> {
+    async fn begin(
+        self: &Arc<Self>,
+        builder: RequestBuilder,
+        endpoint: &str,
+        sent: &Request,
+    ) -> Result<Response, Attempt> {
         // Validate the request before sending it. Once reqwest's `execute` has run, an error with `is_builder()` does
         // not prove that nothing was sent, because a redirect can also cause such an error.
         let (client, request) = builder.build_split();
@@ -339,7 +352,11 @@ impl Transport {
                 let (status, is_node) =
                     (response.status(), response.headers().contains_key(header::REVISION));
                 if is_node {
-                    self.note_response(endpoint, response.headers());
+                    match self.check_cluster(endpoint, &response, sent) {
+                        Ok(()) => self.note_response(endpoint, response.headers()),
+                        Err(_) if sent.target == IDENTITY_PATH => {}
+                        Err(attempt) => return Err(attempt),
+                    }
                 } else if is_success(status) {
                     let what = format!("{status} without the header {}", header::REVISION);
                     let cause = Cause::Foreign { endpoint: endpoint.to_owned(), what };
@@ -398,48 +415,44 @@ impl Transport {
             let error = "all connections are in use by earlier calls of this client".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
-        if let Some(expected) = self.expected_cluster.as_deref().filter(|_| request.method != Method::GET)
-            && let Err(attempt) =
-                Box::pin(self.check_cluster(endpoint, expected, limit.min(self.attempt_timeout) / 2)).await
-        {
-            return (attempt, None);
-        }
         let (silence, end) = (limit, began + left);
-        let limit = limit.min(left).saturating_sub(began.elapsed());
-        let mut builder = match self.build_request(endpoint, request) {
-            Ok(builder) => builder,
-            Err(attempt) => return (attempt, None),
-        };
-        builder = match write_id {
-            WriteId::None => builder,
-            WriteId::Key(key, _) => builder.header(header::IDEMPOTENCY_KEY, key),
-            WriteId::Ticket(ticket) => builder.header(header::SESSION, ticket.header()),
-        };
-        let responded_within = limit.saturating_sub(request.server_wait + RESPONSE_MARGIN).as_millis();
-        if responded_within >= header::TIMEOUT_MS_MIN.into() {
-            builder = builder
-                .header(header::TIMEOUT_MS, responded_within.min(header::TIMEOUT_MS_MAX.into()).to_string());
-        }
-        let beginning = tokio::time::timeout(limit, self.begin(builder, endpoint));
-        let mut response = match beginning.await {
-            Ok(Ok(response)) => response,
-            Ok(Err(attempt)) => return (attempt, None),
-            Err(_) => return (Attempt::Broken(timed_out(endpoint)), None),
-        };
-        permit.responded();
-        let ended = if is_success(response.status()) {
-            let headers = std::mem::take(response.headers_mut());
-            match read_body(response, endpoint, silence, end).await {
-                Ok(body) => (
-                    Attempt::Success,
-                    Some(BufferedResponse { headers, body, endpoint: endpoint.to_owned() }),
-                ),
-                Err(cause) => (Attempt::HalfSuccess(cause), None),
+        let limit = || silence.min(left).saturating_sub(began.elapsed());
+        let beginning = self.at_expected_cluster(
+            endpoint,
+            request,
+            silence.min(self.attempt_timeout) / 2,
+            |request| async move {
+                let builder = with_attempt_headers(
+                    self.build_request(endpoint, &request)?,
+                    &request,
+                    write_id,
+                    limit(),
+                );
+                let begun = tokio::time::timeout(limit(), self.begin(builder, endpoint, &request)).await;
+                let response = begun.map_err(|_| Attempt::Broken(timed_out(endpoint)))??;
+                if is_success(response.status()) {
+                    Ok(response)
+                } else {
+                    Err(self.read_error(endpoint, response, silence, end).await)
+                }
+            },
+        );
+        let ended = match beginning.await {
+            Ok(mut response) => {
+                permit.responded();
+                let headers = std::mem::take(response.headers_mut());
+                match read_body(response, endpoint, silence, end).await {
+                    Ok(body) => (
+                        Attempt::Success,
+                        Some(BufferedResponse { headers, body, endpoint: endpoint.to_owned() }),
+                    ),
+                    Err(cause) => (Attempt::HalfSuccess(cause), None),
+                }
             }
-        } else {
-            (self.read_error(endpoint, response, silence, end).await, None)
+            Err(attempt) => (attempt, None),
         };
         if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
+            permit.responded();
             permit.release_connection();
         }
         ended
@@ -507,6 +520,9 @@ impl Transport {
             });
         });
         let leader = text(headers, header::LEADER);
+        if let Some(cluster) = leader.and(text(headers, header::CLUSTER)) {
+            self.reached_cluster.get_or_init(|| cluster.to_owned());
+        }
         let probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
         let Some(address) = probe else { return };
         let cluster = text(headers, header::CLUSTER).map(str::to_owned);
@@ -593,6 +609,25 @@ impl WriteId {
         let random = |_| u64::from(random()) << 32 | u64::from(self::random());
         WriteId::Key(format!("{:016x}{:016x}", random(0), random(1)), BootInstant::now().after(KEY_MEMORY))
     }
+}
+
+/// Adds the write's ID, and the time within which the node must respond if the attempt has `limit`.
+fn with_attempt_headers(
+    builder: RequestBuilder,
+    request: &Request,
+    write_id: &WriteId,
+    limit: Duration,
+) -> RequestBuilder {
+    let builder = match write_id {
+        WriteId::None => builder,
+        WriteId::Key(key, _) => builder.header(header::IDEMPOTENCY_KEY, key),
+        WriteId::Ticket(ticket) => builder.header(header::SESSION, ticket.header()),
+    };
+    let responded_within = limit.saturating_sub(request.server_wait + RESPONSE_MARGIN).as_millis();
+    if responded_within < header::TIMEOUT_MS_MIN.into() {
+        return builder;
+    }
+    builder.header(header::TIMEOUT_MS, responded_within.min(header::TIMEOUT_MS_MAX.into()).to_string())
 }
 
 /// Returns the extra time that an attempt gets for uploading the request body.

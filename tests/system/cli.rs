@@ -3,6 +3,9 @@
 
 mod apply;
 mod context;
+mod every_command;
+mod link;
+mod supervisor;
 mod sync;
 mod undo;
 mod values;
@@ -160,14 +163,14 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
             "",
         ),
         (
-            "setsid --wait $balsa lock l --ttl 10m -- sh -c 'trap \"echo told; exit 5\" TERM; sleep 1000 & \
+            "setsid --wait $balsa lock l --ttl 10m -- sh -c 'trap \"echo told; exit 5\" INT; sleep 1000 & \
              until grep -q sleep /proc/$!/comm; do :; done; kill -INT $PPID; wait'",
             5,
             "told\n",
         ),
         ("$balsa elect l --value me --ttl 10m -- true 2>&1", 0, "leads l, token …\n"),
         // Reset SIGHUP to its default action, because it is ignored if the tests were started by `nohup`.
-        ("env --default-signal=HUP $balsa lock l -- sh -c 'kill -HUP $PPID; while :; do :; done'", 143, ""),
+        ("env --default-signal=HUP $balsa lock l -- sh -c 'kill -HUP $PPID; while :; do :; done'", 129, ""),
         ("trap '' HUP; $balsa lock l -- sh -c 'kill -HUP $PPID; exit 3'", 3, ""),
         // A client that is terminated while it waits for a lock leaves no entry in the lock's queue.
         (

@@ -1,6 +1,6 @@
 //! Builds the benchmark's HTTP requests for each kind of server, before the measurement starts.
 
-use crate::credentials::Token;
+use crate::credentials::{DEFAULTS, Token};
 use balsa_wire::base64;
 use bytes::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
@@ -68,8 +68,9 @@ pub(super) fn headers(kind: Kind, endpoint: &str) -> Result<HeaderMap, hyper::ht
         (endpoint.strip_prefix(HTTPS).unwrap_or(endpoint), endpoint.starts_with(HTTPS));
     let mut headers = HeaderMap::new();
     headers.insert(HOST, HeaderValue::try_from(host)?);
-    let token =
-        (kind == Kind::Balsa).then(|| Token::from_environment().for_endpoint(host, is_encrypted)).flatten();
+    let token = (kind == Kind::Balsa)
+        .then(|| Token::from_environment(DEFAULTS.get()).for_endpoint(host, is_encrypted))
+        .flatten();
     if let Some(token) = token {
         headers.insert(AUTHORIZATION, HeaderValue::try_from(format!("Bearer {token}"))?);
     }

@@ -1,8 +1,9 @@
 //! `balsa whoami`, `balsa role` and `balsa token`.
 
 use super::args::{RoleCommand, TokenCommand};
-use super::error::{CliError, require_response};
+use super::error::CliError;
 use super::output::Output;
+use super::{hints, prefix};
 use crate::{Client, RolesVersion, WriteError};
 use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
 use balsa_wire::duration::format_ms;
@@ -57,6 +58,9 @@ async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Res
             let enables = name == ANONYMOUS && !allows_everything(&wanted.allow);
             let warning = if enables { earlier_credentials(client, &roles).await? } else { None };
             put_role(client, output, &name, &wanted, &version).await?;
+            if wanted.allow.iter().any(|rule| prefix::hazard(&rule.prefix).is_some()) {
+                how_to_restore(output, &name, known, &wanted);
+            }
             let before = known.iter().flat_map(|known| &known.members);
             let removed: Vec<&str> =
                 before.filter(|it| !wanted.members.contains(it)).map(String::as_str).collect();
@@ -100,6 +104,20 @@ async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Res
         }
     }
     Ok(())
+}
+
+/// Prints the command that takes back the permissions that a `role put` has changed.
+fn how_to_restore(output: &Output, name: &str, old: Option<&RoleState>, new: &PutRole) {
+    let role = hints::quoted(name);
+    let command = match old {
+        Some(old) if old.allow == new.allow => return,
+        Some(old) if !old.allow.is_empty() => {
+            let flag = |rule| format!(" --allow={}", hints::quoted(&rules(std::slice::from_ref(rule))));
+            format!("role put {role}{}", old.allow.iter().map(flag).collect::<String>())
+        }
+        _ => format!("role delete {role}"),
+    };
+    hints::suggest(output, "to take these permissions back", &command);
 }
 
 async fn existing_role(client: &Client, name: &str) -> Result<(PutRole, RolesVersion), CliError> {
@@ -159,7 +177,7 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
             });
         }
         TokenCommand::New { name, ttl } => {
-            let made = client.new_token(&name, ttl).await.map_err(require_response)?;
+            let made = client.new_token(&name, ttl).await?;
             output.print_response(&made, || made.token.clone());
             output.note(&format!("this is the only time that token {} is shown", made.id));
         }

@@ -2,12 +2,13 @@
 
 use super::args::{ApplyArgs, Hazard, ImportArgs};
 use super::batch::{self, Change, Writer, print_applied, print_planned, warn_about_siblings};
-use super::error::{CliError, require_response};
+use super::error::CliError;
+use super::hints::UndoHint;
 use super::output::{Output, name};
-use super::plan::{self, Leased, Mode, Plan};
-use super::signals::ShutdownSignals;
-use super::{difference, hints};
-use crate::Client;
+use super::plan::{Leased, Mode, Plan};
+use super::signals::Signals;
+use super::{difference, prefix};
+use crate::{Client, WriteError};
 use balsa_wire::bulk::{self, Unchanged};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
@@ -24,20 +25,23 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
         ))),
         None => Ok(()),
     };
-    check(Vec::from_iter(plan::hazard_of_prefix(&args.prefix)))?;
-    let mut plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, Mode::APPLY).await?;
-    if !difference::print_changes(output, &plan.changes, args.hide_values) {
+    check(Vec::from_iter(prefix::hazard(&args.prefix)))?;
+    let mode = Mode { hide_values: args.hide_values, ..Mode::APPLY };
+    let plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
+    let writer = Writer::new(client, output, "apply").await?;
+    let job = Job { writer, plan: &plan, is_guarded: true, may_split: args.allow.contains(&Hazard::Batches) };
+    let checked = async {
+        check(plan.hazards())?;
+        job.check().await
+    };
+    // A rejection may be due to a wrong prefix or file, whose values do not belong in a log.
+    let checked = checked.await;
+    if !difference::print_changes(output, &plan.changes, args.hide_values || checked.is_err()) {
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
-    check(plan.hazards())?;
-    let (all, deleted) = (plan.changes.len(), plan.deleted().count());
-    let writer = Writer::new(client, output, "apply").await?;
-    let batches = writer.split(std::mem::take(&mut plan.changes));
-    let job = Job { writer, plan: &plan, is_guarded: true, may_split: args.allow.contains(&Hazard::Batches) };
-    if batches.len() > 1 && !job.may_split {
-        return Err(job.too_large(all));
-    }
+    let batches = checked?;
     if args.dry_run {
+        let (all, deleted) = (plan.changes.len(), plan.deleted().count());
         output.note(&format!(
             "nothing was changed; without --dry-run: {} put, {deleted} deleted",
             all - deleted
@@ -48,19 +52,27 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
 }
 
 pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
-    let mode =
-        Mode { prune: args.prune, leased: if args.skip_leased { Leased::Skipped } else { Leased::Included } };
-    let mut plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
+    let leased = if args.skip_leased { Leased::Skipped } else { Leased::Included };
+    let mode = Mode { prune: args.prune, leased, hide_values: false };
+    let plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
     plan.warn_about_hazards(output);
     warn_about_siblings(output, &plan.prefix, plan.deleted());
+    let job = Job {
+        writer: Writer::new(client, output, "import").await?,
+        plan: &plan,
+        is_guarded: false,
+        may_split: true,
+    };
     if args.dry_run {
         let put = plan.changes.iter().filter(|change| change.new.is_some()).map(|change| change.key.as_str());
         print_planned(output, put, plan.deleted());
+        // Readers have always had this preview.
+        if let Err(error) = job.check().await {
+            output.note(&format!("warning: the import would fail: {error}"));
+        }
         return Ok(());
     }
-    let writer = Writer::new(client, output, "import").await?;
-    let batches = writer.split(std::mem::take(&mut plan.changes));
-    Job { writer, plan: &plan, is_guarded: false, may_split: true }.run(batches).await
+    job.run(job.writer.split(&plan.changes)).await
 }
 
 /// The writing of a plan's changes.
@@ -73,9 +85,34 @@ struct Job<'a> {
     may_split: bool,
 }
 
-impl Job<'_> {
-    async fn run(&self, mut left: VecDeque<Vec<Change>>) -> Result<(), CliError> {
-        let (output, prefix) = (self.writer.output, &self.plan.prefix);
+impl<'a> Job<'a> {
+    /// Returns the batches, unless the cluster would reject one of them.
+    async fn check(&self) -> Result<VecDeque<Vec<&'a Change>>, CliError> {
+        let batches = self.writer.split(&self.plan.changes);
+        if batches.len() > 1 && !self.may_split {
+            return Err(self.too_large());
+        }
+        for part in &batches {
+            match self.writer.check(part).await {
+                Err(error) if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 => {
+                    if !self.may_split {
+                        return Err(self.too_large());
+                    }
+                }
+                Err(error) if error.outcome() == Outcome::NotApplied => {
+                    return Err(self.explain(part, error.into()));
+                }
+                Err(error) => return Err(CliError::Write(WriteError::NotApplied(error.cause().clone()))),
+                Ok(()) => {}
+            }
+        }
+        Ok(batches)
+    }
+
+    async fn run(&self, mut left: VecDeque<Vec<&Change>>) -> Result<(), CliError> {
+        let Writer { client, output, .. } = self.writer;
+        let undo =
+            UndoHint { all_or_nothing: self.is_guarded, ..UndoHint::new(client, output, &self.plan.prefix) };
         let all = left.iter().map(Vec::len).sum();
         let deleted = left.iter().flatten().filter(|change| change.new.is_none()).count();
         if left.len() > 1 {
@@ -83,7 +120,7 @@ impl Job<'_> {
                 "these {all} changes do not fit in one transaction, so they are applied in several batches"
             ));
         }
-        let (mut revisions, mut done, mut signals) = (Revisions::default(), 0, ShutdownSignals::listen()?);
+        let (mut revisions, mut done, mut signals) = (Revisions::default(), 0, Signals::for_shutdown()?);
         while let Some(mut part) = left.pop_front() {
             let (why, is_known) = match signals.finish(self.write(&part, revisions.last())).await {
                 Some(Ok(revision)) => {
@@ -98,27 +135,20 @@ impl Job<'_> {
                     if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 =>
                 {
                     if !self.may_split {
-                        return Err(self.too_large(all));
+                        return Err(self.too_large());
                     }
                     left.push_front(part.split_off(part.len() / 2));
                     left.push_front(part);
                     continue;
                 }
                 Some(Err(error)) => {
-                    // The node names an invalid change by its position.
-                    let at = error
-                        .problem()
-                        .and_then(|problem| problem.path.as_ref()?.split('/').nth(2)?.parse().ok());
-                    if let Some(change) = at.and_then(|at: usize| part.get(at)) {
-                        output.note(&format!("the key `{}` cannot be written", output.escaped(&change.key)));
-                    }
                     let is_known =
                         !matches!(&error, CliError::Write(error) if error.outcome() != Outcome::NotApplied);
-                    (error, is_known)
+                    (self.explain(&part, error), is_known)
                 }
                 None => (CliError::Indeterminate(Box::new(CliError::interrupted())), false),
             };
-            hints::how_to_undo_part(output, &revisions, is_known, prefix);
+            undo.print_for_part(&revisions, is_known);
             return Err(if done == 0 {
                 why
             } else {
@@ -126,12 +156,22 @@ impl Job<'_> {
             });
         }
         print_applied(output, all - deleted, deleted, &revisions);
-        hints::how_to_undo(output, "to undo this", &revisions, prefix);
+        undo.print("to undo this", &revisions);
         self.check_afterwards(&revisions).await
     }
 
+    /// Names the key that an error is about. The node names it only by its position.
+    fn explain(&self, part: &[&Change], error: CliError) -> CliError {
+        let at = error.problem().and_then(|problem| problem.path.as_ref()?.split('/').nth(2)?.parse().ok());
+        if let Some(change) = at.and_then(|at: usize| part.get(at)) {
+            let output = self.writer.output;
+            output.note(&format!("the key `{}` cannot be written", output.escaped(&change.key)));
+        }
+        error
+    }
+
     /// Writes one batch, and returns its revision. `previous` is the revision of the batch before it.
-    async fn write(&self, part: &[Change], previous: Option<u64>) -> Result<u64, CliError> {
+    async fn write(&self, part: &[&Change], previous: Option<u64>) -> Result<u64, CliError> {
         let Job { writer, plan, is_guarded, .. } = self;
         let written = if writer.has_bulk {
             let unchanged =
@@ -145,7 +185,7 @@ impl Job<'_> {
         } else {
             writer.small(part).await
         };
-        match written.map_err(require_response)? {
+        match written? {
             Some(revision) => Ok(revision),
             None if *is_guarded && previous.is_none() => {
                 Err(self.conflict(self.first_changed_key(None).await.ok().flatten()))
@@ -187,7 +227,8 @@ impl Job<'_> {
         CliError::Failed(format!("somebody else changed {key} meanwhile: try again"))
     }
 
-    fn too_large(&self, changes: usize) -> CliError {
+    fn too_large(&self) -> CliError {
+        let changes = self.plan.changes.len();
         let limit = if self.writer.has_bulk {
             "which holds 10,000 changes or about 3 MiB. Split the file".to_owned()
         } else {

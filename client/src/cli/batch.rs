@@ -94,7 +94,7 @@ pub(super) async fn replace(
     new: Item,
 ) -> Result<Option<u64>, WriteError> {
     let change = Change { key: new.key.clone(), old: old.cloned(), new: Some(new) };
-    Writer { client, output, operation: None, has_bulk: false }.small(&[change]).await
+    Writer { client, output, operation: None, has_bulk: false }.small(&[&change]).await
 }
 
 /// Returns whether the cluster's feature level allows bulk writes. A restarted node reports an old level until it has caught up.
@@ -129,30 +129,35 @@ impl<'a> Writer<'a> {
         Ok(Writer { client, output, operation: Some(operation), has_bulk: has_bulk(client).await? })
     }
 
-    pub(super) fn split(&self, changes: Vec<Change>) -> VecDeque<Vec<Change>> {
+    pub(super) fn split<'c>(&self, changes: &'c [Change]) -> VecDeque<Vec<&'c Change>> {
         into_batches(changes, self.has_bulk)
     }
 
     pub(super) async fn bulk(
         &self,
-        part: &[Change],
+        part: &[&Change],
         unchanged: Option<Unchanged>,
     ) -> Result<Option<u64>, WriteError> {
-        let mut request = BulkRequest::default();
+        let mut request = bulk_request(part);
         request.unchanged = unchanged;
-        for change in part {
-            let (put, mut sent) = (change.put().unwrap_or_default(), BulkChange::default());
-            (sent.key, sent.revision, sent.delete) =
-                (change.key.clone(), change.revision(), change.new.is_none());
-            (sent.value, sent.value_base64, sent.content_type) =
-                (put.value, put.value_base64, put.content_type);
-            request.changes.push(sent);
-        }
         unless_conflict(self.post::<BulkAnswer>("/v1/bulk", &request).await.map(|done| done.revision))
     }
 
+    /// Fails if the cluster would reject a batch for its permissions, limits or space. A node before 0.5 cannot tell.
+    pub(super) async fn check(&self, part: &[&Change]) -> Result<(), WriteError> {
+        let mut body = bulk_request(part);
+        body.dry_run = true;
+        let request = with_json(Method::POST, "/v1/bulk".to_owned(), Retry::Idempotent, &body)?;
+        match self.client.write::<BulkAnswer>(&request).await {
+            Err(error) if matches!(error.cause().code(), Some(Code::UnknownMember | Code::NoSuchRoute)) => {
+                Ok(())
+            }
+            checked => checked.map(drop),
+        }
+    }
+
     /// Writes a batch without a bulk write.
-    pub(super) async fn small(&self, part: &[Change]) -> Result<Option<u64>, WriteError> {
+    pub(super) async fn small(&self, part: &[&Change]) -> Result<Option<u64>, WriteError> {
         let (change, mut put) = match part {
             [change] if let Some(put) = change.put().filter(|put| put.lease.is_some()) => (change, put),
             _ => return self.transact(part, &BTreeMap::new()).await,
@@ -188,7 +193,7 @@ impl<'a> Writer<'a> {
     /// Writes a transaction. As far as they fit, it also checks the revisions of the `other` keys.
     pub(super) async fn transact(
         &self,
-        part: &[Change],
+        part: &[&Change],
         other: &BTreeMap<String, u64>,
     ) -> Result<Option<u64>, WriteError> {
         let other = other.iter().filter(|(key, _)| part.iter().all(|change| change.key != **key));
@@ -201,7 +206,7 @@ impl<'a> Writer<'a> {
             revision: Some(revision),
             ..Condition::default()
         };
-        let op = |change: &Change| {
+        let op = |change: &&Change| {
             change.put().map_or_else(|| Op::Delete(KeyOp { key: change.key.clone() }), Op::Put)
         };
         let request = TxnRequest {
@@ -220,6 +225,18 @@ impl<'a> Writer<'a> {
     }
 }
 
+fn bulk_request(part: &[&Change]) -> BulkRequest {
+    let mut request = BulkRequest::default();
+    for change in part {
+        let (put, mut sent) = (change.put().unwrap_or_default(), BulkChange::default());
+        (sent.key, sent.revision, sent.delete) =
+            (change.key.clone(), change.revision(), change.new.is_none());
+        (sent.value, sent.value_base64, sent.content_type) = (put.value, put.value_base64, put.content_type);
+        request.changes.push(sent);
+    }
+    request
+}
+
 fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, WriteError> {
     match written {
         Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
@@ -228,11 +245,11 @@ fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, Writ
 }
 
 /// Splits the changes into batches. A transaction has no option to keep a key's lease, so such a put then gets its own batch.
-fn into_batches(changes: Vec<Change>, has_bulk: bool) -> VecDeque<Vec<Change>> {
+fn into_batches(changes: &[Change], has_bulk: bool) -> VecDeque<Vec<&Change>> {
     let (changes_max, bytes_max) =
         if has_bulk { (bulk::CHANGES_MAX, bulk::BYTES) } else { (TXN_OPS_MAX, TXN_BYTES_MAX) };
-    let (alone, together): (Vec<Change>, Vec<Change>) =
-        changes.into_iter().partition(|change| !has_bulk && change.lease().is_some());
+    let (alone, together): (Vec<&Change>, Vec<&Change>) =
+        changes.iter().partition(|change| !has_bulk && change.lease().is_some());
     let (mut parts, mut bytes) = (VecDeque::new(), 0);
     for change in together {
         let content_type =
@@ -338,7 +355,7 @@ mod tests {
         let mut now = items(&[("l0", "2", 5)]);
         now.get_mut("l0").unwrap().lease = Some(7);
         let sizes = |has_bulk| {
-            Vec::from_iter(into_batches(changes(now.clone(), items(&all)), has_bulk).iter().map(Vec::len))
+            Vec::from_iter(into_batches(&changes(now.clone(), items(&all)), has_bulk).iter().map(Vec::len))
         };
         assert_eq!(sizes(false), [3, 3, 3, 1 + 127, 128, 45, 1]);
         assert_eq!(sizes(true), [10, 301]);

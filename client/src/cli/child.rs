@@ -1,39 +1,80 @@
-//! The commands that `balsa lock`, `balsa elect` and `balsa sync` run and stop.
+//! The supervisor of the commands that `balsa lock`, `balsa elect` and `balsa sync` run.
+//!
+//! A command inherits the connection of this process, gets the signals that this process gets, and does not outlive it.
 
-use super::context;
+use super::connection;
 use super::error::CliError;
-use rustix::process::{self, Pid, Signal};
+use super::signals::{Received, Signals};
+use rustix::process::{self, Pid, Signal, WaitOptions};
 use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
 
 /// How often to check whether the command's process group has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
+/// A script that waits for the end of its input, and then stops the process or group `$1` within `$2` seconds.
+const GUARD: &str =
+    r#"trap '' HUP INT QUIT TERM; read _; kill -s TERM -- "$1" && sleep "$2"; kill -s KILL -- "$1""#;
 
 /// A running command. It is killed if it is dropped.
 pub(super) struct ChildProcess {
     child: Child,
-    pid: Option<Pid>,
+    pid: Pid,
     has_group: bool,
+    /// Whether it was sent a signal that ends a process by default.
+    was_signalled: bool,
+    was_terminated: bool,
+    /// A shell that stops the command with its descendants if this process is killed. Without a shell, the kernel sends SIGTERM to
+    /// the command alone.
+    _guard: Option<Child>,
 }
 
 impl ChildProcess {
     /// Starts a command. With a process group of its own, its descendants can be stopped with it, but it loses the terminal's
-    /// input and signals.
-    pub(super) fn start(mut command: Command, has_group: bool) -> Result<ChildProcess, CliError> {
-        command.envs(context::inherited()).kill_on_drop(true);
+    /// input and signals. If this process is killed, the command has `orphan_grace` to exit.
+    pub(super) fn start(
+        mut command: Command,
+        has_group: bool,
+        orphan_grace: Duration,
+    ) -> Result<ChildProcess, CliError> {
+        connection::pass_to(command.as_std_mut());
+        balsa_sys::tie_to_parent(command.as_std_mut());
         if has_group {
             command.process_group(0);
         }
-        let child = command.spawn().map_err(|error| {
-            CliError::Usage(format!("cannot run {}: {error}", command.as_std().get_program().display()))
-        })?;
-        let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        Ok(ChildProcess { child, pid, has_group })
+        let program = command.as_std().get_program().display().to_string();
+        let failed = |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot run {program}: {why}"));
+        let child = command.kill_on_drop(true).spawn().map_err(|error| failed(&error))?;
+        let pid = child
+            .id()
+            .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
+            .ok_or_else(|| failed(&"it has no ID"))?;
+        let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
+        let mut guard = Command::new("/bin/sh");
+        guard.args([
+            "-c",
+            GUARD,
+            "balsa-guard",
+            &target.to_string(),
+            &orphan_grace.as_secs_f32().to_string(),
+        ]);
+        guard
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .kill_on_drop(true);
+        Ok(ChildProcess {
+            child,
+            pid,
+            has_group,
+            was_signalled: false,
+            was_terminated: false,
+            _guard: guard.spawn().ok(),
+        })
     }
 
     pub(super) async fn wait(&mut self) -> Result<ExitStatus, CliError> {
@@ -41,45 +82,69 @@ impl ChildProcess {
         self.child.wait().await.map_err(failed)
     }
 
-    /// Sends `signal`, then SIGKILL if the command has not exited when `kill_deadline` resolves.
-    pub(super) async fn end(
-        &mut self,
-        signal: Signal,
-        kill_deadline: impl Future<Output = ()>,
-    ) -> Result<ExitStatus, CliError> {
-        self.signal(signal);
-        let ending = async {
-            let status = self.wait().await;
-            while self.has_group
-                && self.pid.is_some_and(|group| process::test_kill_process_group(group).is_ok())
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            status
-        };
-        tokio::select! {
-            status = ending => return status,
-            () = kill_deadline => {}
+    /// Returns whether the command's exit is due to a signal, so that the processes that it leaves are not meant to stay.
+    pub(super) fn was_cut_short(&self, status: ExitStatus) -> bool {
+        self.was_signalled || status.signal().is_some()
+    }
+
+    /// Passes a signal on. One that asks to stop also goes to the command's descendants.
+    pub(super) fn forward(&mut self, received: Received) {
+        self.was_signalled |= received.is_fatal();
+        self.was_terminated |= received.is(Signal::TERM);
+        // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip their cleanup.
+        if self.has_group || !received.is_from_terminal {
+            self.send(received.number, received.asks_to_stop());
         }
-        self.signal(Signal::KILL);
-        self.wait().await
     }
 
-    fn signal(&self, signal: Signal) {
-        // The ID of a process that has been waited for may belong to another one by now.
-        let Some(pid) = self.pid.filter(|_| self.has_group || self.child.id().is_some()) else { return };
-        // Failing to send the signal means that the child process has already exited.
-        let _ = if self.has_group {
-            process::kill_process_group(pid, signal)
-        } else {
-            process::kill_process(pid, signal)
-        };
+    /// Sends SIGTERM to the command and its descendants, unless they have had it.
+    pub(super) fn terminate(&mut self) {
+        if !std::mem::replace(&mut self.was_terminated, true) {
+            self.send(Signal::TERM.as_raw(), true);
+        }
     }
-}
 
-/// Returns whether this process has a controlling terminal.
-pub(super) fn has_terminal() -> bool {
-    std::fs::File::open("/dev/tty").is_ok()
+    /// Waits until the command and its descendants have exited, and forwards signals meanwhile. Kills them when `kill_deadline`
+    /// resolves, and then also returns `true`.
+    pub(super) async fn finish(
+        &mut self,
+        signals: &mut Signals,
+        kill_deadline: impl Future<Output = ()>,
+    ) -> Result<(ExitStatus, bool), CliError> {
+        let (mut kill_deadline, mut exited) = (std::pin::pin!(kill_deadline), None);
+        loop {
+            match exited {
+                Some(status) if !self.has_descendants() => return Ok((status, false)),
+                // A shell's background jobs ignore SIGINT and SIGQUIT.
+                Some(_) => self.terminate(),
+                None => {}
+            }
+            tokio::select! {
+                status = self.wait(), if exited.is_none() => exited = Some(status?),
+                () = tokio::time::sleep(POLL_INTERVAL), if exited.is_some() => {}
+                received = signals.recv() => self.forward(received),
+                () = &mut kill_deadline => break,
+            }
+        }
+        self.send(Signal::KILL.as_raw(), true);
+        Ok((self.wait().await?, true))
+    }
+
+    /// Returns whether the exited command has left processes in its group.
+    fn has_descendants(&self) -> bool {
+        // As PID 1 of a container, this process inherits them, and must collect those that have exited.
+        while self.has_group && matches!(process::waitpgid(self.pid, WaitOptions::NOHANG), Ok(Some(_))) {}
+        self.has_group && process::test_kill_process_group(self.pid).is_ok()
+    }
+
+    fn send(&self, signal: i32, to_descendants: bool) {
+        if self.has_group && to_descendants {
+            balsa_sys::send_signal(-self.pid.as_raw_pid(), signal);
+        } else if self.child.id().is_some() {
+            // The ID of a process that has been waited for may belong to another one by now.
+            balsa_sys::send_signal(self.pid.as_raw_pid(), signal);
+        }
+    }
 }
 
 /// Converts an exit status to the exit code that a shell would report.
@@ -89,6 +154,6 @@ pub(super) fn exit_code(status: ExitStatus) -> u8 {
 }
 
 /// Returns the exit code that a shell would report for a process that a signal has killed.
-pub(super) fn by_signal(signal: SignalKind) -> u8 {
-    exit_code(ExitStatus::from_raw(signal.as_raw_value()))
+pub(super) fn by_signal(signal: Received) -> u8 {
+    exit_code(ExitStatus::from_raw(signal.number))
 }

@@ -28,8 +28,18 @@ pub(super) async fn members(
         MembersCommand::Promote(which) => client.promote_member(&identity(client, which).await?).await?,
         MembersCommand::Remove { which, dry_run } => {
             let id = identity(client, which).await?;
-            // The fault tolerance preview is best effort: it is skipped if the cluster's status cannot be read.
-            if let Ok(seen) = client.status().await {
+            // A removal does not depend on its preview.
+            let seen = client.status().await;
+            if let Some(seen) = if dry_run { Some(seen?) } else { seen.ok() } {
+                if dry_run
+                    && !seen.members.iter().any(|member| {
+                        member.id.trim_start_matches('0').eq_ignore_ascii_case(id.trim_start_matches('0'))
+                    })
+                {
+                    return Err(CliError::Failed(format!(
+                        "there is no member `{id}`; `balsa members` lists them"
+                    )));
+                }
                 output.note(&left_without(&seen, &id));
             }
             if dry_run {

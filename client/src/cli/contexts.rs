@@ -3,9 +3,9 @@
 use super::args::ContextCommand;
 use super::context::{Context, Contexts};
 use super::error::CliError;
+use super::identity;
 use super::output::Output;
 use super::table::{Cell, table};
-use super::{identity, one_cluster};
 use crate::credentials::set_variable;
 use std::path::Path;
 use std::time::Duration;
@@ -104,6 +104,6 @@ fn absolute(given: Option<String>, variable: &str) -> Result<Option<String>, Cli
 async fn cluster_of(context: &Context, timeout: Duration) -> Result<String, CliError> {
     let client =
         context.builder()?.timeout(timeout).build().map_err(|error| CliError::Usage(error.to_string()))?;
-    one_cluster::check(&client).await?;
+    identity::check_one_cluster(&client).await?;
     identity::cluster_id(&client).await
 }

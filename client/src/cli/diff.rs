@@ -6,7 +6,7 @@ use super::keys::{self, Items};
 use super::output::Output;
 use super::plan::{Mode, Plan};
 use super::tree::DELIMITER;
-use super::{batch, context, difference, revisions};
+use super::{batch, context, difference, identity, revisions};
 use crate::Client;
 use std::collections::BTreeSet;
 
@@ -17,7 +17,15 @@ const DIFFERENT: u8 = 1;
 pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
     let differ = match (&args.file, &args.against) {
         (Some(file), _) => {
-            let plan = Plan::read(client, output, &args.a, file, &args.source, Mode::APPLY).await;
+            let plan = Plan::read(
+                client,
+                output,
+                &args.a,
+                file,
+                &args.source,
+                Mode { hide_values: args.hide_values, ..Mode::APPLY },
+            )
+            .await;
             plan.map(|plan| {
                 plan.warn_about_hazards(output);
                 print(output, &plan.changes, &args)
@@ -46,24 +54,18 @@ async fn with_cluster(
     other: &str,
     args: &DiffArgs,
 ) -> Result<bool, CliError> {
-    let (other, expected) = context::connect(other, client.timeout())?;
+    let other = context::connect(other, client.timeout())?;
+    if let Some(mismatch) = identity::mismatch(&other).await {
+        return Err(CliError::Usage(format!("--against: {mismatch}")));
+    }
     let (own_id, other_id) = (client.status().await?.cluster, other.status().await?.cluster);
     let other_name = args.b.as_deref().unwrap_or(&args.a);
-    if let Some(expected) = expected.filter(|expected| Some(expected) != other_id.as_ref()) {
-        let found = other_id.unwrap_or_default();
-        return Err(CliError::Usage(format!(
-            "--against leads to cluster {found}, but its context expects {expected}"
-        )));
-    }
     if own_id == other_id && other_name == args.a && args.revision.is_none() {
         return Err(CliError::Usage(
             "both sides are the same cluster; check --context and BALSA_ENDPOINTS".to_owned(),
         ));
     }
     let [mut own, mut theirs] = read_sides([client, &other], output, args).await?;
-    if own.is_empty() && theirs.is_empty() {
-        output.note("warning: neither cluster has such a key; the name of a folder ends with a slash");
-    }
     let leased = own.iter().chain(&theirs).filter(|(_, item)| item.lease.is_some());
     let leased: BTreeSet<String> = leased.map(|(name, _)| name.clone()).collect();
     output.warn_about(leased.iter(), "not compared, because of a TTL or lease");
@@ -96,7 +98,11 @@ async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> 
         return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
     }
     let at = revisions::resolve_if_given(clients[0], output, args.revision).await?;
-    Ok([read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?])
+    let sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
+    if sides.iter().all(Items::is_empty) {
+        output.note("warning: neither side has such a key; the name of a folder ends with a slash");
+    }
+    Ok(sides)
 }
 
 /// Reads a single key, or all keys in a folder. The map's keys are relative to `name`.

@@ -1,6 +1,6 @@
 //! `balsa edit`: opens a value in the user's editor, and writes it back with compare-and-swap.
 
-use super::error::{CliError, require_response};
+use super::error::CliError;
 use super::output::Output;
 use super::terminal::{JsonStyle, compact, pretty};
 use super::{batch, value};
@@ -53,7 +53,7 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
         ))),
         Err(error) => {
             output.note(&format!("what you wrote is in {}", draft.keep().display()));
-            Err(require_response(error))
+            Err(error.into())
         }
     }
 }
@@ -153,9 +153,11 @@ impl Draft {
     fn open_editor(&self) -> Result<(), CliError> {
         let set = |name| std::env::var(name).ok().filter(|editor| !editor.trim().is_empty());
         let editor = set("VISUAL").or_else(|| set("EDITOR")).unwrap_or_else(|| "vi".to_owned());
-        let ran =
-            Command::new("sh").arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(&self.path).status();
-        match ran {
+        let mut command = Command::new("sh");
+        super::connection::pass_to(
+            command.arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(&self.path),
+        );
+        match command.status() {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(CliError::Failed(format!("the editor `{editor}` failed ({status})"))),
             Err(error) => Err(CliError::Failed(format!("cannot run the editor `{editor}`: {error}"))),

@@ -93,8 +93,8 @@ impl CliError {
             }
             CliError::Write(error) => match error.outcome() {
                 Outcome::NotApplied => EXIT_NOT_APPLIED,
-                Outcome::Applied => 0,
-                Outcome::Unknown => EXIT_UNKNOWN,
+                // Without the response, a command has no evidence that it did its whole job.
+                Outcome::Applied | Outcome::Unknown => EXIT_UNKNOWN,
             },
         }
     }
@@ -164,15 +164,6 @@ pub(super) fn is_rejection(cause: &Cause) -> bool {
     }
 }
 
-/// Reports a lost response as an unknown outcome, although the write was applied and would normally exit with code 0.
-/// Use this if the command needs the response body, or has more writes to send.
-pub(super) fn require_response(error: WriteError) -> CliError {
-    match error {
-        WriteError::Applied(cause) => WriteError::Unknown(cause).into(),
-        error => error.into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,6 +171,6 @@ mod tests {
     #[test]
     fn exit_codes_of_writes() {
         let code = |outcome| CliError::from(WriteError::of(outcome, Cause::Deadline)).exit_code();
-        assert_eq!([Outcome::NotApplied, Outcome::Applied, Outcome::Unknown].map(code), [1, 0, 3]);
+        assert_eq!([Outcome::NotApplied, Outcome::Applied, Outcome::Unknown].map(code), [1, 3, 3]);
     }
 }

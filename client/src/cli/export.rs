@@ -6,7 +6,7 @@ use super::args::{ExportArgs, FileFormat};
 use super::error::CliError;
 use super::keys::{self, Items, matching, relative};
 use super::output::Output;
-use super::signals::ShutdownSignals;
+use super::signals::Signals;
 use super::{formats, restore, revisions};
 use crate::Client;
 use crate::atomic_file::{AtomicFile, is_stdout};
@@ -27,7 +27,7 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
     let failed = |error: &dyn std::fmt::Display| {
         CliError::Failed(format!("cannot read the backup with {}: {error}", binary.display()))
     };
-    let mut signals = ShutdownSignals::listen()?;
+    let mut signals = Signals::for_shutdown()?;
     // The container image has no directory for temporary files, and must be able to export a member's set-aside data.
     let data_directory = args.from.as_ref().map(Path::new).filter(|from| from.join("identity.json").exists());
     let scratch = data_directory

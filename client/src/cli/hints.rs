@@ -1,27 +1,43 @@
 //! Commands that are printed to standard error for the user to paste.
 
-use super::context;
+use super::connection::Connection;
 use super::output::Output;
+use crate::Client;
 use balsa_wire::revisions::Revisions;
 
-/// Prints the command that reverts exactly `revisions`, if there are any.
-pub(super) fn how_to_undo(output: &Output, purpose: &str, revisions: &Revisions, prefix: &str) {
-    if !revisions.is_empty() {
-        let cluster = output.cluster.get().map(|id| format!(" --cluster {id}")).unwrap_or_default();
-        suggest(
-            output,
-            purpose,
-            &format!("undo --revision {revisions}{}{cluster}", prefix_option(output, prefix)),
-        );
-    }
+/// The command that reverts an operation.
+#[derive(Clone, Copy)]
+pub(super) struct UndoHint<'a> {
+    pub(super) client: &'a Client,
+    pub(super) output: &'a Output,
+    pub(super) prefix: &'a str,
+    /// Whether the command must fail instead of leaving some keys alone.
+    pub(super) all_or_nothing: bool,
 }
 
-/// Prints how to revert an operation that ended early. `is_known` is false if it may have written further revisions.
-pub(super) fn how_to_undo_part(output: &Output, revisions: &Revisions, is_known: bool, prefix: &str) {
-    how_to_undo(output, "to undo the finished part", revisions, prefix);
-    if !is_known {
-        let command = format!("history --limit 20{}", prefix_option(output, prefix));
-        suggest(output, "more may have been changed; to find those revisions", &command);
+impl<'a> UndoHint<'a> {
+    pub(super) fn new(client: &'a Client, output: &'a Output, prefix: &'a str) -> UndoHint<'a> {
+        UndoHint { client, output, prefix, all_or_nothing: false }
+    }
+
+    /// Prints the command that reverts exactly `revisions`, if there are any.
+    pub(super) fn print(self, purpose: &str, revisions: &Revisions) {
+        if !revisions.is_empty() {
+            let cluster = self.client.transport().reached_cluster.get();
+            let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
+            let prefix = prefix_option(self.output, self.prefix);
+            let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };
+            suggest(self.output, purpose, &format!("undo --revision {revisions}{prefix}{cluster}{whole}"));
+        }
+    }
+
+    /// Prints how to revert an operation that ended early. `is_known` is false if it may have written further revisions.
+    pub(super) fn print_for_part(self, revisions: &Revisions, is_known: bool) {
+        self.print("to undo the finished part", revisions);
+        if !is_known {
+            let command = format!("history --limit 20{}", prefix_option(self.output, self.prefix));
+            suggest(self.output, "more may have been changed; to find those revisions", &command);
+        }
     }
 }
 
@@ -47,11 +63,18 @@ pub(super) fn prefix_option(output: &Output, prefix: &str) -> String {
     }
 }
 
-fn suggest(output: &Output, purpose: &str, command: &str) {
-    let endpoints =
-        output.explicit_endpoints().map(|endpoints| format!(" --endpoints {}", quoted(endpoints)));
-    let context = context::selected().map(|name| format!(" --context {name}")).unwrap_or_default();
-    output.note(&format!("{purpose}, run: balsa {command}{context}{}", endpoints.unwrap_or_default()));
+/// Prints a command, with the flags that make it reach the same cluster.
+pub(super) fn suggest(output: &Output, purpose: &str, command: &str) {
+    let connection = Connection::current();
+    let context = connection.and_then(|it| it.context.as_ref()).map(|name| format!(" --context {name}"));
+    let endpoints = connection
+        .and_then(Connection::explicit_endpoints)
+        .map(|list| format!(" --endpoints {}", quoted(list)));
+    output.note(&format!(
+        "{purpose}, run: balsa {command}{}{}",
+        context.unwrap_or_default(),
+        endpoints.unwrap_or_default()
+    ));
 }
 
 /// Cuts a prefix before the first character that a terminal would not show as it is. The shorter prefix covers the same keys.
@@ -60,6 +83,6 @@ fn printable<'a>(output: &Output, prefix: &'a str) -> &'a str {
     prefix.split(is_changed).next().unwrap_or_default()
 }
 
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }

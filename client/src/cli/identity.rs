@@ -1,22 +1,24 @@
-//! Telling the user which cluster a command has reached.
+//! Finding out which cluster the endpoints belong to, before a command runs.
 
-use super::context;
+use super::connection::Connection;
 use super::error::CliError;
 use super::output::Output;
-use crate::transport::{BufferedResponse, Retry, parse, plain, text};
+use crate::transport::{BufferedResponse, IDENTITY_PATH, Retry, parse, plain, text};
 use crate::{Client, ReadError};
 use balsa_wire::header;
 use balsa_wire::verdict::Outlook;
 use reqwest::Method;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 
-/// How long a notice may delay a command.
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// After the first endpoint has responded, the others get as long again, plus this time. So a hung node delays a command only briefly.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the ID of the cluster. That needs no permission.
 pub(super) async fn cluster_id(client: &Client) -> Result<String, CliError> {
-    let request = plain(Method::GET, "/livez".to_owned(), Retry::Idempotent);
+    let request = plain(Method::GET, IDENTITY_PATH.to_owned(), Retry::Idempotent);
     let response = client
         .transport()
         .call(&request, client.timeout())
@@ -28,45 +30,64 @@ pub(super) async fn cluster_id(client: &Client) -> Result<String, CliError> {
 
 /// Names the cluster before a destructive command.
 pub(super) async fn announce(client: &Client, output: &Output) {
-    let Some(response) = first_response(client, "/v1/cluster").await else { return };
+    let Some(response) = survey(client, "/v1/cluster", 1).await.pop() else { return };
     let id = text(&response.headers, header::CLUSTER).unwrap_or_default();
-    output.cluster.get_or_init(|| id.to_owned());
     let name = parse::<Outlook>(&response).ok().and_then(|outlook| outlook.name);
     let cluster = name.map_or_else(|| id.to_owned(), |name| format!("{} ({id})", output.escaped(&name)));
-    let context = context::selected().map(|name| format!(", context {name}")).unwrap_or_default();
+    let context = Connection::current().and_then(|connection| connection.context.as_ref());
+    let context = context.map(|name| format!(", context {name}")).unwrap_or_default();
     output.note(&format!("using cluster {cluster} at {}{context}", response.endpoint));
 }
 
-/// Describes the problem if the endpoints belong to another cluster than is expected. The client itself rejects writes then.
+/// Describes the problem if an endpoint belongs to another cluster than is expected.
 pub(super) async fn mismatch(client: &Client) -> Option<String> {
-    let expected = client.transport().expected_cluster.as_deref()?;
-    let response = first_response(client, "/livez").await?;
-    let found = text(&response.headers, header::CLUSTER).filter(|found| *found != expected)?;
-    let endpoint = &response.endpoint;
-    Some(match context::selected().filter(|_| context::expected_cluster() == Some(expected)) {
-        Some(name) => format!(
-            "the context {name} expects cluster {expected}, but {endpoint} belongs to {found}. Check --endpoints, BALSA_ENDPOINTS \
-             and any port-forward. If the cluster was restored or recovered, run: balsa context accept {name}"
-        ),
-        None => format!(
-            "this command is meant for cluster {expected}, but {endpoint} belongs to {found}; check --endpoints or --context"
-        ),
-    })
+    let expected = client.transport().expected_cluster.as_ref()?;
+    let responses = survey(client, IDENTITY_PATH, usize::MAX).await;
+    responses.iter().find_map(|response| expected.mismatch(&response.endpoint, &response.headers))
 }
 
-/// Sends a request to all endpoints, and returns the first response of a node that has a leader.
-async fn first_response(client: &Client, path: &str) -> Option<BufferedResponse> {
-    let (mut requests, timeout) = (JoinSet::new(), TIMEOUT.min(client.timeout()));
+/// Fails if the endpoints belong to several clusters. Otherwise, each run of `balsa` would use whichever responds first.
+pub(super) async fn check_one_cluster(client: &Client) -> Result<(), CliError> {
+    if client.transport().given().len() < 2 {
+        return Ok(());
+    }
+    let cluster = |response: BufferedResponse| {
+        Some((response.endpoint, text(&response.headers, header::CLUSTER)?.to_owned()))
+    };
+    let clusters = survey(client, IDENTITY_PATH, usize::MAX).await.into_iter().filter_map(cluster).collect();
+    conflict(&clusters).map_or(Ok(()), |conflict| Err(CliError::Usage(conflict)))
+}
+
+/// Returns an error message if `clusters`, which maps endpoints to cluster IDs, contains different IDs.
+pub(super) fn conflict(clusters: &BTreeMap<String, String>) -> Option<String> {
+    let (endpoint, cluster) = clusters.first_key_value()?;
+    let (other_endpoint, other_cluster) = clusters.iter().find(|(_, other)| *other != cluster)?;
+    Some(format!(
+        "the endpoints belong to different clusters: {endpoint} to {cluster}, and {other_endpoint} to {other_cluster}; \
+         list the nodes of only one cluster in --endpoints or BALSA_ENDPOINTS"
+    ))
+}
+
+/// Sends a request to all endpoints, and returns up to `wanted` responses.
+///
+/// Nodes without a leader are left out: after `recover`, former members may still run under the old cluster ID.
+async fn survey(client: &Client, path: &str, wanted: usize) -> Vec<BufferedResponse> {
+    let (mut requests, limit) =
+        (JoinSet::new(), (client.timeout() / 3).max(STRAGGLER_WAIT).min(client.timeout()));
     for endpoint in client.transport().given() {
         let (transport, request) =
             (client.transport().clone(), plain(Method::GET, path.to_owned(), Retry::Idempotent));
-        requests.spawn(async move { transport.send_once(&endpoint, &request, timeout).await });
+        requests.spawn(async move { transport.send_once(&endpoint, &request, limit).await });
     }
-    loop {
-        if let Ok(Ok(response)) = requests.join_next().await?
-            && response.headers.contains_key(header::LEADER)
-        {
-            return Some(response);
+    let (started, mut responses) = (Instant::now(), Vec::new());
+    let mut deadline = started + limit;
+    while responses.len() < wanted
+        && let Ok(Some(ended)) = timeout_at(deadline, requests.join_next()).await
+    {
+        if let Ok(Ok(response)) = ended {
+            deadline = deadline.min(Instant::now() + started.elapsed() + STRAGGLER_WAIT);
+            responses.extend(response.headers.contains_key(header::LEADER).then_some(response));
         }
     }
+    responses
 }

@@ -1,7 +1,7 @@
 //! `balsa get`, `balsa put` and `balsa delete`.
 
 use super::args::{Condition, DeleteArgs, Format, GetArgs, PutArgs};
-use super::error::{CliError, require_response};
+use super::error::CliError;
 use super::lock;
 use super::output::Output;
 use super::{input, permitted, revisions, value};
@@ -151,8 +151,7 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
     if args.if_revision.is_some() && args.keys.len() > 1 {
         return Err(CliError::Usage("--if-revision is for a single key".to_owned()));
     }
-    let mut keys = args.keys.into_iter().peekable();
-    while let Some(key) = keys.next() {
+    for key in args.keys {
         let mut request = client.delete(key);
         if let Some(revision) = args.if_revision {
             request = request.if_revision(revision);
@@ -166,10 +165,7 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         if let Some(name) = &args.fence {
             request = request.fence(lock::fence(name)?);
         }
-        match request.await {
-            Err(error) if keys.peek().is_some() => return Err(require_response(error)),
-            done => output.deleted(&done?),
-        }
+        output.deleted(&request.await?);
     }
     Ok(())
 }

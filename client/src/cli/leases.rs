@@ -1,7 +1,7 @@
 //! `balsa lease`: grants, renews, revokes and lists leases.
 
 use super::args::LeaseCommand;
-use super::error::{CliError, require_response};
+use super::error::CliError;
 use super::output::Output;
 use super::table::{Cell, table};
 use crate::Client;
@@ -9,9 +9,7 @@ use balsa_wire::duration::spoken;
 
 pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand) -> Result<(), CliError> {
     match command {
-        LeaseCommand::Grant { ttl } => {
-            output.lease(&client.grant_lease(ttl).await.map_err(require_response)?)
-        }
+        LeaseCommand::Grant { ttl } => output.lease(&client.grant_lease(ttl).await?),
         LeaseCommand::KeepAlive { lease } => output.lease(&client.keep_lease(lease).await?),
         LeaseCommand::Revoke { lease } => output.revoked(&client.revoke_lease(lease).await?),
         LeaseCommand::Get { lease } => {

@@ -1,19 +1,21 @@
 //! The `balsa` command line tool. It parses arguments, calls the [`Client`], and prints the result as text or JSON. The
 //! exit code says whether a write was applied.
 //!
-//! Each family of commands has its own module. The shared modules are `args` (the clap definition), `input` (files and
-//! standard input), `value` (JSON detection), `output` (printing, with `terminal` and `table`) and `error` (exit
-//! codes).
+//! Each family of commands has its own module. The shared modules are `args` (the clap definition), `connection` (which cluster),
+//! `prefix` (likely mistakes), `child` (supervision), `input` (files and standard input), `value` (JSON detection), `output`
+//! (printing, with `terminal` and `table`) and `error` (exit codes).
 
 mod access;
 mod args;
 mod child;
+mod connection;
 mod context;
 mod error;
 mod hints;
 mod input;
 mod output;
 mod permitted;
+mod prefix;
 mod reload;
 mod signals;
 mod table;
@@ -49,7 +51,6 @@ mod backup;
 mod cluster;
 mod contexts;
 mod identity;
-mod one_cluster;
 mod restore;
 mod status;
 
@@ -62,9 +63,10 @@ mod manual;
 mod reference;
 
 pub use args::Args;
+pub(crate) use connection::pass_to as pass_connection_to;
 pub use error::{EXIT_NOT_APPLIED, EXIT_UNKNOWN, EXIT_USAGE};
 
-use crate::{Builder, Client, ExactlyOnce};
+use crate::{Client, ExactlyOnce, WriteError};
 use args::{Command, ContextCommand, MembersCommand};
 use balsa_wire::address;
 use error::CliError;
@@ -82,10 +84,15 @@ const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the command, prints its result and returns the exit code.
 pub async fn run(args: Args) -> ExitCode {
-    let mut output = Output::new(args.output).with_explicit_endpoints(args.explicit_endpoints());
+    let mut output = Output::new(args.output);
     if matches!(&args.command, Command::Backup(args) if backup::is_mixed_with_stderr(args)) {
         output.suppress_notes();
     }
+    for warning in args::WARNINGS.get().into_iter().flatten() {
+        output.note(&format!("warning: {}", output.escaped(warning)));
+    }
+    // As JSON, the response is the result.
+    let needs_no_response = args.command.needs_no_response() && args.output == args::Format::Text;
     let (is_interactive, endpoints) = (args.command.is_interactive(), args.endpoints.clone());
     let is_status = matches!(args.command, Command::Status(_));
     let done = with_slow_notice(&output, is_interactive, &endpoints, run_command(args, &output)).await;
@@ -97,6 +104,10 @@ pub async fn run(args: Args) -> ExitCode {
     }
     ExitCode::from(match done {
         Ok(code) => code,
+        Err(error @ CliError::Write(WriteError::Applied(_))) if needs_no_response => {
+            output.note(&error.to_string());
+            0
+        }
         Err(error) => {
             if !matches!(error, CliError::OutputClosed) {
                 output.error(&error.to_string(), error.problem().as_deref());
@@ -149,7 +160,12 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Backup(_) => timeout.max(BACKUP_TIMEOUT_MIN),
         _ => timeout,
     };
-    let expected_cluster = if let Command::Undo(args) = &command { args.cluster.clone() } else { None };
+    let builder = || {
+        Client::builder()
+            .endpoints(endpoints.iter().copied())
+            .timeout(timeout)
+            .exactly_once(ExactlyOnce::IdempotencyKey)
+    };
     let built = LazyLock::new(|| {
         if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
             output.note(&warning);
@@ -157,30 +173,24 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         if crate::credentials::is_token_file_ignored() {
             output.note("warning: BALSA_TOKEN is set, so BALSA_TOKEN_FILE is ignored; unset BALSA_TOKEN to use the file");
         }
-        let building = Client::builder().endpoints(endpoints.iter().copied()).timeout(timeout);
-        let building = expected_cluster.iter().fold(building, Builder::expect_cluster);
-        building.exactly_once(ExactlyOnce::IdempotencyKey).build()
+        builder().build()
     });
     let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
     if let Command::Backup(args) = &command {
         backup::check(args)?;
     }
     if command.needs_one_cluster() {
-        one_cluster::check(&client()?).await?;
+        identity::check_one_cluster(&client()?).await?;
+    }
+    // Every request is checked anyway. These commands promise the exit code 2, or do not use the client.
+    if (command.is_destructive()
+        || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Bench(_) | Command::Load(_)))
+        && let Some(mismatch) = identity::mismatch(&client()?).await
+    {
+        return Err(CliError::Usage(mismatch));
     }
     if command.is_destructive() {
         identity::announce(&client()?, output).await;
-    }
-    if (command.needs_one_cluster() || matches!(command, Command::Status(_)))
-        && let Some(mismatch) = identity::mismatch(&client()?).await
-    {
-        // These commands would present another cluster's keys as a result, or do not write through the client.
-        if command.is_destructive()
-            || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Bench(_))
-        {
-            return Err(CliError::Usage(mismatch));
-        }
-        output.note(&format!("warning: {mismatch}"));
     }
     match command {
         // Some subcommands, such as `balsa lock`, determine their own exit code.
@@ -242,7 +252,17 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Whoami => access::whoami(&client()?, output).await?,
         Command::Role { command } => access::role(&client()?, output, command).await?,
         Command::Token { command } => access::token(&client()?, output, command).await?,
-        Command::Status(args) => status::status(&client()?, output, args).await?,
+        Command::Status(args) => match identity::mismatch(&client()?).await {
+            Some(mismatch) if args.check => return Err(CliError::Failed(mismatch)),
+            // Show the other cluster, so that the user can decide whether to accept it.
+            Some(mismatch) => {
+                output.note(&format!("warning: {mismatch}"));
+                let other = builder().for_other_cluster().build();
+                status::status(&other.map_err(|error| CliError::Usage(error.to_string()))?, output, args)
+                    .await?;
+            }
+            None => status::status(&client()?, output, args).await?,
+        },
         Command::Members { command } => {
             cluster::members(&client()?, output, command.unwrap_or(MembersCommand::List)).await?;
         }

@@ -30,10 +30,6 @@ pub(super) struct Output {
     colours: bool,
     /// Whether notes are printed. Errors always are.
     has_notes: bool,
-    /// The value of `--endpoints`, if a suggested command must repeat it to reach the same cluster.
-    explicit_endpoints: Option<String>,
-    /// The ID of the cluster that the command has reached, once it is known.
-    pub(super) cluster: Arc<OnceLock<String>>,
     /// The first error from writing to standard output, other than a broken pipe.
     failure: Arc<OnceLock<OutputFailure>>,
 }
@@ -56,18 +52,8 @@ impl Output {
             is_terminal,
             colours: wanted && is_terminal,
             has_notes: true,
-            explicit_endpoints: None,
-            cluster: Arc::default(),
             failure: Arc::default(),
         }
-    }
-
-    pub(super) fn with_explicit_endpoints(self, explicit_endpoints: Option<String>) -> Output {
-        Output { explicit_endpoints, ..self }
-    }
-
-    pub(super) fn explicit_endpoints(&self) -> Option<&str> {
-        self.explicit_endpoints.as_deref()
     }
 
     /// Stops printing notes, because standard error leads into data that they would corrupt.
@@ -172,6 +158,11 @@ impl Output {
         if !named.is_empty() {
             self.note(&format!("warning: `{}`{more}: {}", named.join("`, `"), self.escaped(problem)));
         }
+    }
+
+    /// Says that a command has found no key to act on.
+    pub(super) fn no_key_with(&self, prefix: &str) {
+        self.note(&format!("no key starts with `{}`", self.escaped(prefix)));
     }
 
     /// Prints an informational message to standard error.

@@ -9,7 +9,6 @@ use super::formats::{self, PLAIN_TEXT, Parsed};
 use super::input;
 use super::keys::{self, Items, matching};
 use super::output::{Output, name};
-use super::tree::DELIMITER;
 use crate::{Client, is_stdout};
 use balsa_wire::kv::Item;
 use std::collections::BTreeMap;
@@ -21,6 +20,8 @@ pub(super) struct Mode {
     /// Whether keys that are not in the file are deleted.
     pub(super) prune: bool,
     pub(super) leased: Leased,
+    /// Whether errors must not quote the file.
+    pub(super) hide_values: bool,
 }
 
 /// The treatment of keys with a lease or a TTL.
@@ -35,7 +36,7 @@ pub(super) enum Leased {
 }
 
 impl Mode {
-    pub(super) const APPLY: Mode = Mode { prune: true, leased: Leased::Untouched };
+    pub(super) const APPLY: Mode = Mode { prune: true, leased: Leased::Untouched, hide_values: false };
 }
 
 pub(super) struct Plan {
@@ -100,9 +101,9 @@ impl Plan {
         self.changes.iter().filter(|change| change.new.is_none()).map(|change| change.key.as_str())
     }
 
-    /// Returns the reasons to suspect a mistake.
+    /// Returns the reasons to suspect a mistake in the file.
     pub(super) fn hazards(&self) -> Vec<(Hazard, String)> {
-        let mut all = Vec::from_iter(hazard_of_prefix(&self.prefix));
+        let mut all = Vec::new();
         let deleted = self.deleted().filter(|key| self.unleased.contains_key(*key)).count();
         let existing = self.unleased.len();
         if self.is_file_empty {
@@ -128,30 +129,11 @@ impl Plan {
     }
 }
 
-/// Returns the reason to suspect that a prefix covers other keys than intended.
-pub(super) fn hazard_of_prefix(prefix: &str) -> Option<(Hazard, String)> {
-    if prefix.trim().is_empty() {
-        Some((Hazard::EmptyPrefix, "the prefix is empty, so it covers every key".to_owned()))
-    } else if prefix == DELIMITER || prefix.contains("//") {
-        Some((
-            Hazard::EmptyPrefix,
-            format!("the prefix `{prefix}` has an empty part, as if a variable were unset"),
-        ))
-    } else if !prefix.ends_with(DELIMITER) {
-        let why = format!(
-            "the prefix `{prefix}` does not end with a slash, so it also covers neighbours such as `{prefix}2/`"
-        );
-        Some((Hazard::OpenPrefix, why))
-    } else {
-        None
-    }
-}
-
 fn parse(file: &Path, source: &SourceArgs, mode: Mode) -> Result<Parsed, CliError> {
     let name = if is_stdout(file) { Path::new("standard input") } else { file }.display();
     let text = input::open(file).map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
     let parsed = formats::read(text, file, source.format, source.flatten)
-        .map_err(|error| CliError::Usage(format!("{name}: {error:#}")))?;
+        .map_err(|error| CliError::Usage(format!("{name}: {}", describe(&error, mode.hide_values))))?;
     let is_import = mode.leased != Leased::Untouched;
     if parsed.items.is_empty() && mode.prune && is_import {
         return Err(CliError::Usage("the file has no keys, so --prune would delete everything".to_owned()));
@@ -167,6 +149,20 @@ fn parse(file: &Path, source: &SourceArgs, mode: Mode) -> Result<Parsed, CliErro
         )));
     }
     Ok(parsed)
+}
+
+/// Describes an error in a file. Parsers quote what they reject, so with `hide_values` only the line's number is kept.
+fn describe(error: &anyhow::Error, hide_values: bool) -> String {
+    let text = format!("{error:#}");
+    if !hide_values {
+        return text;
+    }
+    let numbers = text
+        .split("line ")
+        .skip(1)
+        .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
+    let place = numbers.last().map(|line: u64| format!(" at line {line}")).unwrap_or_default();
+    format!("the file is invalid{place}; run without --hide-values to see why")
 }
 
 /// Returns the item to store for a file's entry. That is the old item if the entry is its export.

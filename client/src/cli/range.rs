@@ -2,9 +2,10 @@
 
 use super::args::RangeArgs;
 use super::error::CliError;
+use super::hints::UndoHint;
 use super::output::Output;
-use super::signals::ShutdownSignals;
-use super::{hints, revisions};
+use super::revisions;
+use super::signals::Signals;
 use crate::Client;
 use balsa_wire::problem::Outcome;
 use balsa_wire::revisions::Revisions;
@@ -16,7 +17,8 @@ const TO_RESTORE: &str = "to restore the keys";
 /// Prints a range of keys, fetching the results page by page.
 pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> Result<(), CliError> {
     let mut request = client.range();
-    if let Some(prefix) = args.prefix.or(args.prefix_option) {
+    let prefix = args.prefix.or(args.prefix_option);
+    if let Some(prefix) = &prefix {
         request = request.prefix(prefix);
     }
     if let Some(start) = args.start {
@@ -41,7 +43,8 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
     if args.keys {
         request = request.keys_only();
     }
-    let mut left = args.limit.unwrap_or(u64::MAX);
+    let wanted = args.limit.unwrap_or(u64::MAX);
+    let mut left = wanted;
     if let Ok(limit) = u32::try_from(left.min(1_000)) {
         request = request.limit(limit);
     }
@@ -53,6 +56,9 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
             break;
         }
     }
+    if let Some(prefix) = prefix.filter(|prefix| left == wanted && !prefix.is_empty()) {
+        output.no_key_with(&prefix);
+    }
     Ok(())
 }
 
@@ -61,7 +67,8 @@ pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliErr
     let done = client.clear().await?;
     output.cleared(&done);
     if done.deleted > 0 {
-        hints::how_to_undo(output, TO_RESTORE, &[done.revision..=done.revision].into_iter().collect(), "");
+        UndoHint::new(client, output, "")
+            .print(TO_RESTORE, &[done.revision..=done.revision].into_iter().collect());
     }
     Ok(())
 }
@@ -89,12 +96,15 @@ pub(super) async fn delete_prefix(
         return Ok(());
     }
     // A signal closes the connection, which stops the deletion after its current batch.
-    let mut signals = ShutdownSignals::listen()?;
+    let (mut signals, undo) = (Signals::for_shutdown()?, UndoHint::new(client, output, &prefix));
     let error = tokio::select! {
         done = client.delete_prefix(prefix.as_str()).with_revisions() => match done {
             Ok(done) => {
                 output.range_deleted(&done);
-                hints::how_to_undo(output, TO_RESTORE, &done.revisions, &prefix);
+                if done.deleted == 0 {
+                    output.no_key_with(&prefix);
+                }
+                undo.print(TO_RESTORE, &done.revisions);
                 return Ok(());
             }
             Err(error) if error.outcome() == Outcome::NotApplied => return Err(error.into()),
@@ -102,6 +112,6 @@ pub(super) async fn delete_prefix(
         },
         _ = signals.recv() => CliError::Indeterminate(Box::new(CliError::interrupted())),
     };
-    hints::how_to_undo_part(output, &Revisions::default(), false, &prefix);
+    undo.print_for_part(&Revisions::default(), false);
     Err(error)
 }

@@ -4,7 +4,7 @@ mod backups;
 
 use super::args::{Format, StatusArgs};
 use super::error::CliError;
-use super::one_cluster;
+use super::identity;
 use super::output::Output;
 use crate::Client;
 use crate::client::NodeStatus;
@@ -63,7 +63,7 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
             };
             output.note(&format!("{address} does not answer: {why}"));
         }
-        let conflict = one_cluster::conflict(&round.clusters);
+        let conflict = identity::conflict(&round.clusters);
         match conflict {
             Some(conflict) if args.check && !args.watch => return Err(CliError::Failed(conflict)),
             Some(conflict) => output.note(&conflict),

@@ -6,16 +6,15 @@ mod hooks;
 mod render;
 
 use super::args::SyncArgs;
-use super::child::{self, by_signal};
+use super::child::by_signal;
 use super::error::{CliError, is_rejection};
 use super::export;
 use super::formats::Warnings;
 use super::output::Output;
-use super::signals::ShutdownSignals;
+use super::signals::{Received, Signals};
 use crate::{Client, Mirror};
 use hooks::Hooks;
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -34,6 +33,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
         return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
     }
     let (reload, hooks) = (Notify::new(), Hooks::new(output, &args)?);
+    let mut signals = Signals::for_child()?;
     let mut sync = FileSync {
         client,
         output,
@@ -47,28 +47,20 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
     let work = async { if args.once { sync.once().await } else { Err(sync.follow(&reload).await) } };
     let signal = tokio::select! {
         biased;
-        signal = stop_signal((!args.once).then_some(&reload)) => signal?,
+        signal = stop_signal(&mut signals, (!args.once).then_some(&reload)) => signal,
         done = work => return done.map(|()| 0),
     };
-    sync.hooks.stop(signal).await;
+    sync.hooks.stop(signal, &mut signals).await;
     Ok(if args.once { by_signal(signal) } else { 0 })
 }
 
 /// Waits for a signal that ends the process. SIGHUP notifies `reload` instead, unless it means that the terminal is gone.
-async fn stop_signal(reload: Option<&Notify>) -> Result<SignalKind, CliError> {
-    let (mut signals, had_terminal) = (ShutdownSignals::listen()?, child::has_terminal());
-    let mut quit = signal(SignalKind::quit())
-        .map_err(|error| CliError::Failed(format!("cannot handle signals: {error}")))?;
+async fn stop_signal(signals: &mut Signals, reload: Option<&Notify>) -> Received {
     loop {
-        let signal = tokio::select! {
-            signal = signals.recv() => signal,
-            _ = quit.recv() => SignalKind::quit(),
-        };
+        let signal = signals.stopped().await;
         match reload {
-            Some(reload) if signal == SignalKind::hangup() && had_terminal == child::has_terminal() => {
-                reload.notify_one()
-            }
-            _ => return Ok(signal),
+            Some(reload) if !signal.asks_to_stop() => reload.notify_one(),
+            _ => return signal,
         }
     }
 }

@@ -32,16 +32,18 @@ async fn list(
     if let Some(revision) = revision {
         request = request.revision(revision);
     }
-    if args.recursive {
-        while let Some(page) = request.page().await? {
-            if !output.items(&page.items, false, end) {
-                break;
-            }
-        }
-        return Ok(());
-    }
     let mut is_empty = true;
-    while let Some(page) = request.level(DELIMITER).await? {
+    while args.recursive
+        && let Some(page) = request.page().await?
+    {
+        is_empty &= page.items.is_empty();
+        if !output.items(&page.items, false, end) {
+            break;
+        }
+    }
+    while !args.recursive
+        && let Some(page) = request.level(DELIMITER).await?
+    {
         // The response has a sorted list of folders and a sorted list of keys. Merge the two lists to print all entries
         // in name order.
         let (mut folders, mut items) = (page.folders.iter().peekable(), page.items.iter().peekable());
@@ -70,7 +72,7 @@ async fn list(
         }
     }
     if is_empty && !prefix.is_empty() {
-        output.note(&format!("no key starts with `{}`", output.escaped(prefix)));
+        output.no_key_with(prefix);
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `balsa txn`: runs a transaction that is given as JSON.
 
-use super::error::{CliError, require_response};
+use super::error::CliError;
 use super::input;
 use super::output::Output;
 use crate::Client;
@@ -18,7 +18,7 @@ pub(super) async fn run(client: &Client, output: &Output, file: &Path) -> Result
             file.display()
         ))
     })?;
-    let done = client.txn().request(request).await.map_err(require_response)?;
+    let done = client.txn().request(request).await?;
     output.txn(&done);
     if done.succeeded {
         Ok(())

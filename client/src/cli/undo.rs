@@ -2,17 +2,17 @@
 //!
 //! A dry run comes first, so that an undo that lacks a permission, space or history fails before it writes.
 
-use super::args::{Hazard, UndoArgs};
+use super::args::UndoArgs;
 use super::batch::{print_applied, print_planned, warn_about_siblings};
-use super::error::{CliError, require_response};
+use super::error::CliError;
+use super::hints::UndoHint;
 use super::output::Output;
-use super::plan::hazard_of_prefix;
-use super::signals::ShutdownSignals;
+use super::signals::Signals;
 use super::tree::DELIMITER;
 use super::{hints, revisions};
-use crate::{Client, ReadError, WriteError};
-use balsa_wire::history::{RevertAnswer, RevertRequest, RevisionTime};
-use balsa_wire::problem::{Code, Outcome};
+use crate::{Cause, Client, ReadError, WriteError};
+use balsa_wire::history::{Denial, RevertAnswer, RevertRequest, RevisionTime};
+use balsa_wire::problem::{Code, Outcome, Problem};
 use balsa_wire::revisions::Revisions;
 use serde::Serialize;
 use serde_json::json;
@@ -32,7 +32,10 @@ struct Totals {
     revision: u64,
     #[serde(skip_serializing_if = "Revisions::is_empty")]
     revisions: Revisions,
-    /// The node lists a key once for each time that another client interrupted its changes.
+    /// In a dry run, the first access error that the real run would get.
+    #[serde(skip)]
+    denied: Option<Denial>,
+    /// A node before 0.5 lists a key once for each time that another client interrupted its changes.
     #[serde(skip)]
     changed_keys: HashSet<String>,
 }
@@ -47,7 +50,12 @@ impl Totals {
         self.changed_since += batch.changed_since.len();
         self.leased += batch.leased.len();
         self.revision = batch.revision;
+        self.denied = self.denied.take().or(batch.denied.take());
         self.revisions.merge(&batch.revisions);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.put + self.deleted + self.already_reverted + self.changed_since + self.leased == 0
     }
 
     fn text(&self) -> String {
@@ -59,12 +67,9 @@ impl Totals {
 }
 
 pub(super) async fn run(client: &Client, output: &Output, args: UndoArgs) -> Result<(), CliError> {
-    // An empty prefix is the only way to restore the whole store to a time, so it is not an error.
-    if let Some((Hazard::EmptyPrefix, why)) = args.prefix.as_deref().and_then(hazard_of_prefix) {
-        output.note(&format!("warning: {}", output.escaped(&why)));
-    }
     let mut request = RevertRequest::default();
     (request.prefix, request.key) = (args.prefix.unwrap_or_default(), args.key);
+    request.all_or_nothing = args.all_or_nothing;
     request.revisions = args.revision.iter().flat_map(|set| set.ranges().iter().cloned()).collect();
     if !request.revisions.is_empty() {
         return Undo { client, output, request, is_relative: false }.revert(args.dry_run).await;
@@ -117,38 +122,41 @@ impl Undo<'_> {
     /// Runs `undo --revision`.
     async fn revert(&self, dry_run: bool) -> Result<(), CliError> {
         let (output, mut related) = (self.output, Revisions::default());
-        let preview = self.preview(|batch| {
+        let preview = self.preview(dry_run, |batch| {
             related.merge(&batch.related);
-            !dry_run || list_keys(output, batch, true)
+            !(dry_run || self.request.all_or_nothing) || list_keys(output, batch, dry_run)
         });
         let planned = preview.await?;
+        if self.request.all_or_nothing && planned.changed_since + planned.leased > 0 {
+            return Err(incomplete());
+        }
         if dry_run {
             output.note(&format!("nothing was changed; without --dry-run: {}", planned.text()));
         } else {
             let totals = self.apply(|batch| list_keys(output, batch, false)).await?;
             output.print_response(&totals, || format!("{}; revision {}", totals.text(), totals.revision));
-            hints::how_to_undo(output, "to undo this", &totals.revisions, &self.request.prefix);
+            self.hint().print("to undo this", &totals.revisions);
         }
         if !related.is_empty() {
             let purpose = format!(
                 "warning: this is only a part of an operation, which seems to include {related}; to undo the rest"
             );
             related.merge(&self.request.revisions);
-            hints::how_to_undo(output, &purpose, &related, &self.request.prefix);
+            self.hint().print(&purpose, &related);
         }
         Ok(())
     }
 
     /// Runs `undo KEY` and `undo --to`.
     async fn restore(mut self, has_target: bool, dry_run: bool) -> Result<(), CliError> {
-        let (output, mut plan) = (self.output, self.plan().await?);
+        let (output, mut plan) = (self.output, self.plan(dry_run).await?);
         match self.request.key.clone() {
             Some(key) if plan.writes.unwrap_or_default() == 0 && key.ends_with(DELIMITER) => {
                 return Err(no_change(output, &key));
             }
             Some(_) if !plan.leased.is_empty() => {
                 self.request.include_leased = true;
-                plan = self.plan().await?;
+                plan = self.plan(dry_run).await?;
                 if !plan.put.is_empty() {
                     output.note("the key had a TTL or lease, which is not restored; unless it has one now, it will not expire");
                 }
@@ -181,15 +189,15 @@ impl Undo<'_> {
             .warn_about(totals.changed_keys.iter(), "left alone, because somebody wrote it during the undo");
         print_applied(output, totals.put, totals.deleted, &totals.revisions);
         if self.request.key.is_none() {
-            hints::how_to_undo(output, "to undo this", &totals.revisions, &self.request.prefix);
+            self.hint().print("to undo this", &totals.revisions);
         }
         Ok(())
     }
 
     /// Returns the sorted keys and the number of writes of a whole dry run.
-    async fn plan(&self) -> Result<RevertAnswer, CliError> {
+    async fn plan(&self, dry_run: bool) -> Result<RevertAnswer, CliError> {
         let mut plan = RevertAnswer::default();
-        self.preview(|batch| {
+        self.preview(dry_run, |batch| {
             plan.put.append(&mut batch.put);
             plan.deleted.append(&mut batch.deleted);
             plan.leased.append(&mut batch.leased);
@@ -202,10 +210,15 @@ impl Undo<'_> {
         Ok(plan)
     }
 
-    /// Makes a dry run, and passes each batch to `visit` until that returns `false`.
-    async fn preview(&self, mut visit: impl FnMut(&mut RevertAnswer) -> bool) -> Result<Totals, CliError> {
+    /// Makes a dry run, and passes each batch to `visit` until that returns `false`. A missing permission is only a warning if
+    /// `is_final`, because no real run follows.
+    async fn preview(
+        &self,
+        is_final: bool,
+        mut visit: impl FnMut(&mut RevertAnswer) -> bool,
+    ) -> Result<Totals, CliError> {
         let (mut request, mut totals) = (self.request.clone(), Totals::default());
-        request.dry_run = true;
+        (request.dry_run, request.all_or_nothing) = (true, false);
         while !request.revisions.is_empty() {
             let mut batch = self.send(&request).await.map_err(|error| match error {
                 WriteError::NotApplied(_) => self.explain(error.into()),
@@ -218,13 +231,30 @@ impl Undo<'_> {
                 break;
             }
         }
+        match totals.denied.take() {
+            Some(Denial { detail, .. }) if is_final => {
+                self.output.note(&format!("warning: the real run would be denied: {detail}"))
+            }
+            Some(denial) => return Err(self.explain(denied(denial))),
+            None if totals.is_empty() => {
+                let RevertRequest { prefix, key, .. } = &self.request;
+                let keys = key
+                    .as_ref()
+                    .map_or_else(|| format!("a key that starts with `{prefix}`"), |key| format!("`{key}`"));
+                self.output.note(&format!(
+                    "warning: none of these revisions has changed {}",
+                    self.output.escaped(&keys)
+                ));
+            }
+            None => {}
+        }
         Ok(totals)
     }
 
     /// Reverts all batches, and passes each to `visit`. A signal stops the undo after the current batch.
     async fn apply(&self, mut visit: impl FnMut(&RevertAnswer) -> bool) -> Result<Totals, CliError> {
         let (mut request, mut totals) = (self.request.clone(), Totals::default());
-        let (mut signals, mut reported) = (ShutdownSignals::listen()?, Instant::now());
+        let (mut signals, mut reported) = (Signals::for_shutdown()?, Instant::now());
         while !request.revisions.is_empty() {
             let mut batch = match signals.finish(self.send(&request)).await {
                 Some(Ok(batch)) => batch,
@@ -233,7 +263,7 @@ impl Undo<'_> {
                 }
                 Some(Err(error)) => {
                     let is_known = error.outcome() == Outcome::NotApplied;
-                    return Err(self.stopped(&totals, is_known, self.explain(require_response(error))));
+                    return Err(self.stopped(&totals, is_known, self.explain(error.into())));
                 }
                 None => return Err(self.stopped(&totals, false, CliError::interrupted())),
             };
@@ -260,7 +290,23 @@ impl Undo<'_> {
         if matches!(request.revisions.ranges(), [only] if only.start() == only.end()) {
             request.revision = std::mem::take(&mut request.revisions).last();
         }
-        self.client.revert(&request).await
+        match self.client.revert(&request).await {
+            // With a node before 0.5, only the dry run has checked this.
+            Err(WriteError::NotApplied(cause))
+                if request.all_or_nothing && cause.code() == Some(Code::UnknownMember) =>
+            {
+                request.all_or_nothing = false;
+                self.client.revert(&request).await
+            }
+            sent => sent,
+        }
+    }
+
+    fn hint(&self) -> UndoHint<'_> {
+        UndoHint {
+            all_or_nothing: self.request.all_or_nothing,
+            ..UndoHint::new(self.client, self.output, &self.request.prefix)
+        }
     }
 
     /// Reports an undo that ended early. `is_known` is false if one more batch may have been applied.
@@ -269,7 +315,7 @@ impl Undo<'_> {
             if self.is_relative { format!(" with --to {}", self.revision_before()) } else { String::new() };
         self.output
             .note(&format!("stopped after {}. To continue, run the command again{target}", totals.text()));
-        hints::how_to_undo_part(self.output, &totals.revisions, is_known, &self.request.prefix);
+        self.hint().print_for_part(&totals.revisions, is_known);
         CliError::Indeterminate(Box::new(why))
     }
 
@@ -296,6 +342,22 @@ impl Undo<'_> {
         }
         error
     }
+}
+
+fn incomplete() -> CliError {
+    let why = "nothing was reverted, because the listed keys have changed since, or have a lease. First undo the later changes, which \
+               `balsa history` shows, or leave out --all-or-nothing to revert the other keys";
+    CliError::Failed(why.to_owned())
+}
+
+/// Returns the error that a dry run has predicted.
+fn denied(Denial { code, detail }: Denial) -> CliError {
+    let about = balsa_wire::problem::all_codes().find(|about| about.code == code);
+    let (status, title) = about.map_or((403, ""), |about| (about.status, about.title));
+    let (kind, outcome) = (format!("urn:balsa:problem:{code}"), Some(Outcome::NotApplied));
+    let problem =
+        Problem { kind, status, title: title.to_owned(), outcome, ..Problem::new(Code::Other, detail) };
+    WriteError::NotApplied(Cause::Problem(Box::new(problem))).into()
 }
 
 /// Prints the keys that are left alone, and in a dry run also the others. Returns `false` if the output is closed.

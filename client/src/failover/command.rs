@@ -41,7 +41,10 @@ impl Striker for Command {
 }
 
 async fn run(command: &str, leader: &Member) -> Result<(), String> {
-    let status = tokio::process::Command::new("sh")
+    let mut shell = tokio::process::Command::new("sh");
+    #[cfg(feature = "cli")]
+    crate::cli::pass_connection_to(shell.as_std_mut());
+    let status = shell
         .args(["-c", command])
         .env("BALSA_LEADER_ID", &leader.id)
         .env("BALSA_LEADER_SLOT", leader.slot.to_string())

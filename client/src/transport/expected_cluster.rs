@@ -1,38 +1,124 @@
-//! The guard against writing to the wrong cluster. It runs before every attempt, because a port-forward or a load balancer can
-//! lead elsewhere at any time.
+//! The guard against reaching the wrong cluster. A port-forward or a load balancer can lead elsewhere at any time, so every request
+//! names the expected cluster.
+//!
+//! A node before 0.5 rejects that parameter. The rejection shows its cluster, and if that is right, the request is sent again without
+//! the parameter.
 
-use super::{Retry, Transport, invalid, no_response, plain, text};
+use super::{Request, Retry, Transport, invalid, no_response, plain, text};
 use crate::error::Cause;
 use crate::retry::Attempt;
-use balsa_wire::header;
-use reqwest::Method;
+use balsa_wire::header::{self, EXPECTED_CLUSTER_PARAMETER};
+use balsa_wire::percent::encode_segment;
+use balsa_wire::problem::Code;
+use parking_lot::Mutex;
+use reqwest::header::HeaderMap;
+use reqwest::{Method, Response};
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+/// The path at which any node shows its cluster. Requests for it carry no token, and expect no cluster.
+pub(crate) const IDENTITY_PATH: &str = "/livez";
+
+/// The only cluster that may serve a client.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExpectedCluster {
+    pub(crate) id: String,
+    /// The name of the context that expects it.
+    pub(crate) context: Option<String>,
+    /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones that have.
+    pub(crate) proven: Option<Arc<Mutex<HashSet<String>>>>,
+}
+
+impl ExpectedCluster {
+    pub(crate) fn new(id: String) -> ExpectedCluster {
+        ExpectedCluster { id, ..ExpectedCluster::default() }
+    }
+
+    /// Describes the problem if a response comes from another cluster.
+    pub(crate) fn mismatch(&self, endpoint: &str, headers: &HeaderMap) -> Option<String> {
+        let (expected, found) = (&self.id, text(headers, header::CLUSTER).unwrap_or("none"));
+        (found != expected).then(|| match &self.context {
+            Some(name) => format!(
+                "the context {name} expects cluster {expected}, but {endpoint} belongs to {found}. Check --endpoints, \
+                 BALSA_ENDPOINTS and any port-forward. If the cluster was restored or recovered, run: balsa context accept {name}"
+            ),
+            None => format!("the request is meant for cluster {expected}, but {endpoint} belongs to cluster {found}"),
+        })
+    }
+
+    /// Fails unless a node's response comes from this cluster.
+    fn check(&self, endpoint: &str, headers: &HeaderMap) -> Result<(), Attempt> {
+        match self.mismatch(endpoint, headers) {
+            None => Ok(()),
+            Some(why) if headers.contains_key(header::LEADER) => Err(invalid(why)),
+            // A node without a leader may be a former member, while other endpoints are right.
+            Some(why) => Err(Attempt::NotSent(Cause::Invalid(why))),
+        }
+    }
+}
+
 impl Transport {
-    /// Fails unless `endpoint` is a member of the cluster `expected`.
-    pub(super) async fn check_cluster(
+    /// Makes an attempt with `send`, which gets the request with or without the expected cluster.
+    pub(super) async fn at_expected_cluster<T, F: Future<Output = Result<T, Attempt>>>(
         &self,
         endpoint: &str,
-        expected: &str,
+        request: &Request,
+        limit: Duration,
+        send: impl Fn(Request) -> F,
+    ) -> Result<T, Attempt> {
+        let Some(expected) = self.expected_cluster.as_ref().filter(|_| request.target != IDENTITY_PATH)
+        else {
+            return send(request.clone()).await;
+        };
+        if let Some(proven) = expected.proven.as_ref().filter(|proven| !proven.lock().contains(endpoint)) {
+            Box::pin(self.prove(endpoint, expected, limit)).await?;
+            proven.lock().insert(endpoint.to_owned());
+        }
+        let separator = if request.target.contains('?') { '&' } else { '?' };
+        let id = encode_segment(&expected.id);
+        let target = format!("{}{separator}{EXPECTED_CLUSTER_PARAMETER}={id}", request.target);
+        match send(Request { target, ..request.clone() }).await {
+            Err(Attempt::Problem(problem))
+                if problem.code == Code::UnknownParameter
+                    && problem.detail.contains(EXPECTED_CLUSTER_PARAMETER) =>
+            {
+                send(request.clone()).await
+            }
+            ended => ended,
+        }
+    }
+
+    /// Fails unless a node's response comes from the expected cluster.
+    pub(super) fn check_cluster(
+        &self,
+        endpoint: &str,
+        response: &Response,
+        sent: &Request,
+    ) -> Result<(), Attempt> {
+        let Some(expected) = &self.expected_cluster else { return Ok(()) };
+        let status = response.status();
+        match expected.mismatch(endpoint, response.headers()) {
+            // A load balancer has led the second request for an older node elsewhere, where the write may have been applied.
+            Some(what) if sent.method != Method::GET && !status.is_client_error() => {
+                Err(Attempt::Foreign { status: 200, cause: Cause::Invalid(what) })
+            }
+            _ => expected.check(endpoint, response.headers()),
+        }
+    }
+
+    async fn prove(
+        &self,
+        endpoint: &str,
+        expected: &ExpectedCluster,
         limit: Duration,
     ) -> Result<(), Attempt> {
         let probe =
-            self.build_request(endpoint, &plain(Method::GET, "/livez".to_owned(), Retry::Idempotent))?;
+            self.build_request(endpoint, &plain(Method::GET, IDENTITY_PATH.to_owned(), Retry::Idempotent))?;
         let sent = probe.timeout(limit).send().await;
         let mut response = sent.map_err(|error| Attempt::NotSent(no_response(endpoint, &error)))?;
         let headers = std::mem::take(response.headers_mut());
-        let _ = response.bytes().await; // lets the write reuse the connection
-        let found = text(&headers, header::CLUSTER);
-        if found == Some(expected) {
-            return Ok(());
-        }
-        let why =
-            format!("{endpoint} belongs to cluster {}, but {expected} is expected", found.unwrap_or("none"));
-        // A node without a leader may be a former member, while other endpoints are right.
-        Err(if headers.contains_key(header::LEADER) {
-            invalid(why)
-        } else {
-            Attempt::NotSent(Cause::Invalid(why))
-        })
+        let _ = response.bytes().await; // lets the request reuse the connection
+        expected.check(endpoint, &headers)
     }
 }

@@ -164,3 +164,27 @@ async fn a_large_apply_does_not_raise_the_feature_level() -> Outcome<()> {
     assert_eq!((said.matches("`balsa feature-level 6`").count(), store.revision().await?), (2, 0), "{said}");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_dry_run_fails_where_the_real_run_would_and_neither_prints_values() -> Outcome<()> {
+    let store = Store::start(&["--value-bytes-max", "100", "--key-bytes-max", "20"]).await?;
+    store.sh("$balsa put shop/a secret", "").await?;
+    for (file, flags, code) in [
+        (format!(r#"{{"a": "{}"}}"#, "secret".repeat(20)), "", 1),
+        (format!(r#"{{"a": 1, "{}": "secret"}}"#, "k".repeat(20)), "", 1),
+        (r#"{"b": "secret"}"#.to_owned(), "", 2),
+        (r#""secret""#.to_owned(), "--format json --hide-values", 2),
+        ("a: *secret".to_owned(), "--format yaml --hide-values", 2),
+    ] {
+        store.save(&file)?;
+        for mode in ["--dry-run", ""] {
+            let (said, _) =
+                store.sh(&format!("$balsa apply shop/ file {flags} {mode} 2>&1 || echo exit $?"), "").await?;
+            assert!(
+                said.ends_with(&format!("exit {code}\n")) && !said.contains("secret"),
+                "{file} {mode}: {said}"
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,8 +1,10 @@
 //! Named contexts.
 
+use super::link::{Fault, Link};
 use super::values::Store;
 use balsa_harness::cluster::Cluster;
 use balsa_harness::failure::Outcome;
+use std::sync::atomic::Ordering;
 
 #[tokio::test]
 async fn a_context_writes_only_to_its_own_cluster() -> Outcome<()> {
@@ -42,5 +44,81 @@ async fn a_context_writes_only_to_its_own_cluster() -> Outcome<()> {
     // The same endpoints now lead to another cluster, as after a restore.
     sh(r#"sed -i "s|$own|$1|" $BALSA_CONTEXTS_FILE; ! $balsa put shop/a 3"#).await?;
     sh("$balsa context accept production; $balsa put shop/a 3").await?;
+    Ok(())
+}
+
+/// Starts two clusters, of which the first has the context `production`, and returns a prelude for scripts in which it is current.
+async fn two_clusters() -> Outcome<(Store, Store, String)> {
+    let (production, staging) = (Store::start(&[]).await?, Store::start(&[]).await?);
+    let prelude = format!(
+        "export BALSA_CONTEXTS_FILE=contexts.json staging={}; own=$BALSA_ENDPOINTS; unset BALSA_ENDPOINTS",
+        staging.address()
+    );
+    let script = "$balsa context add production --endpoints $own; $balsa context use production
+        $balsa put shop/db production; $balsa put shop/db staging --endpoints $staging";
+    production.sh(&format!("{prelude}; {script}"), "").await?;
+    Ok((production, staging, prelude))
+}
+
+#[tokio::test]
+async fn a_child_reaches_its_parents_cluster_unless_it_names_another() -> Outcome<()> {
+    let (store, _staging, prelude) = two_clusters().await?;
+    let get = "$balsa get -r shop/db";
+    for (script, expected) in [
+        (format!("$balsa --endpoints $staging lock l -- {get}"), "staging"),
+        (format!("$balsa --endpoints $staging elect e --value 1 -- {get}"), "staging"),
+        (format!("$balsa --endpoints $staging sync shop/ out --once -- {get}"), "staging"),
+        (format!("VISUAL='{get} #' $balsa --endpoints $staging edit shop/db"), "staging"),
+        (format!("BALSA_ENDPOINTS=$own $balsa --endpoints $staging lock l -- {get}"), "staging"),
+        (format!("$balsa --endpoints $staging lock l -- $balsa lock m -- {get}"), "staging"),
+        (format!("$balsa --endpoints $staging lock l -- {get} --context production"), "production"),
+        (
+            format!("$balsa --endpoints $staging lock l -- $balsa --context production lock l -- {get}"),
+            "production",
+        ),
+        (format!("$balsa lock l -- sh -c 'cd /; {get}'"), "production"),
+    ] {
+        assert_eq!(store.sh(&format!("{prelude}; {script}"), "").await?.0.trim(), expected, "{script}");
+    }
+    let (_, said) = store.sh(&format!("{prelude}; BALSA_ENDPOINTS= {get}"), "").await?;
+    assert!(
+        said.contains("warning: BALSA_ENDPOINTS is set but empty") && said.contains("context production"),
+        "{said}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_request_is_served_by_the_other_cluster_behind_a_load_balancer() -> Outcome<()> {
+    let (production, staging, prelude) = two_clusters().await?;
+    let balancer = Link::start(&[&production.address(), &staging.address()], Fault::None, false).await?;
+    let script = "export BALSA_CONTEXT=production BALSA_ENDPOINTS=$1
+        for n in $(seq 12); do $balsa put new/$n 1 >&2 || true; $balsa get -r shop/db || true; done";
+    let (read, _) = production.sh(&format!("{prelude}; {script}"), &balancer.url).await?;
+    assert!(!read.contains("staging"), "{read}");
+    assert_eq!(staging.sh("$balsa range new/ --count", "").await?.0, "0\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_token_of_a_context_goes_only_to_its_cluster() -> Outcome<()> {
+    let (production, staging, prelude) = two_clusters().await?;
+    let prelude = format!(
+        "{prelude}; echo secret >token; $balsa context remove production; $balsa context add production --endpoints $own --token-file token
+        export BALSA_CONTEXT=production"
+    );
+    let other = Link::start(&[&staging.address()], Fault::None, false).await?;
+    let id = staging.client.status().await.unwrap().cluster.unwrap();
+    let script = format!(
+        "for command in 'get shop/db' 'put a 1' 'watch a' status 'diff shop/ --against {}'; do $balsa --endpoints $1 $command || true; done
+        BALSA_EXPECTED_CLUSTER={id} $balsa --endpoints $1 put a 1",
+        other.url
+    );
+    production.sh(&format!("{prelude}; {script}"), &other.url).await?;
+    assert_eq!(other.tokens.load(Ordering::Relaxed), 0);
+
+    let own = Link::start(&[&production.address()], Fault::None, false).await?;
+    production.sh(&format!("{prelude}; $balsa --endpoints $1 get shop/db || true"), &own.url).await?;
+    assert_eq!(own.tokens.load(Ordering::Relaxed), 1);
     Ok(())
 }

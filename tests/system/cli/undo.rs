@@ -3,6 +3,9 @@
 use super::values::Store;
 use balsa_harness::cluster::{WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::Outcome;
+use balsa_harness::keys::KeyFiles;
+use balsa_harness::random::Random;
+use std::collections::BTreeMap;
 
 const IMPORT: &str = "seq -w 2560 | sed 's/.*/k&=1/' | $balsa import shop/ - --format env";
 
@@ -66,6 +69,65 @@ async fn no_signal_leaves_a_copy_of_a_backup_behind() -> Outcome<()> {
         if signal != "KILL" {
             store.sh(script, &format!("{signal} restore pipe --data scratch/data")).await?;
         }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_undos_of_applies_pass_through_the_earlier_files_in_reverse() -> Outcome<()> {
+    let mut random = Random::new(94);
+    // Below feature level 6, an apply of 300 keys takes several revisions.
+    for (level, keys) in [("6", 4), ("5", 300)] {
+        let store = Store::start(&["--feature-level", level]).await?;
+        let (mut file, mut stack) = (BTreeMap::new(), Vec::<(BTreeMap<String, u64>, String)>::new());
+        for step in 0..40 {
+            if let Some((earlier, undo)) = stack.pop_if(|_| step >= 30 || random.chance(400)) {
+                store.sh(&format!("$balsa {undo}"), "").await?;
+                file = earlier;
+            } else {
+                let values = (0..keys).map(|key| (format!("k{key}"), random.below(3)));
+                let new: BTreeMap<String, u64> = values.filter(|(_, value)| *value > 0).collect();
+                store.save(serde_json::to_vec(&new).unwrap())?;
+                let (_, said) =
+                    store.sh("$balsa apply shop/ file --allow mass-delete,empty-file,batches", "").await?;
+                let earlier = std::mem::replace(&mut file, new);
+                stack.extend(said.split_once("run: balsa ").map(|(_, undo)| (earlier, undo.to_owned())));
+            }
+            let stored: BTreeMap<String, u64> =
+                serde_json::from_str(&store.sh("$balsa export shop/", "").await?.0).unwrap();
+            assert_eq!(stored, file, "level {level}, step {step}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_undo_of_an_apply_reverts_all_keys_or_none() -> Outcome<()> {
+    let store = Store::start(&[]).await?;
+    let script = r#"hint=$(echo '{"a": 1, "b": 1}' | $balsa apply shop/ - 2>&1); $balsa put shop/b 2 >&2
+        eval "$balsa ${hint##*run: balsa }" || echo $?
+        curl -s $BALSA_ENDPOINTS/v1/undo -d '{"revisions": "1", "all_or_nothing": true}' -o /dev/null -w '%{http_code}\n'
+        $balsa range shop/ --count; $balsa undo --revision 1 --prefix shpo/ >&2"#;
+    let (printed, said) = store.sh(script, "").await?;
+    assert_eq!(printed, "changed shop/b\n1\n412\n2\n");
+    assert!(said.contains("none of these revisions has changed a key that starts with `shpo/`"), "{said}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reader_can_preview_an_undo_but_fails_the_dry_run_of_an_apply() -> Outcome<()> {
+    let keys = KeyFiles::new()?;
+    let store = Store::start(&["--cluster-key", keys.key().to_str().unwrap()]).await?;
+    store.sh("$balsa put shop/a secret; $balsa role put anonymous --allow shop/=read", "").await?;
+    let (planned, said) = store.sh("$balsa undo --revision 1 --prefix shop/ --dry-run", "").await?;
+    assert!(planned == "delete shop/a\n" && said.contains("warning: the real run would be denied"), "{said}");
+    for command in ["undo --revision 1 --prefix shop/", "apply shop/ file --dry-run", "apply shop/ file"] {
+        store.save(r#"{"a": "new secret"}"#)?;
+        let (said, _) = store.sh(&format!("$balsa {command} 2>&1 || echo exit $?"), "").await?;
+        assert!(
+            said.contains("(credentials_required)") && said.ends_with("exit 1\n") && !said.contains("secret"),
+            "{said}"
+        );
     }
     Ok(())
 }

@@ -145,6 +145,10 @@ impl Store {
         Ok((text(&output.stdout), text(&output.stderr)))
     }
 
+    pub(super) fn address(&self) -> String {
+        self.cluster.address(0).to_string()
+    }
+
     pub(super) fn log(&mut self) -> String {
         self.cluster.process(0).log()
     }

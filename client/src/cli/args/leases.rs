@@ -33,6 +33,17 @@ pub enum LeaseCommand {
     List,
 }
 
+/// The arguments that `balsa lock` and `balsa elect` share.
+#[derive(Clone, Copy, Debug, ClapArgs)]
+pub struct HolderArgs {
+    /// How long the command may take to stop after SIGTERM, SIGINT or SIGQUIT before it is killed, or `forever`
+    #[arg(long, default_value = "30s", value_parser = lock_wait, value_name = "TIME")]
+    pub kill_after: Duration,
+    /// Exit with this code instead of 1 if another client has the lock; 0 also prints nothing
+    #[arg(long, value_name = "N")]
+    pub busy_exit_code: Option<u8>,
+}
+
 /// Arguments of `balsa lock`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct LockArgs {
@@ -50,6 +61,12 @@ pub struct LockArgs {
     /// Value of the --show key: valid JSON is stored as is, other text as a JSON string [default: held]
     #[arg(long, requires = "show")]
     pub value: Option<String>,
+    /// Keep the lock until this time has passed since it was acquired, even if the command ends sooner
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    pub hold_at_least: Option<Duration>,
+    /// The flags that `balsa elect` has too
+    #[command(flatten)]
+    pub holder: HolderArgs,
     /// Command to run while holding the lock, with its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<String>,
@@ -69,6 +86,9 @@ pub struct ElectArgs {
     /// How long to wait to become the leader
     #[arg(long, default_value = "forever", value_parser = lock_wait, value_name = "TIME")]
     pub wait: Duration,
+    /// The flags that `balsa lock` has too
+    #[command(flatten)]
+    pub holder: HolderArgs,
     /// Command to run while leading, with its arguments
     #[arg(last = true)]
     pub command: Vec<String>,

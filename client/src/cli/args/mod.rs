@@ -19,8 +19,9 @@ pub(super) use duration::FOREVER;
 #[cfg(test)]
 pub(super) use groups::GROUPS;
 pub(super) use kv::{Condition, DeleteArgs, Events, GetArgs, PutArgs, RangeArgs, WatchArgs};
-pub(super) use leases::{ElectArgs, LeaseCommand, LockArgs};
+pub(super) use leases::{ElectArgs, HolderArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
+pub(super) use read::WARNINGS;
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
     SyncArgs, UndoArgs, WaitArgs,
@@ -32,9 +33,6 @@ use duration::duration;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
-
-/// The default value of `--endpoints`.
-const ENDPOINTS: &str = "http://127.0.0.1:3000";
 
 /// Command line tool for Balsa, a strongly consistent, replicated key-value store.
 #[derive(Clone, Debug, Parser)]
@@ -70,7 +68,7 @@ Exit codes:
   1  not applied: rejected, not found, or no node could be reached for a write. Also: status finds no leader;
      failover-test, load or check finds a violation or an error; bench requests failed; a backup is incomplete
   2  usage: the arguments are invalid; nothing was sent
-  3  unknown: a write may have been applied (read the key to find out), or no node could serve a read
+  3  unknown: a write may have been applied (read the key to find out), its result was lost, or no node could serve a read
 
 Results go to standard output, everything else to standard error. Colours and progress appear only on a terminal;
 NO_COLOR turns colours off. `balsa completion bash|zsh|fish` prints a completion script, `balsa man` the manual."
@@ -81,7 +79,8 @@ pub struct Args {
         long,
         global = true,
         env = "BALSA_ENDPOINTS",
-        default_value = ENDPOINTS,
+        hide_env_values = true,
+        default_value = super::connection::DEFAULT_ENDPOINTS,
         value_name = "URLS"
     )]
     pub endpoints: String,
@@ -97,13 +96,6 @@ pub struct Args {
 }
 
 impl Args {
-    /// Returns the endpoints if they differ from those that the next command would use without `--endpoints`.
-    pub(super) fn explicit_endpoints(&self) -> Option<String> {
-        let implied = std::env::var("BALSA_ENDPOINTS").ok().filter(|text| !text.trim().is_empty());
-        let implied = implied.or_else(super::context::endpoints).unwrap_or_else(|| ENDPOINTS.to_owned());
-        (self.endpoints != implied).then(|| self.endpoints.clone())
-    }
-
     /// Returns whether the command is CPU-intensive, and should run at low priority in case a node shares the machine.
     pub fn is_heavy(&self) -> bool {
         matches!(self.command, Command::Backup(_) | Command::Check { .. })
@@ -154,6 +146,24 @@ impl Command {
                 | Command::Token { command: TokenCommand::Delete { .. } }
                 | Command::Members { command: Some(MembersCommand::Remove { .. }) }
         ) || matches!(self, Command::FailoverTest(args) if !args.processes)
+    }
+
+    /// Returns whether the command is a single write whose status alone proves that it did its job. Any other command fails if the
+    /// body of a response is lost.
+    pub(super) fn needs_no_response(&self) -> bool {
+        match self {
+            Command::Put(args) => !args.prev,
+            Command::Delete(args) => !args.prev && args.keys.len() == 1,
+            Command::Lease { command } => {
+                matches!(command, LeaseCommand::KeepAlive { .. } | LeaseCommand::Revoke { .. })
+            }
+            Command::Compact { .. }
+            | Command::FeatureLevel { .. }
+            | Command::Members { .. }
+            | Command::Transfer { .. }
+            | Command::Unlock { .. } => true,
+            _ => false,
+        }
     }
 
     /// Returns whether the command normally finishes at once, so that a delay is worth a notice on the terminal.
@@ -271,7 +281,7 @@ The file is replaced atomically with the keys of one revision, and keeps its own
 an outage, while the prefix is empty or does not fit the format, and if the check fails.
 
 The command runs without a shell: at startup, after each burst that changes the file, and after SIGHUP. The next update waits for
-it. If it fails, it is retried after 1 s, and then after up to 5 minutes. SIGTERM and SIGINT are forwarded to it.
+it. If it fails, it is retried after 1 s, and then after up to 5 minutes. Other signals than SIGHUP are forwarded to it.
 
 A container that bind-mounts the file itself keeps seeing the old one after a replacement. Mount its directory instead.")]
     Sync(SyncArgs),
@@ -363,13 +373,14 @@ Exit code 1 means that a condition did not hold and `else` was run.")]
     #[command(after_help = "\
 Examples:
   balsa lock nightly --wait 30s -- ./nightly.sh
+  balsa lock report --hold-at-least 30s --busy-exit-code 0 -- ./report.sh    in cron on several machines, runs once
 
 The exit code is that of the command, or 128 plus the number of the signal that ended it; 1 if the lock was not acquired
 or was lost.
 
-If the lock is about to be lost, the command gets SIGTERM, and SIGKILL if it is still running when the lock expires.
-If another client releases the lock, the command is killed as soon as that is noticed, normally within a second.
-Do not kill `balsa lock` itself with -9: the command would keep running without the lock.
+Signals are forwarded to the command, and the lock is held until it has stopped. If the lock is about to be lost, or
+this process is killed, the command gets SIGTERM, and SIGKILL before the lock expires. If another client releases the lock,
+the command is killed as soon as that is noticed, normally within a second.
 
 The command receives its fencing token in BALSA_LOCK_TOKEN. With `balsa put --fence NAME`, a former
 holder's writes are rejected.")]
@@ -453,8 +464,8 @@ Examples:
   balsa --context production get shop/color
   balsa context use production
 
-A context remembers its cluster's ID, and commands do not write to any other. Flags and BALSA_ variables take precedence over its
-settings. The current context is ignored if --endpoints or BALSA_ENDPOINTS is given.
+A context remembers its cluster's ID, and no other cluster serves its requests or gets its token. Flags and BALSA_ variables take
+precedence over its settings. The current context is ignored if --endpoints or BALSA_ENDPOINTS is given.
 
 The file is $BALSA_CONTEXTS_FILE, or else balsa/contexts.json in $XDG_CONFIG_HOME or ~/.config. It contains no secrets.")]
     Context {

@@ -1,14 +1,19 @@
-//! Command line parsing on top of clap: accepts values that begin with a dash, treats an empty `BALSA_ENDPOINTS` as unset, and
-//! selects the context.
+//! Command line parsing on top of clap: accepts values that begin with a dash, treats an empty `BALSA_ENDPOINTS` as unset, checks
+//! prefixes, and resolves the connection.
 
+use super::Args;
 use super::groups::with_groups;
-use super::{Args, ENDPOINTS};
-use crate::cli::context;
+use crate::cli::connection::{Connection, DEFAULT_ENDPOINTS, Flags};
+use crate::cli::prefix;
 use balsa_wire::address;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory, Error, FromArgMatches};
 use std::ffi::OsString;
+use std::sync::OnceLock;
+
+/// The likely mistakes in the arguments and variables of this process.
+pub(in crate::cli) static WARNINGS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// The commands whose `value` argument may begin with a dash.
 const WITH_VALUE: [&str; 3] = ["put", "lock", "elect"];
@@ -20,22 +25,28 @@ impl Args {
     /// Parses the arguments of this process. On a usage error, prints the error and exits.
     pub fn of_process() -> Args {
         let line: Vec<OsString> = std::env::args_os().collect();
-        let with_context = |(mut args, matches): (Args, ArgMatches)| {
-            let named = matches.get_one::<String>("context").map(|name| name.trim());
-            // An empty variable counts as unset, but `--context "$UNSET"` must not select another cluster.
-            let named = named.filter(|name| {
-                !name.is_empty() || matches.value_source("context") == Some(ValueSource::CommandLine)
-            });
-            let has_endpoints = has_endpoints(&matches);
+        let resolve = |(mut args, matches): (Args, ArgMatches)| {
+            let mut warnings = prefix::warnings(&matches);
             if args.command.connects() {
-                let endpoints = context::select(named, has_endpoints);
-                let endpoints =
-                    endpoints.map_err(|error| Error::raw(ErrorKind::InvalidValue, format!("{error}\n")))?;
-                args.endpoints = endpoints.filter(|_| !has_endpoints).unwrap_or(args.endpoints);
+                let flag = |name| {
+                    let is_typed = matches.value_source(name) == Some(ValueSource::CommandLine);
+                    matches.get_one::<String>(name).filter(|_| is_typed).map(String::as_str)
+                };
+                let cluster = if let super::Command::Undo(undo) = &args.command {
+                    undo.cluster.as_deref()
+                } else {
+                    None
+                };
+                let flags = Flags { endpoints: flag("endpoints"), context: flag("context"), cluster };
+                let connection = Connection::resolve(&flags, &mut warnings);
+                let connection =
+                    connection.map_err(|error| Error::raw(ErrorKind::InvalidValue, format!("{error}\n")))?;
+                args.endpoints.clone_from(&connection.endpoints);
             }
+            WARNINGS.get_or_init(|| warnings);
             Ok(args)
         };
-        Args::with_matches(&line).and_then(with_context).unwrap_or_else(|error| without_secrets(error).exit())
+        Args::with_matches(&line).and_then(resolve).unwrap_or_else(|error| without_secrets(error).exit())
     }
 
     #[cfg(test)]
@@ -47,7 +58,7 @@ impl Args {
         let matches = matches(line).map_err(|error| improve_error(error, line))?;
         let mut args = Args::from_arg_matches(&matches)?;
         if !has_endpoints(&matches) {
-            args.endpoints = ENDPOINTS.to_owned();
+            args.endpoints = DEFAULT_ENDPOINTS.to_owned();
         }
         Ok((args, matches))
     }

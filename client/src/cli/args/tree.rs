@@ -86,9 +86,12 @@ pub struct UndoArgs {
     /// Restore the key or prefix to this revision or time, such as 14:02 (UTC) or "1h ago". Later writes are reverted too
     #[arg(long, value_name = "WHEN", group = "target")]
     pub to: Option<TypedMoment>,
-    /// Revert only these revisions, such as 7 or 2-4,7. Keys that were written since are listed and left alone
+    /// Revert only these revisions, such as 7 or 2-4,7. Keys that have changed since are listed and left alone
     #[arg(long, value_name = "N", group = "target", num_args = 1..)]
     pub revision: Vec<Revisions>,
+    /// With --revision, write nothing and exit with 1 if a key would be left alone
+    #[arg(long, requires = "revision", conflicts_with_all = ["key", "to"])]
+    pub all_or_nothing: bool,
     /// Fail unless the cluster has this ID, because the same revisions are other changes in another cluster
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
@@ -190,7 +193,7 @@ pub struct ApplyArgs {
     /// The interpretation of the file
     #[command(flatten)]
     pub source: SourceArgs,
-    /// Only show the differences
+    /// Only show the differences, and fail where the real run would; `balsa diff --file` needs no write permission
     #[arg(long)]
     pub dry_run: bool,
     /// Show only the keys that differ, as for a CI log

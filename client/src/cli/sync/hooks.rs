@@ -6,6 +6,7 @@ use crate::cli::child::ChildProcess;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::reload;
+use crate::cli::signals::{Received, Signals};
 use balsa_wire::duration::format_ms;
 use rustix::process::{Pid, Signal};
 use std::ffi::OsString;
@@ -15,7 +16,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 use tempfile::TempPath;
 use tokio::process::Command;
-use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The running time of the first warning about a slow command. The next ones follow each time that it has doubled.
@@ -97,23 +97,34 @@ impl<'a> Hooks<'a> {
     }
 
     /// Forwards a signal to the running process, and waits until it has ended.
-    pub(super) async fn stop(&mut self, signal: SignalKind) {
+    pub(super) async fn stop(&mut self, signal: Received, signals: &mut Signals) {
         if let Some(mut running) = self.running.take() {
-            let signal = Signal::from_named_raw(signal.as_raw_value()).unwrap_or(Signal::TERM);
-            let _ = running.end(signal, sleep(GRACE)).await; // its result no longer matters
+            running.forward(signal);
+            let _ = running.finish(signals, sleep(GRACE)).await; // its result no longer matters
         }
     }
 
-    async fn run(&mut self, name: &str, mut command: Command) -> Result<(), CliError> {
+    async fn run(&mut self, name: &str, command: Command) -> Result<(), CliError> {
         let limit = self.args.command_timeout;
-        balsa_sys::tie_to_parent(command.as_std_mut());
+        let mut signals = Signals::for_child()?;
         let may_prompt = limit.is_none() && std::io::stdin().is_terminal();
-        let running = self.running.insert(ChildProcess::start(command, !may_prompt)?);
+        let running = self.running.insert(ChildProcess::start(command, !may_prompt, GRACE)?);
         let (started, mut slow) = (Instant::now(), SLOW);
         let failure = loop {
             let waited = limit.map_or(slow, |limit| limit.min(slow));
             let time = format_ms(waited.as_millis().try_into().unwrap_or(u64::MAX));
-            match timeout_at(started + waited, running.wait()).await {
+            let exited = async {
+                loop {
+                    tokio::select! {
+                        status = running.wait() => break status,
+                        // `balsa sync` itself reacts to the others.
+                        signal = signals.recv() => if !signal.asks_to_stop() && !signal.is(Signal::HUP) {
+                            running.forward(signal);
+                        }
+                    }
+                }
+            };
+            match timeout_at(started + waited, exited).await {
                 Ok(status) => break Some(status?).filter(|status| !status.success()).map(|status| format!("failed with {status}")),
                 Err(_) if Some(waited) == limit => {
                     break Some(format!("timed out after {time}"));
@@ -126,7 +137,8 @@ impl<'a> Hooks<'a> {
         };
         // A successful command may have started a daemon, but each retry of a failed one would leave more processes behind.
         if failure.is_some() {
-            running.end(Signal::TERM, sleep(GRACE)).await?;
+            running.terminate();
+            running.finish(&mut signals, sleep(GRACE)).await?;
         }
         self.running = None;
         failure.map_or(Ok(()), |why| Err(CliError::Failed(format!("{name} {why}"))))

@@ -1,0 +1,63 @@
+//! The commands that run under `balsa lock`: signals, orphans, and cron on several machines.
+
+use super::values::Store;
+use balsa_harness::failure::Outcome;
+
+/// Runs a script in which `hold SCRIPT FLAG…` starts a service under the lock `l`, and `await COMMAND` waits until the command succeeds.
+async fn scenario(script: &str) -> Outcome<(String, String)> {
+    let prelude = r#"await() { until eval "$1" 2>/dev/null; do ((SECONDS < 90)) || { echo "never: $1" >&2; exit 1; }; sleep 0.02; done; }
+        gone() { [ "$(ps -o stat= -p $(cat pid) | grep -cv Z)" = 0 ]; }
+        hold() { rm -f pid; setsid $balsa lock l "${@:2}" -- bash -c "$1" & holder=$!; await '[ -s pid ]'; }
+        idle='echo $$ >pid; while :; do sleep 0.05 & wait; done'
+        ulimit -c 0"#;
+    Store::start(&[]).await?.sh(&format!("{prelude}\n{script}"), "").await
+}
+
+#[tokio::test]
+async fn every_signal_reaches_the_command_which_keeps_the_lock() -> Outcome<()> {
+    let script = r#"signals='HUP USR1 USR2 ALRM WINCH TSTP RTMIN+3'
+        hold "for s in $signals; do trap \"echo \$s >>got\" \$s; done; $idle"
+        for signal in $signals; do kill -s $signal $holder; await "grep -qF $signal got"; done
+        $balsa lock l --busy-exit-code 9 -- true || echo $?
+        kill $holder; wait $holder || echo $?"#;
+    assert_eq!(scenario(script).await?.0, "9\n143\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_signal_leaves_a_descendant_beside_the_next_holder() -> Outcome<()> {
+    let script = r#"for signal in TERM INT HUP QUIT USR1 KILL; do
+            hold "bash -c 'trap \"\" TERM; $idle' & trap 'exit 1' QUIT; wait" --ttl 3s --kill-after 200ms
+            kill -s $signal $holder
+            export -f gone; $balsa lock l --wait 60s -- bash -c gone
+        done"#;
+    scenario(script).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_command_finishes_stopping_under_the_lock() -> Outcome<()> {
+    let script = r#"hold "trap 'touch stopping; until [ -e go ]; do sleep 0.02; done; exit 7' QUIT; $idle"
+        kill -QUIT $holder; await '[ -e stopping ]'
+        $balsa lock l --busy-exit-code 0 -- echo beside
+        touch go; wait $holder || echo $?
+        hold "trap '' TERM; $idle" --kill-after 100ms
+        kill $holder; wait $holder || echo $?"#;
+    let (codes, said) = scenario(script).await?;
+    assert_eq!(codes, "7\n137\n");
+    assert_eq!(
+        said,
+        "balsa: the command did not stop in time, so it was killed; --kill-after gives it longer\n"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_short_job_keeps_its_lock_for_the_minimum_time() -> Outcome<()> {
+    let script = r#"hold 'echo $$ >pid; exit 4' --hold-at-least 10m; await gone
+        $balsa lock l --busy-exit-code 0 -- echo again
+        kill $holder; wait $holder || echo $?
+        started=$SECONDS; $balsa lock l --hold-at-least 2s -- true; ((SECONDS - started >= 2))
+        $balsa lock l -- sh -c 'sleep 100 >/dev/null 2>&1 & echo $! >pid'; kill $(cat pid)"#;
+    assert_eq!(scenario(script).await?.0, "4\n");
+    Ok(())
+}
