@@ -215,9 +215,16 @@ spec:
                 type: object
               failoverTest:
                 default:
+                  crash: false
                   enabled: true
                 description: The failover test, installed as a suspended CronJob.
                 properties:
+                  crash:
+                    default: false
+                    description: |-
+                      Add a round that kills the leader's process. The test's ServiceAccount can then run commands in the nodes' Pods, and so
+                      read all data and the cluster key. It needs `allowCrashTest` in the operator's chart.
+                    type: boolean
                   enabled:
                     default: true
                     description: Install the test. Its ServiceAccount can delete the nodes' Pods.
@@ -501,7 +508,7 @@ spec:
                     type: boolean
                   roles:
                     default: {}
-                    description: RBAC roles by name, in the format of the HTTP API.
+                    description: RBAC roles by name, in the format of the HTTP API. A change takes effect within seconds, and restarts nothing.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   tlsSecret:

@@ -101,7 +101,7 @@ fn leave_unscheduled(snapshot: &mut Snapshot) {
 }
 
 fn pass_check(snapshot: &mut Snapshot) {
-    assert_eq!(reconcile(snapshot), "check");
+    assert!(reconcile(snapshot).starts_with("check"));
     snapshot.check.as_mut().unwrap().status = typed(json!({"phase": "Succeeded"}));
     reconcile(snapshot);
 }
