@@ -8,6 +8,7 @@ use balsa_wire::access::{
 };
 use balsa_wire::duration::format_ms;
 use balsa_wire::percent::encode_segment;
+use balsa_wire::principals::{Principal, Principals};
 use balsa_wire::secrets::id_of;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
@@ -21,6 +22,20 @@ impl Client {
     /// Returns the principal that this client is authenticated as, and its permissions.
     pub async fn whoami(&self) -> Result<Whoami, ReadError> {
         self.read("/v1/whoami".to_owned()).await
+    }
+
+    /// Lists every name that has a credential, a role or a lease, with its permissions.
+    pub async fn principals(&self) -> Result<Vec<Principal>, ReadError> {
+        let mut all: Vec<Principal> = Vec::new();
+        loop {
+            let after =
+                all.last().map(|last| format!("?after={}", encode_segment(&last.name))).unwrap_or_default();
+            let page: Principals = self.read(format!("/v1/principals{after}")).await?;
+            all.extend(page.principals);
+            if !page.more {
+                return Ok(all);
+            }
+        }
     }
 
     /// Lists all roles with their permissions and members.

@@ -217,6 +217,9 @@ settings! {
         /// Principal that all certificates from --etcd-client-ca authenticate as, instead of their common names. Add it
         /// to a role to give every such certificate that role. The audit log still names the certificate
         etcd_client_principal: String, "BALSA_ETCD_CLIENT_PRINCIPAL", "NAME";
+        /// Reject every call of the etcd API without a certificate from --etcd-client-ca, like etcd's --client-cert-auth. The
+        /// HTTP API then accepts no passwords [default: false]
+        etcd_require_client_cert: bool = false, "BALSA_ETCD_REQUIRE_CLIENT_CERT", "BOOL";
         /// Treat plain HTTP clients on this machine as administrators, unless another process here listens for remote
         /// connections. Meant for Pods, so that `kubectl port-forward` needs no token [default: false]
         local_access: bool = false, "BALSA_LOCAL_ACCESS", "BOOL";

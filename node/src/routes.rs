@@ -58,6 +58,7 @@ routes! {
     TransferLeadership "/v1/cluster/transfer-leadership" "POST",
     FeatureLevel "/v1/cluster/feature-level" "POST",
     Whoami "/v1/whoami" "GET, HEAD",
+    Principals "/v1/principals" "GET, HEAD",
     Roles "/v1/roles" "GET, HEAD",
     Role "/v1/roles/{name}" "GET, HEAD, PUT, DELETE",
     Tokens "/v1/tokens" "GET, HEAD, POST, DELETE",

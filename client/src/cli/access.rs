@@ -180,6 +180,12 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
             let made = client.new_token(&name, ttl).await?;
             output.print_response(&made, || made.token.clone());
             output.note(&format!("this is the only time that token {} is shown", made.id));
+            if client.principals().await.is_ok_and(|all| all.iter().any(|one| one.name == name && one.shared))
+            {
+                output.note(
+                    "warning: an etcd user has this name, so the token has that user's roles and leases",
+                );
+            }
         }
         TokenCommand::Delete { id, name } => {
             let revoked = match (id, name) {
@@ -206,7 +212,7 @@ fn roughly(ms: u64) -> String {
 }
 
 /// Formats permission rules in the syntax of `--allow`.
-fn rules(rules: &[Rule]) -> String {
+pub(super) fn rules(rules: &[Rule]) -> String {
     let right = |right: &Right| match right {
         Right::Read => "read",
         Right::Write => "write",

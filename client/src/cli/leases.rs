@@ -6,6 +6,20 @@ use super::output::Output;
 use super::table::{Cell, table};
 use crate::Client;
 use balsa_wire::duration::spoken;
+use balsa_wire::leases::{Detailed, LeaseState};
+
+/// A page of leases with their owners.
+#[derive(serde::Deserialize)]
+struct Page {
+    leases: Vec<Detailed<LeaseState>>,
+    more: bool,
+}
+
+async fn page(client: &Client, after: Option<u64>) -> Result<Page, CliError> {
+    Ok(client
+        .read(format!("/v1/leases{}", after.map(|after| format!("?after={after}")).unwrap_or_default()))
+        .await?)
+}
 
 pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand) -> Result<(), CliError> {
     match command {
@@ -20,9 +34,9 @@ pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand)
         LeaseCommand::List => {
             let mut after = None;
             loop {
-                let page = client.leases(after).await?;
+                let page = page(client, after).await?;
                 let is_open = output.leases(&page.leases);
-                after = page.leases.last().map(|lease| lease.lease);
+                after = page.leases.last().map(|lease| lease.known.lease);
                 if !page.more || after.is_none() || !is_open {
                     break;
                 }
@@ -37,20 +51,21 @@ pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand)
 const TABLE_ROWS_MAX: usize = 100;
 
 async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {
-    let page = client.leases(None).await?;
+    let page = page(client, None).await?;
     let mut rows = Vec::new();
     for lease in page.leases.iter().take(TABLE_ROWS_MAX) {
-        let Some(state) = client.lease(lease.lease).await? else { continue }; // the lease expired after it was listed
+        let Some(state) = client.lease(lease.known.lease).await? else { continue }; // the lease expired after it was listed
         let more = if state.more || state.keys.len() > 3 { ", ..." } else { "" };
         let keys: Vec<_> = state.keys.iter().take(3).map(|key| output.text(key)).collect();
         let left = format!("{} of {}", spoken(state.remaining_ms.min(state.ttl_ms)), spoken(state.ttl_ms));
         rows.push(vec![
             Cell::plain(state.lease.to_string()),
             Cell::plain(left),
+            Cell::plain(output.text(lease.details.owner.as_deref().unwrap_or("-")).into_owned()),
             Cell::plain(format!("{}{more}", keys.join(", "))),
         ]);
     }
-    output.line(table(&["lease", "left", "keys"], rows.into_iter()).trim_end());
+    output.line(table(&["lease", "left", "owner", "keys"], rows.into_iter()).trim_end());
     if page.more || page.leases.len() > TABLE_ROWS_MAX {
         output.note("the list is truncated; `balsa lease list | less` shows all leases");
     }

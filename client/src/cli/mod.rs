@@ -51,6 +51,7 @@ mod backup;
 mod cluster;
 mod contexts;
 mod identity;
+mod principals;
 mod restore;
 mod status;
 
@@ -250,6 +251,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
             contexts::run(output, command.unwrap_or(ContextCommand::List), &given, timeout).await?
         }
         Command::Whoami => access::whoami(&client()?, output).await?,
+        Command::Principals => principals::list(&client()?, output).await?,
         Command::Role { command } => access::role(&client()?, output, command).await?,
         Command::Token { command } => access::token(&client()?, output, command).await?,
         Command::Status(args) => match identity::mismatch(&client()?).await {

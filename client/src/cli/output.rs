@@ -12,7 +12,7 @@ use balsa_wire::cluster::{ClusterAnswer, Member, MemberAddress};
 use balsa_wire::duration::format_ms;
 use balsa_wire::history::{CompactAnswer, HistoryStatus};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
-use balsa_wire::leases::{LeaseAnswer, LeaseState, RevokeAnswer};
+use balsa_wire::leases::{Detailed, LeaseAnswer, LeaseState, RevokeAnswer};
 use balsa_wire::problem::Problem;
 use balsa_wire::txn::{OpResult, RangeDeletion, TxnAnswer};
 use serde::{Deserialize, Serialize};
@@ -279,9 +279,17 @@ impl Output {
         });
     }
 
-    /// Prints one line per lease. Returns `false` if they could not be written.
-    pub(super) fn leases(&self, leases: &[LeaseState]) -> bool {
-        leases.iter().all(|lease| self.print(lease, || format!("{}\t{}", lease.lease, time_left(lease))))
+    /// Prints one line per lease, with its owner if it has one. Returns `false` if they could not be written.
+    pub(super) fn leases(&self, leases: &[Detailed<LeaseState>]) -> bool {
+        leases.iter().all(|lease| {
+            let owner = lease
+                .details
+                .owner
+                .as_ref()
+                .map(|owner| format!("\t{}", self.escaped(owner)))
+                .unwrap_or_default();
+            self.print(lease, || format!("{}\t{}{owner}", lease.known.lease, time_left(&lease.known)))
+        })
     }
 
     pub(super) fn leads(&self, name: &str, token: u64, to_stderr: bool) {

@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
 /// test in the node compares its settings with this list.
-const KNOWN: [&str; 85] = [
+const KNOWN: [&str; 86] = [
     "ADVERTISE",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
@@ -34,6 +34,7 @@ const KNOWN: [&str; 85] = [
     "ETCD_CLIENT_PRINCIPAL",
     "ETCD_LISTEN",
     "ETCD_REQUEST_BYTES_MAX",
+    "ETCD_REQUIRE_CLIENT_CERT",
     "ETCD_TXN_OPS_MAX",
     "FEATURE_LEVEL",
     "FOUNDING_WAIT_MS",

@@ -43,6 +43,7 @@ pub mod history;
 pub mod kv;
 pub mod leases;
 pub mod percent;
+pub mod principals;
 pub mod problem;
 pub mod recent;
 pub mod repair;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-/// A user: etcd's `authpb.User`, without its options.
+/// A user: etcd's `authpb.User`.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct User {
@@ -16,6 +16,17 @@ pub struct User {
     /// The names of the user's roles.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub roles: Vec<Bytes>,
+    /// The user's options, which releases before 3.4 do not store.
+    #[prost(message, optional, tag = "4")]
+    pub options: Option<UserOptions>,
+}
+
+/// etcd's `authpb.UserAddOptions`.
+#[derive(Clone, PartialEq, Message)]
+pub struct UserOptions {
+    /// Whether etcd rejects every password, even one that was set later.
+    #[prost(bool, tag = "1")]
+    pub no_password: bool,
 }
 
 impl std::fmt::Debug for User {

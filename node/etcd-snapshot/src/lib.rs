@@ -32,7 +32,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use auth::{Permission, Role, User};
+pub use auth::{Permission, Role, User, UserOptions};
 pub use bolt::{ReadAt, is_snapshot};
 pub use checksum::{Checksum, verify};
 pub use error::Error;

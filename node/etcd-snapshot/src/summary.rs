@@ -29,7 +29,7 @@ pub struct Summary {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Authentication {
-    /// Require a cluster key and authentication, and import etcd's users and roles
+    /// Require a cluster key and authentication, and import the users and roles if etcd enforced them
     Required,
     /// Let any client read and write all keys
     Disabled,

@@ -204,6 +204,12 @@ impl Config {
             })?;
             require(self.etcd_client_ca.is_some(), setting, name, || "it needs etcd_client_ca, too".into())?;
         }
+        require(
+            !self.etcd_require_client_cert || self.etcd_client_ca.is_some(),
+            "etcd_require_client_cert",
+            true,
+            || "it needs etcd_client_ca, too".into(),
+        )?;
         require(self.roles.is_none() || has_key, "roles", "set", || {
             "roles need a cluster key; set cluster_key".into()
         })

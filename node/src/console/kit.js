@@ -21,7 +21,7 @@ export function place() {
   const [path, query] = location.hash.slice(2).split('?');
   const [view, ...key] = path.split('/');
   const more = Object.fromEntries(new URLSearchParams(query));
-  return { view: ['keys', 'changes', 'locks', 'load'].includes(view) ? view : 'cluster', key: decoded(key.join('/')), tab: more.tab ?? 'value', search: more.search ?? '', at: more.at ?? '' };
+  return { view: ['keys', 'changes', 'locks', 'load', 'access'].includes(view) ? view : 'cluster', key: decoded(key.join('/')), tab: more.tab ?? 'value', search: more.search ?? '', at: more.at ?? '' };
 }
 
 /** Navigates to the current route with `change` applied. @param {Partial<Place>} change @param {boolean} [isSmall] replaces the browser's history entry instead of adding one */
@@ -102,7 +102,8 @@ export async function permittedPrefixes(rights) {
  */
 export async function send(target, { method = 'GET', headers = {}, body, signal } = {}) {
   const token = sessionStorage.getItem(TOKEN);
-  const all = token ? { ...headers, Authorization: `Bearer ${token}` } : headers;
+  // With this header, a 401 has no challenge for which the browser would show its own prompt.
+  const all = { ...headers, 'X-Requested-With': 'console', ...token && { Authorization: `Bearer ${token}` } };
   const response = await fetch(`../${target}`, { method, headers: all, body, signal, cache: 'no-store' });
   if (response.status === 401) {
     const why = await response.clone().json().then(problem => problem.detail, () => '');

@@ -4,6 +4,7 @@ use super::access_change::{self, Change};
 use super::call::Call;
 use super::error::EtcdError;
 use super::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Done, Empty};
+use super::permissions::ROOT;
 use crate::service::{AccessError, Credentials, Error, Password, RequestContext};
 use balsa_store::access::{ANONYMOUS, Scope};
 use balsa_store::command::Permission;
@@ -24,10 +25,13 @@ pub(super) async fn enable(call: Arc<Call>, _: Empty) -> Result<Done, EtcdError>
     .await
 }
 
-/// Handles etcd's `AuthStatus`, which reports whether authentication is enabled.
+/// Handles etcd's `AuthStatus`. Setup scripts create the user `root` only if it reports that authentication is disabled, so it does
+/// while anybody may write, and to a caller that is an administrator without a login, until that user exists.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
-    let enabled = call.context.service.is_authentication_enabled();
     let view = call.context.view();
+    let is_open = view.access().anonymous().check(Permission::Write, Scope::Any).is_ok();
+    let awaits_root = call.context.caller.rights().is_admin() && !view.access().users().contains_key(ROOT);
+    let enabled = !is_open && !awaits_root;
     // As in etcd, the auth revision starts at 1 and rises with every change of roles or tokens.
     Ok(AuthStatusResponse {
         header: call.header(view.revision()),
@@ -67,6 +71,10 @@ pub(super) async fn authenticate(
         EtcdError::invalid("authentication failed, invalid user ID or password")
     };
     Err(match cause {
+        // After any other error, etcd's Go client gives up its watches.
+        Some(cause) if cause.code == Code::ResourceExhausted => {
+            EtcdError { report: cause.report, ..EtcdError::new(Code::Unavailable, "request timed out") }
+        }
         Some(cause) if cause.is_transient() => cause,
         Some(cause) => EtcdError { report: cause.report, ..failed },
         None => failed,

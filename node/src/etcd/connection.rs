@@ -104,7 +104,12 @@ impl EtcdApi {
         // Other nodes do not use the etcd port, so the cluster key grants no permissions on it.
         let connection = ConnectionInfo { node_key: None, ..stream.info() };
         let name = self.service.tls.as_ref().and_then(|tls| tls.name_in(stream.certificates()));
-        Client { connection, last_write: Arc::default(), certificate_name: name.map(Into::into) }
+        Client {
+            connection,
+            last_write: Arc::default(),
+            certificate_name: name.map(Into::into),
+            has_certificate: !stream.certificates().is_empty(),
+        }
     }
 }
 

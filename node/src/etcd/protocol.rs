@@ -45,6 +45,9 @@ const PREFIX_BYTES: usize = 5;
 /// one packet.
 const HEAD_WAIT: Duration = Duration::from_millis(50);
 
+/// How long the body of a rejected request is read.
+const DISCARD_WAIT: Duration = Duration::from_secs(1);
+
 /// The requests or responses of a streaming etcd call.
 pub(super) type Messages<M> = BoxStream<'static, Result<M, EtcdError>>;
 
@@ -310,6 +313,12 @@ async fn decompress<'a>(
     }
     buffer.append(&decoder.finish().map_err(invalid)?)?;
     Ok(buffer)
+}
+
+/// Reads the body of a rejected request. Otherwise HTTP/2 resets its stream, and curl reports that instead of the response.
+pub(super) async fn discard(mut body: impl hyper::body::Body + Unpin) {
+    let reading = async { while body.frame().await.is_some_and(|frame| frame.is_ok()) {} };
+    let _ = tokio::time::timeout(DISCARD_WAIT, reading).await;
 }
 
 /// Reads a request's body, which must arrive by its deadline.

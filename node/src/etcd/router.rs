@@ -4,7 +4,7 @@
 use super::call::{self, Call};
 use super::error::EtcdError;
 use super::metrics::{self, CountedCall};
-use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse};
+use super::protocol::{Message, Messages, Protocol, SMALL_BYTES_MAX, UnaryResponse, discard};
 use super::require_leader::{self, needs_leader};
 use super::stream_body::StreamResponse;
 use super::txn_size::body_bytes_max;
@@ -21,7 +21,7 @@ use balsa_store::access::Scope;
 use balsa_store::command::Permission;
 use futures_util::future::{BoxFuture, Either, FutureExt};
 use hyper::body::Incoming;
-use hyper::header::{ALLOW, HeaderMap};
+use hyper::header::{ALLOW, HeaderMap, WWW_AUTHENTICATE};
 use hyper::{Method, Request, StatusCode, Uri};
 use serde::Serialize;
 use std::collections::HashMap;
@@ -62,6 +62,8 @@ pub(super) struct Client {
     pub(super) last_write: Arc<AtomicU64>,
     /// The common name in the client's verified certificate.
     pub(super) certificate_name: Option<Arc<str>>,
+    /// Whether the client has a verified certificate, even one without a name.
+    pub(super) has_certificate: bool,
 }
 
 /// The response body of `/version`.
@@ -182,8 +184,11 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
 }
 
 /// Rejects a request for a path that has no route.
-async fn unknown(uri: Uri) -> Response {
+async fn unknown(uri: Uri, body: axum::body::Body) -> Response {
     let path = uri.path();
+    if Protocol::of(path) == Protocol::Gateway {
+        discard(body).await;
+    }
     let error =
         match UNIMPLEMENTED.iter().find(|(starts, ..)| starts.iter().any(|start| path.starts_with(start))) {
             Some((_, what, command)) => EtcdError::unimplemented(what, command),
@@ -369,6 +374,10 @@ impl Route {
                 self.protocol.error_response(error)
             }
         };
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let challenge = self.service.basic_challenge(&headers, client.connection);
+            response.headers_mut().extend(challenge.map(|challenge| (WWW_AUTHENTICATE, challenge)));
+        }
         response.headers_mut().extend(timing.map(|timing| (SERVER_TIMING, timing)));
         response
     }
@@ -381,9 +390,37 @@ impl Route {
         body: Incoming,
         client: &Client,
     ) -> Result<Response, EtcdError> {
+        let needs_leader = needs_leader(headers);
+        let admitted = self.admit(&mut context, headers, client, needs_leader).await;
+        let call =
+            Arc::new(Call::new(context, self.port_offset, needs_leader, Arc::clone(&client.last_write)));
+        if let Err(error) = admitted {
+            return Box::pin(self.reject(&call, body, error)).await;
+        }
+        let response = (self.handler)(self.protocol, Arc::clone(&call), body);
+        // Other calls can have effects that `Call::has_written` does not report, such as a leadership transfer.
+        if needs_leader && matches!(self.kind, Range | Put | Delete | Txn | Lease) {
+            return Box::pin(require_leader::cancel_unless_written(&call, response)).await;
+        }
+        response.await
+    }
+
+    /// Makes the checks that apply to every call, and identifies the caller.
+    async fn admit(
+        &self,
+        context: &mut RequestContext,
+        headers: &HeaderMap,
+        client: &Client,
+        needs_leader: bool,
+    ) -> Result<(), EtcdError> {
         self.service.check_origin(headers)?;
         self.protocol.check_compression(headers)?;
-        let needs_leader = needs_leader(headers);
+        if self.service.requires_certificates() && !client.has_certificate {
+            return Err(EtcdError::plain(
+                Code::PermissionDenied,
+                "this port requires TLS with a client certificate",
+            ));
+        }
         if needs_leader {
             // Boxed so that the flag does not enlarge the future of every call.
             Box::pin(require_leader::check(&self.service, self.path)).await?;
@@ -399,13 +436,18 @@ impl Route {
             context.count_if_anonymous();
             context.authorize(Permission::Anything, Scope::Any).await?;
         }
-        let call =
-            Arc::new(Call::new(context, self.port_offset, needs_leader, Arc::clone(&client.last_write)));
-        let response = (self.handler)(self.protocol, Arc::clone(&call), body);
-        // Other calls can have effects that `Call::has_written` does not report, such as a leadership transfer.
-        if needs_leader && matches!(self.kind, Range | Put | Delete | Txn | Lease) {
-            return Box::pin(require_leader::cancel_unless_written(&call, response)).await;
+        Ok(())
+    }
+
+    /// Responds to a call that was not admitted.
+    async fn reject(&self, call: &Call, body: Incoming, error: EtcdError) -> Result<Response, EtcdError> {
+        if self.protocol == Protocol::Gateway {
+            discard(body).await;
+        } else if self.kind == Watch && error.report.denied.is_some() && !error.is_transient() {
+            call.next_request().finish(self.path, Some(&error));
+            let requests = self.protocol.read_stream(call, body).await?;
+            return Ok(self.protocol.stream_response(call, watch::reject(call, requests, &error)).await);
         }
-        response.await
+        Err(error)
     }
 }

@@ -71,24 +71,59 @@ pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done
             return Err(EtcdError::precondition("user name already exists"));
         }
         crate::roles::check_user_name(&name).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
+        check_is_unused(&call, access, &name, &user)?;
         Ok(Change::User(name.clone(), Some(user.clone())))
     })
     .await
 }
 
-/// Replaces a user's password. As in etcd, an empty one makes logins impossible.
+/// Fails if a new user would share the name, and so the roles, of other credentials.
+fn check_is_unused(call: &Call, access: &Access, name: &str, user: &User) -> Result<(), EtcdError> {
+    let (service, now_ms) = (&call.context.service, call.context.status().cluster_time_ms);
+    let shared =
+        service.client_certificates.as_ref().and_then(|certificates| certificates.principal.as_deref());
+    // A user without a password stands for a certificate, and a declared role cannot be granted afterwards.
+    let inherited =
+        roles_of(access, name).into_iter().find(|role| service.check_role_is_editable(role).is_ok());
+    let why = if access.tokens().values().any(|token| token.name == name && !token.has_expired(now_ms)) {
+        format!("a token has it; choose another name, or run `balsa token delete --name {name}`")
+    } else if user.hash.is_empty() || name == ROOT {
+        return Ok(());
+    } else if shared == Some(name) {
+        "all client certificates have it; choose another name".to_owned()
+    } else if let Some(role) = inherited {
+        format!(
+            "the role `{role}` lists it, perhaps for a certificate; choose another name, or run `balsa role remove-member {role} {name}`, \
+             and grant the role to the new user"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(EtcdError::plain(Code::FailedPrecondition, format!("the name `{name}` is taken: {why}")))
+}
+
+/// Replaces a user's password. As in etcd, an empty one makes logins impossible. Setting the same password again ends no login.
 pub(super) async fn change_password(
     call: Arc<Call>,
     request: ChangePasswordRequest,
 ) -> Result<Done, EtcdError> {
     let ChangePasswordRequest { name, password, hashedPassword: hash } = request;
+    authorize(&call).await?;
+    let current = administrator_view(&call).await?.access().users().get(&name).cloned().unwrap_or_default();
     let user = if password.is_empty() && hash.is_empty() {
         User::default()
+    } else if hash.is_empty()
+        && password.len() <= PASSWORD_BYTES_MAX
+        && call.context.has_password(&current, &password).await?
+    {
+        current
     } else {
         with_password(&call, password, &hash).await?
     };
     apply(&call, |access| {
-        check_exists(access, &name).map(|()| Change::User(name.clone(), Some(user.clone())))
+        check_exists(access, &name)?;
+        let is_same = access.users().get(&name).is_some_and(|old| old.hash == user.hash);
+        Ok(if is_same { Change::Nothing } else { Change::User(name.clone(), Some(user.clone())) })
     })
     .await
 }

@@ -12,7 +12,10 @@
 //! A stream that does not require a leader stays open without a quorum. Periodic progress notifications pause, because
 //! each needs a quorum's confirmation.
 
+mod denied;
 mod reply;
+
+pub(super) use denied::reject;
 
 use super::call::Call;
 use super::error::EtcdError;

@@ -46,7 +46,11 @@ impl FromRequestParts<RouteState> for RequestContext {
             service.check_origin(&parts.headers)?;
         }
         if route.access() != Access::Public {
-            context.authenticate(&Credentials::from_headers(&parts.headers)).await?;
+            let mut credentials = Credentials::from_headers(&parts.headers);
+            if service.requires_certificates() {
+                credentials.discard_login(); // this port cannot check a certificate
+            }
+            context.authenticate(&credentials).await?;
             context.count_if_anonymous();
         }
         if route.access() == Access::AnyPermission {

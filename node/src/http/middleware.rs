@@ -10,7 +10,8 @@ use crate::metrics;
 use crate::service::{Error, LARGE_BYTES, RequestSummary, RequestTrace, SERVER_TIMING, Service, StreamMeter};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::Method;
+use axum::http::header::WWW_AUTHENTICATE;
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
@@ -69,12 +70,16 @@ async fn run(
     next: Next,
 ) -> (Response, Option<Arc<HttpError>>) {
     let is_write = !matches!(*request.method(), Method::GET | Method::HEAD);
+    let challenge = service.basic_challenge(request.headers(), trace.connection);
     let unread = receive::recover_unread(&mut request);
     let response = next.run(request).await;
     let mut response = track_size(service, trace, response, is_write).await.into_response();
     let Some(error) = response.extensions_mut().remove::<Arc<HttpError>>() else { return (response, None) };
     if is_write {
         response = error.to_response(Some(error.outcome()));
+    }
+    if let Some(challenge) = challenge.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
+        response.headers_mut().append(WWW_AUTHENTICATE, challenge);
     }
     // Do not wait a second time for a request body that timed out or was cut off.
     if !matches!(*error, HttpError::Body(BodyError::Late { .. } | BodyError::Incomplete))

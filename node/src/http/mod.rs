@@ -3,7 +3,7 @@
 //! In reading order:
 //! - `connection`, `activity`: HTTP/1.1 connections and their timeouts. `relay` sends the bodies of watches.
 //! - `router`, `path`, `middleware`, `extract`: the axum router, its layers and its extractors.
-//! - `kv`, `range`, `folders`, `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`, `access`, `health`,
+//! - `kv`, `range`, `folders`, `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`, `access`, `principals`, `health`,
 //!   `console`: the handlers, one file for each resource.
 //! - [`query`], `conditions`, `expected_cluster`, `request_id`, `receive`, `body`: request parsing.
 //! - `error`, `headers`, `item`, `page`, `sse`: response bodies and headers.
@@ -35,6 +35,7 @@ mod middleware;
 mod moment;
 mod page;
 mod path;
+mod principals;
 pub mod query;
 mod range;
 mod receive;

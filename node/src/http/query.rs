@@ -143,6 +143,8 @@ pub const WATCH: &[Param] =
     &[Param::Key, Param::Prefix, Param::From, Param::Events, Param::Prev, Param::Until];
 /// The parameters of `GET /v1/samples`.
 pub const SAMPLES: &[Param] = &[Param::After];
+/// The parameters of `GET /v1/principals`.
+pub const PRINCIPALS: &[Param] = &[Param::After];
 /// The parameters of `DELETE /v1/tokens`.
 pub const TOKENS_REVOKE: &[Param] = &[Param::Name];
 /// The parameters of `GET /readyz`.

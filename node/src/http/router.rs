@@ -137,6 +137,7 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::Promote => post(cluster::promote),
         Route::TransferLeadership => post(cluster::transfer_leadership),
         Route::Whoami => get(access::whoami),
+        Route::Principals => get(super::principals::list),
         Route::Roles => get(access::list_roles),
         Route::Role => get(access::get_role).put(access::put_role).delete(access::delete_role),
         Route::Tokens => get(access::list_tokens).post(access::new_token).delete(access::revoke_tokens),

@@ -7,10 +7,10 @@ use crate::service::is_supported_hash;
 use balsa_etcd_snapshot as etcd;
 use balsa_store::Access;
 use balsa_store::access::{ADMIN, ANONYMOUS};
-use balsa_store::command::{Role, User};
+use balsa_store::command::{Permission, Role, Rule, User};
 use balsa_store::import::ImportedAccess;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of a conversion. Roles must be added before users.
 pub(super) struct Conversion {
@@ -72,6 +72,9 @@ impl Conversion {
             );
         }
         let mut hash = String::from_utf8_lossy(&user.hash).into_owned();
+        if user.options.is_some_and(|options| options.no_password) {
+            hash.clear();
+        }
         if !hash.is_empty() && !is_supported_hash(&hash) {
             self.notes.push(format!(
                 "user `{name}` loses its password: the hash is not bcrypt with a cost of at most 15"
@@ -91,6 +94,31 @@ impl Conversion {
             }
         }
         self.access.users.insert(name, User { hash, ..User::default() });
+    }
+
+    /// Warns about what Balsa allows the converted users, but etcd may not have, and the reverse.
+    pub(super) fn note_differences(&mut self) {
+        let ImportedAccess { roles, users } = &self.access;
+        let may_write =
+            |rule: &Rule| rule.can().any(|can| matches!(can, Permission::Write | Permission::Admin));
+        let writers: BTreeSet<&String> = roles
+            .values()
+            .filter(|role| role.allow.iter().any(may_write))
+            .flat_map(|role| &role.members)
+            .collect();
+        for name in users.keys().filter(|name| !writers.contains(name)) {
+            self.notes
+                .push(format!("user `{name}` can no longer create leases, which needs `write` on some key"));
+        }
+        if users.keys().any(|name| !roles[ADMIN].members.contains(name)) {
+            let lost = "users without the role `root` can no longer compact the history, or use a lease that another user has renewed";
+            self.notes.push(lost.to_owned());
+        }
+        if users.values().any(|user| !user.hash.is_empty()) {
+            let gained = "a password alone is enough to log in: if etcd ran with --client-cert-auth, start the nodes with \
+                          --etcd-require-client-cert";
+            self.notes.push(gained.to_owned());
+        }
     }
 }
 
@@ -112,7 +140,19 @@ mod tests {
             name: name.into(),
             hash: hash.into(),
             roles: roles.iter().map(|role| Bytes::from(*role)).collect(),
+            options: None,
         }
+    }
+
+    #[test]
+    fn a_password_that_etcd_rejects_is_not_imported() {
+        let (hash, options) =
+            (bcrypt::hash("secret", 4).unwrap().into(), Some(etcd::UserOptions { no_password: true }));
+        let mut conversion = Conversion::new();
+        conversion.add_user(etcd::User { hash, options, ..user("ann", "", &[]) });
+        assert_eq!(conversion.access.users["ann"].hash, "");
+        conversion.note_differences();
+        assert!(conversion.notes[0].contains("`ann` can no longer create leases"));
     }
 
     #[test]

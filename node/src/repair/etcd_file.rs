@@ -183,7 +183,7 @@ impl fmt::Display for EtcdReport {
             writeln!(f, "warning       keys whose lease is missing ({keys}) get no lease, and never expire")?;
         }
         match authentication {
-            Authentication::Required if *users > 0 => writeln!(
+            Authentication::Required if summary.has_authentication => writeln!(
                 f,
                 "access        authentication is required, with etcd's users and roles{}: start the nodes with --cluster-key",
                 if access_notes.is_empty() { "" } else { ", apart from the warnings" }
@@ -207,6 +207,14 @@ fn read_access(
     snapshot: &Snapshot<File>,
     summary: &Summary,
 ) -> Result<(ImportedAccess, Vec<String>), RepairError> {
+    let mut conversion = Conversion::new();
+    if !summary.has_authentication {
+        let Summary { users, roles, .. } = summary;
+        let note = format!(
+            "etcd's users ({users}) and roles ({roles}) are left out, because its authentication was disabled"
+        );
+        return Ok((conversion.access, Vec::from_iter((users + roles > 0).then_some(note))));
+    }
     // The two built-in roles count towards the limit.
     for (what, count, limit) in [("roles", summary.roles, ROLES_MAX - 2), ("users", summary.users, USERS_MAX)]
     {
@@ -216,9 +224,9 @@ fn read_access(
             )));
         }
     }
-    let mut conversion = Conversion::new();
     snapshot.roles(|role| conversion.add_role(role))?;
     snapshot.users(|user| conversion.add_user(user))?;
+    conversion.note_differences();
     Ok((conversion.access, conversion.notes))
 }
 

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::membership::ControlCall;
 use crate::metrics::Metrics;
 use crate::recent::Recent;
-use crate::service::{LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
+use crate::service::{ClientCertificates, LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
 use crate::shell::{Arrival, EventLoop, Fatal, Handle, Signal};
 use crate::topology::Locations;
 use crate::watch::Hub;
@@ -147,7 +147,10 @@ impl Listeners {
             tls: key.as_ref().map(|key| key.clients.clone()),
             local_access: config.local_access.then(|| LocalAccess::new(own)),
             plain_tokens: config.plain_tokens,
-            certificate_principal: config.etcd_client_principal.clone(),
+            client_certificates: config.etcd_client_ca.as_ref().map(|_| ClientCertificates {
+                principal: config.etcd_client_principal.clone(),
+                are_required: config.etcd_require_client_cert,
+            }),
             service_accounts: service_accounts.clone(),
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
             recent: recent.clone(),

@@ -294,6 +294,16 @@ impl Caller {
         self.denied_to(describe(&missing), missing)
     }
 
+    /// Creates the error for the renewal of a lease that has a key or a lock on which the caller lacks a permission.
+    pub(super) fn denied_renewal(&self, missing: Forbidden) -> AccessError {
+        let what = if missing.is_undisclosed() {
+            format!("{} all that it holds", verb(missing.can()))
+        } else {
+            describe(&missing)
+        };
+        self.denied_to(format!("renew this lease, which needs the permission to {what}"), missing)
+    }
+
     fn denied_to(&self, what: String, missing: Forbidden) -> AccessError {
         if let Some(revocation) = self.revocation() {
             return revocation;
@@ -370,7 +380,9 @@ impl Caller {
 /// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved for
 /// built-in administrators or Kubernetes service accounts.
 fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Principal> {
-    if let Some(shared) = &service.certificate_principal {
+    if let Some(shared) =
+        service.client_certificates.as_ref().and_then(|certificates| certificates.principal.as_ref())
+    {
         return Some(Principal {
             certificate: Some(common_name.to_owned()),
             ..Principal::without_token(shared, None)

@@ -3,6 +3,7 @@
 use super::auth::access_error::AccessError;
 use super::auth::credentials::Password;
 use super::auth::login_token;
+use super::auth::passwords::Fingerprints;
 use super::context::RequestContext;
 use super::error::Error;
 use balsa_store::command::User;
@@ -19,7 +20,8 @@ impl RequestContext {
         let is_protected = service.accepts_secrets(self.trace.connection);
         match find() {
             Some(user)
-                if is_protected && service.passwords.is_verified(&self.fingerprint(tls, password, &user)) =>
+                if is_protected
+                    && service.passwords.is_verified(&self.fingerprints(tls, &password.text, &user)) =>
             {
                 return Ok(Some(login_token::issue(tls, &password.user, &user)));
             }
@@ -33,9 +35,7 @@ impl RequestContext {
         }
         caught_up?;
         if let Some(user) = find().filter(|user| is_protected && !user.hash.is_empty()) {
-            let (pair, fingerprint) =
-                ((password.text.clone(), user.hash.clone()), self.fingerprint(tls, password, &user));
-            if service.passwords.verify(pair, fingerprint, self.trace.holder(), self.deadline()).await? {
+            if self.has_password(&user, &password.text).await? {
                 return Ok(Some(login_token::issue(tls, &password.user, &user)));
             }
             self.trace.notes().change = Some(format!("none: wrong password for user {}", password.user));
@@ -55,10 +55,17 @@ impl RequestContext {
         Ok(self.service.passwords.hash(password, self.trace.holder(), self.deadline()).await?)
     }
 
-    /// Identifies a check of a password. It includes the client's address, so that others cannot test their guesses against the
-    /// remembered checks faster than bcrypt allows.
-    fn fingerprint(&self, tls: &ClientTls, password: &Password, user: &User) -> Vec<u8> {
+    /// Returns whether a user already has this password.
+    pub(crate) async fn has_password(&self, user: &User, password: &str) -> Result<bool, Error> {
+        let Some(tls) = self.service.tls.as_ref().filter(|_| !user.hash.is_empty()) else { return Ok(false) };
+        let (pair, fingerprints) =
+            ((password.to_owned(), user.hash.clone()), self.fingerprints(tls, password, user));
+        Ok(self.service.passwords.verify(pair, fingerprints, self.trace.holder(), self.deadline()).await?)
+    }
+
+    fn fingerprints(&self, tls: &ClientTls, password: &str, user: &User) -> Fingerprints {
         let address = self.trace.connection.peer_address.map(|address| address.ip());
-        tls.mac(format!("check {address:?} {} {}", user.hash, password.text).as_bytes())
+        let of = |client: &str| tls.mac(format!("check {client} {} {password}", user.hash).as_bytes());
+        Fingerprints { of_password: of("any"), of_client: of(&format!("{address:?}")) }
     }
 }

@@ -36,6 +36,7 @@ mod telemetry;
 mod watch;
 mod write;
 
+pub use auth::credentials::ClientCertificates;
 pub use auth::local_access::LocalAccess;
 pub use auth::service_accounts::ServiceAccounts;
 pub use limits::settings::{ConnectionLimits, Limits};

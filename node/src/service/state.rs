@@ -2,6 +2,7 @@
 //!
 //! The service owns no part of the node. It has a handle to the engine, a reader of the store, and values that others update.
 
+use super::auth::credentials::ClientCertificates;
 use super::auth::local_access::LocalAccess;
 use super::auth::origin;
 use super::auth::passwords::Passwords;
@@ -128,8 +129,8 @@ pub struct ServiceParts {
     pub local_access: Option<LocalAccess>,
     /// Whether tokens are accepted over plaintext connections from other machines.
     pub plain_tokens: bool,
-    /// The principal that all client certificates authenticate as, or `None` to use their common names.
-    pub certificate_principal: Option<String>,
+    /// Set if the etcd API accepts client certificates.
+    pub client_certificates: Option<ClientCertificates>,
     /// Set if Kubernetes service account tokens are accepted.
     pub service_accounts: Option<Arc<ServiceAccounts>>,
     /// The roles that the settings declare, which the API cannot change.
@@ -160,7 +161,7 @@ pub struct Service {
     pub(super) local_access: Option<LocalAccess>,
     plain_tokens: bool,
     pub(super) passwords: Passwords,
-    pub(super) certificate_principal: Option<String>,
+    pub(crate) client_certificates: Option<ClientCertificates>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
     pub(crate) declared_roles: ArcSwap<Vec<String>>,
     pub(crate) locations: Locations,
@@ -243,7 +244,7 @@ impl Service {
             tls: parts.tls,
             local_access: parts.local_access,
             plain_tokens: parts.plain_tokens,
-            certificate_principal: parts.certificate_principal,
+            client_certificates: parts.client_certificates,
             service_accounts: parts.service_accounts,
             declared_roles: ArcSwap::from_pointee(parts.declared_roles),
             locations: parts.locations,
@@ -272,6 +273,16 @@ impl Service {
     /// Returns whether authentication is enabled, that is, whether anonymous callers lack at least one permission.
     pub(crate) fn is_authentication_enabled(&self) -> bool {
         !self.view().access().anonymous().is_admin()
+    }
+
+    /// Returns whether callers on this machine may be administrators.
+    pub(crate) fn has_local_access(&self) -> bool {
+        self.local_access.is_some()
+    }
+
+    /// Returns whether the etcd API serves only clients with a certificate.
+    pub(crate) fn requires_certificates(&self) -> bool {
+        self.client_certificates.as_ref().is_some_and(|certificates| certificates.are_required)
     }
 
     /// Returns whether tokens and passwords may arrive over a connection.
@@ -434,7 +445,7 @@ pub(super) mod tests {
             tls: None,
             local_access: None,
             plain_tokens: false,
-            certificate_principal: None,
+            client_certificates: None,
             service_accounts: None,
             declared_roles: Vec::new(),
             locations: Locations::default(),

@@ -1,6 +1,7 @@
 //! The write path of both APIs: admission, authorization, the proposal and its result.
 
 use super::auth::access_error::AccessError;
+use super::caller::Caller;
 use super::context::{RequestContext, within_grace};
 use super::error::Error;
 use super::limits::admission::WritePermit;
@@ -126,11 +127,21 @@ impl RequestContext {
         if self.must_authorize_effects(operation) {
             return Box::pin(self.authorize_effects(operation)).await;
         }
-        if self.caller.check_operation(operation).is_ok() {
+        let check = |caller: &Caller| {
+            caller.check_operation(operation)?;
+            match operation {
+                Operation::KeepLease(keep) if !caller.rights().is_admin() => self
+                    .view()
+                    .check_renewal(caller.for_log().as_ref(), keep.lease)
+                    .map_err(|missing| caller.denied_renewal(missing)),
+                _ => Ok(()),
+            }
+        };
+        if check(&self.caller).is_ok() {
             return Ok(self.caller.for_log());
         }
         let caught_up = Box::pin(self.caught_up_caller()).await?;
-        caught_up.check_operation(operation)?;
+        check(&caught_up)?;
         Ok(caught_up.for_log())
     }
 

@@ -36,7 +36,7 @@ async fn history_and_undo_stay_within_the_callers_rights() {
         (&web, "GET", "/v1/kv/a/1?at=1970-01-01T00:00:09Z", "", 404),
         (&web, "POST", "/v1/undo", r#"{"revision":3,"dry_run":true}"#, 403),
         (&viewer, "POST", "/v1/undo", r#"{"revision":3,"prefix":"a/"}"#, 403),
-        (&viewer, "POST", "/v1/undo", r#"{"revisions":"3","prefix":"a/","dry_run":true}"#, 403),
+        (&viewer, "POST", "/v1/undo", r#"{"revisions":"3","prefix":"a/","dry_run":true}"#, 200),
         (&web, "POST", "/v1/undo", r#"{"revisions":"2-3","key":"secret"}"#, 403),
         (&web, "POST", "/v1/undo", r#"{"revision":3,"prefix":"a/"}"#, 200),
         (&web, "GET", "/v1/kv/a/1", "", 200),

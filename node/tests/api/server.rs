@@ -180,7 +180,7 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
         tls: setup.tls,
         local_access: None,
         plain_tokens: false,
-        certificate_principal: None,
+        client_certificates: None,
         service_accounts: None,
         recent: Default::default(),
         place: Default::default(),

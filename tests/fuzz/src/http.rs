@@ -149,7 +149,7 @@ fn node() -> HttpApi {
         tls: None,
         local_access: None,
         plain_tokens: false,
-        certificate_principal: None,
+        client_certificates: None,
         service_accounts: None,
         recent: Default::default(),
         place: Default::default(),

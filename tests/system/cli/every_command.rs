@@ -64,6 +64,7 @@ const COMMANDS: &[(&str, &str, Kind)] = &[
     ("members promote", r#""$lease""#, Rejected),
     ("members remove", r#""$lease""#, Rejected),
     ("members remove", r#""$lease" --dry-run"#, Rejected),
+    ("principals", "", Read),
     ("put", r#""$k" 2"#, Receipt),
     ("put", r#""$k" 2 --prev"#, Write),
     ("put", r#""$k" 2 -o json"#, Write),
@@ -106,7 +107,7 @@ struct Ran {
 }
 
 async fn start(keys: &KeyFiles) -> Outcome<Arc<Store>> {
-    let store = Store::start(&["--cluster-key", keys.key().to_str().unwrap()]).await?;
+    let store = Store::with_key(keys).await?;
     store.save(r#"{"k": 2}"#)?;
     Ok(Arc::new(store))
 }

@@ -117,7 +117,7 @@ async fn the_undo_of_an_apply_reverts_all_keys_or_none() -> Outcome<()> {
 #[tokio::test]
 async fn a_reader_can_preview_an_undo_but_fails_the_dry_run_of_an_apply() -> Outcome<()> {
     let keys = KeyFiles::new()?;
-    let store = Store::start(&["--cluster-key", keys.key().to_str().unwrap()]).await?;
+    let store = Store::with_key(&keys).await?;
     store.sh("$balsa put shop/a secret; $balsa role put anonymous --allow shop/=read", "").await?;
     let (planned, said) = store.sh("$balsa undo --revision 1 --prefix shop/ --dry-run", "").await?;
     assert!(planned == "delete shop/a\n" && said.contains("warning: the real run would be denied"), "{said}");

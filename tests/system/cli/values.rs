@@ -7,6 +7,7 @@ use balsa_client::Client;
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT};
 use balsa_harness::failure::{Context, Outcome};
 use balsa_harness::http::{Request, Response, send};
+use balsa_harness::keys::KeyFiles;
 use balsa_harness::random::Random;
 use balsa_harness::{backup, binary};
 use balsa_wire::base64::{decode, encode};
@@ -122,6 +123,13 @@ impl Store {
         let cluster = Cluster::start(1, &[&["--etcd-listen", OWN_ADDRESS], settings].concat()).await?;
         let client = Client::connect(&format!("http://{}", cluster.address(0))).context("connect")?;
         Ok(Store { cluster, client, directory: tempfile::tempdir().context("create a directory")? })
+    }
+
+    /// Starts a node that has a cluster key, and so can have roles and tokens, but lets anybody do everything.
+    pub(super) async fn with_key(keys: &KeyFiles) -> Outcome<Store> {
+        let store = Store::start(&["--cluster-key", binary::text(&keys.key())?]).await?;
+        store.sh("BALSA_TOKEN=$1 $balsa role put anonymous --allow =admin", &keys.admin_token()?).await?;
+        Ok(store)
     }
 
     /// Runs a bash script with the CLI in `$balsa`, and `argument` in `$1`.

@@ -13,7 +13,7 @@ pub(in crate::cli) const GROUPS: [(&str, &[&str]); 8] = [
     ("Configuration files", &["apply", "diff", "sync", "export", "import"]),
     ("History", &["history", "undo", "compact"]),
     ("Locks and leases", &["lock", "locks", "unlock", "elect", "lease"]),
-    ("Connection and access", &["context", "whoami", "role", "token"]),
+    ("Connection and access", &["context", "whoami", "principals", "role", "token"]),
     (
         "Operating a cluster",
         &["status", "top", "du", "members", "transfer", "feature-level", "backup", "restore"],

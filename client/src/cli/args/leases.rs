@@ -29,7 +29,7 @@ pub enum LeaseCommand {
         /// Lease ID
         lease: u64,
     },
-    /// List all leases
+    /// List all leases with their owners
     List,
 }
 

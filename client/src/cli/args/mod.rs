@@ -475,6 +475,11 @@ The file is $BALSA_CONTEXTS_FILE, or else balsa/contexts.json in $XDG_CONFIG_HOM
     },
     /// Show the name that this client is authenticated as, and its permissions
     Whoami,
+    /// List everybody who has access: tokens, etcd users, certificates and service accounts, with their permissions
+    #[command(after_help = "\
+The columns are name, kinds of credentials, roles, number of leases, and permissions. In a pipe, they are separated by tabs.
+All credentials with one name are one principal. Every caller also has the permissions of `anonymous`.")]
+    Principals,
     /// Manage roles for role-based access control (RBAC)
     Role {
         /// The role subcommand

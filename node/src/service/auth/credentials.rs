@@ -17,6 +17,15 @@ pub(crate) struct Credentials<'a> {
     pub(crate) host: Option<&'a [u8]>,
 }
 
+/// The settings of client certificates on the etcd API.
+#[derive(Clone, Debug)]
+pub struct ClientCertificates {
+    /// The principal that all of them authenticate as, or `None` to use their common names.
+    pub principal: Option<String>,
+    /// Whether calls without one are rejected.
+    pub are_required: bool,
+}
+
 /// A user's name and password, exactly as the client sent them.
 pub(crate) struct Password {
     pub(crate) user: String,
@@ -44,6 +53,15 @@ impl Credentials<'_> {
             password,
             certificate_name: None,
             host: headers.get(HOST).map(HeaderValue::as_bytes),
+        }
+    }
+
+    /// Discards a password, and a token that was issued for one.
+    pub(crate) fn discard_login(&mut self) {
+        self.password = None;
+        if matches!(&self.authorization, Some(Authorization::Secret(secret)) if secret.starts_with(super::login_token::PREFIX))
+        {
+            self.authorization = Some(Authorization::Unsupported);
         }
     }
 

@@ -25,6 +25,14 @@ pub(crate) fn is_supported_hash(hash: &str) -> bool {
     hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| (4..=COST_MAX).contains(&parts.get_cost()))
 }
 
+/// The identifiers of a check of a password against a hash.
+pub(in crate::service) struct Fingerprints {
+    pub(in crate::service) of_password: Vec<u8>,
+    /// Includes the client's address. Only this one lets a client skip the queue, where others could otherwise test their guesses
+    /// faster than bcrypt allows.
+    pub(in crate::service) of_client: Vec<u8>,
+}
+
 /// The limit on concurrent hashes, and the checks that need not be repeated.
 pub(in crate::service) struct Passwords {
     permits: FairSemaphore,
@@ -51,32 +59,30 @@ impl Passwords {
             .ok_or(OVERLOADED)
     }
 
-    /// Returns whether a check with this fingerprint has succeeded before.
-    pub(in crate::service) fn is_verified(&self, fingerprint: &[u8]) -> bool {
-        self.verified.lock().contains(fingerprint)
+    /// Returns whether this client has passed this check before.
+    pub(in crate::service) fn is_verified(&self, fingerprints: &Fingerprints) -> bool {
+        self.verified.lock().contains(&fingerprints.of_client)
     }
 
-    /// Checks a password against a hash, and remembers a success under `fingerprint`.
+    /// Checks a password against a hash, and remembers a success.
     pub(in crate::service) async fn verify(
         &self,
         (password, hash): (String, String),
-        fingerprint: Vec<u8>,
+        fingerprints: Fingerprints,
         holder: Holder,
         deadline: Instant,
     ) -> Result<bool, ReadError> {
         let permit = self.permit(holder, deadline).await?;
-        // A client's first requests may all be waiting with the same password.
-        if self.is_verified(&fingerprint) {
-            return Ok(true);
-        }
-        if run(permit, move || bcrypt::verify(password, &hash).ok()).await != Some(true) {
+        // Many clients may be waiting with the same password. A wrong one still takes a whole turn, so guessing is no faster.
+        let is_known = self.verified.lock().contains(&fingerprints.of_password);
+        if !is_known && run(permit, move || bcrypt::verify(password, &hash).ok()).await != Some(true) {
             return Ok(false);
         }
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }
-        verified.insert(fingerprint);
+        verified.extend([fingerprints.of_password, fingerprints.of_client]);
         Ok(true)
     }
 

@@ -65,6 +65,27 @@ impl<'a> Effects<'a> {
         if is_own { Ok(()) } else { self.check_released(number) }
     }
 
+    /// Authorizes keeping the keys and locks of the caller's own lease alive. Only the node that receives a renewal checks this.
+    pub(crate) fn check_renewal(&self, number: u64) -> Result<(), Forbidden> {
+        if self.table.lease(number).is_none_or(|lease| lease.ended || lease.owner != self.name) {
+            return Ok(());
+        }
+        // One key stands for all that the same rules cover, so that a large lease is as quick to check as a small one.
+        let mut next = Some(Bytes::new()).filter(|_| !self.name.is_empty());
+        while let Some(start) = next
+            && let Some((key, _)) =
+                self.table.attachments_from(number, start).find(|(_, at)| *at > self.last_clear)
+        {
+            self.check_without_disclosure(Permission::Write, &key)?;
+            next = self.rights.write.span_from(&key).and_then(|(_, end)| end.clone());
+        }
+        let is_held = |(token, name): &(u64, Bytes)| {
+            self.table.request(name, *token).is_some_and(|request| request.held)
+        };
+        let mut held = self.table.requests_of(number).filter(is_held);
+        held.try_for_each(|(_, name)| self.check_without_disclosure(Permission::Lock, &name))
+    }
+
     fn check_release(&self, release: &ReleaseLock) -> Result<(), Forbidden> {
         let Some(request) = self.table.request(&release.name, release.token).filter(|request| request.held)
         else {

@@ -13,6 +13,11 @@ impl View {
         Effects::new(&self.state.table, self.access(), &self.state.position, caller).check(operation)
     }
 
+    /// Fails if the owner of a lease may no longer write its keys or hold its locks. Renewing it would then keep them from others.
+    pub fn check_renewal(&self, caller: Option<&Caller>, lease: u64) -> Result<(), Forbidden> {
+        Effects::new(&self.state.table, self.access(), &self.state.position, caller).check_renewal(lease)
+    }
+
     /// Returns whether an operation that passed [`View::check_effects`] needs the cluster at feature level
     /// [`EFFECTS_LEVEL`], because only then does the store correctly authorize its indirect effects through leases,
     /// locks and sessions.

@@ -219,7 +219,16 @@ impl LeaseTable {
 
     /// Returns the keys of a lease with the revisions of their attachments, in order.
     pub(crate) fn attachments(&self, lease: u64) -> impl Iterator<Item = (Bytes, u64)> + '_ {
-        let start = Bound::Included((lease, Bytes::new()));
+        self.attachments_from(lease, Bytes::new())
+    }
+
+    /// Returns a lease's attachments like [`LeaseTable::attachments`], from the key `start` on.
+    pub(crate) fn attachments_from(
+        &self,
+        lease: u64,
+        start: Bytes,
+    ) -> impl Iterator<Item = (Bytes, u64)> + '_ {
+        let start = Bound::Included((lease, start));
         let of_lease = entries_from(&self.keys, start).take_while(move |entry| entry.key().0 == lease);
         of_lease.map(|entry| (entry.key().1.clone(), entry.value().load(Ordering::Relaxed)))
     }

@@ -299,3 +299,78 @@ async fn only_an_administrator_gets_a_backup_with_hashes() {
     manage(&closed, "user/changepw", json!({"name": "web"})).await;
     assert_eq!(backup(&reader).await, 200);
 }
+
+async fn principal(closed: &SecureServer, name: &str) -> Value {
+    let all: Value = closed.as_admin("GET", "/v1/principals", "").await.json();
+    all["principals"].as_array().unwrap().iter().find(|one| one["name"] == name).cloned().unwrap_or_default()
+}
+
+#[tokio::test]
+async fn a_new_user_cannot_take_the_name_of_a_token_or_of_a_member() {
+    let closed = with_user().await;
+    closed.as_admin("POST", "/v1/tokens", r#"{"name": "deploy"}"#).await;
+    closed.as_admin("PUT", "/v1/roles/admin", r#"{"members": ["certified"]}"#).await;
+    for name in ["deploy", "certified"] {
+        let message =
+            error(&closed, &closed.admin, "auth/user/add", json!({"name": name, "password": "a"})).await;
+        assert!(message.contains("is taken"), "{name}: {message}");
+    }
+    manage(&closed, "user/add", json!({"name": "certified", "options": {"no_password": true}})).await;
+
+    closed.as_admin("POST", "/v1/tokens", r#"{"name": "web"}"#).await;
+    closed.server.send("POST", "/v1/leases", &[&basic("web:secret")], r#"{"ttl": "1m"}"#).await;
+    let expected = json!({
+        "name": "web", "credentials": ["token", "password"], "roles": ["anonymous", "shop"], "admin": false,
+        "allow": [{"prefix": "a/", "can": ["read", "write"]}], "tokens": 1, "leases": 1, "shared": true,
+    });
+    assert_eq!(principal(&closed, "web").await, expected);
+    assert_eq!(principal(&closed, "certified").await["admin"], true);
+    assert_eq!(principal(&closed, "anonymous").await["credentials"], json!(["nothing"]));
+    assert_eq!(closed.server.send("GET", "/v1/principals", &[&basic("web:secret")], "").await.status, 403);
+}
+
+#[tokio::test]
+async fn a_lease_is_renewed_only_with_the_permissions_for_all_that_it_holds() {
+    let (closed, web) = (with_user().await, basic("web:secret"));
+    let allow = async |rules: &[(&str, &str)]| {
+        let rules = Vec::from_iter(rules.iter().map(|(prefix, can)| json!({"prefix": prefix, "can": [can]})));
+        closed
+            .as_admin("PUT", "/v1/roles/shop", &json!({"allow": rules, "members": ["web"]}).to_string())
+            .await;
+    };
+    let all = [("a/", "write"), ("b/", "write"), ("jobs/", "lock")];
+    allow(&all).await;
+    let granted: Value = closed.server.send("POST", "/v1/leases", &[&web], r#"{"ttl": "1h"}"#).await.json();
+    let lease = &granted["lease"];
+    for key in ["a/1", "a/2", "b/1"] {
+        assert_eq!(status_of_put(&closed, &web, &format!("{key}?lease={lease}")).await, 200);
+    }
+    let lock = json!({"lease": lease}).to_string();
+    assert_eq!(closed.server.send("POST", "/v1/locks/jobs/1", &[&web], lock).await.status, 200);
+    for lost in 0..=all.len() {
+        allow(&Vec::from_iter(
+            all.into_iter().enumerate().filter(|(at, _)| *at != lost).map(|(_, rule)| rule),
+        ))
+        .await;
+        let renewal = closed.server.send("POST", &format!("/v1/leases/{lease}/keepalive"), &[&web], "").await;
+        assert_eq!(renewal.status, if lost < all.len() { 403 } else { 200 }, "without rule {lost}");
+    }
+}
+
+#[tokio::test]
+async fn setting_the_same_password_again_ends_no_login() {
+    let closed = with_user().await;
+    let login = log_in(&closed, "web", "secret").await.unwrap();
+    manage(&closed, "user/changepw", json!({"name": "web", "password": "secret"})).await;
+    assert_eq!(error(&closed, &login, "kv/put", json!({"key": text("a/1")})).await, "");
+}
+
+#[tokio::test]
+async fn authentication_does_not_count_as_enabled_while_anybody_may_write() {
+    let closed = with_user().await;
+    for (can, is_enabled) in [("read", true), ("write", false)] {
+        let role = json!({"allow": [{"prefix": "a/", "can": [can]}]});
+        closed.as_admin("PUT", "/v1/roles/anonymous", &role.to_string()).await;
+        assert_eq!(manage(&closed, "status", json!({})).await["enabled"] == true, is_enabled);
+    }
+}

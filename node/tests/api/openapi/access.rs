@@ -16,6 +16,7 @@ pub(super) fn operations() -> Vec<Operation> {
         delete_role(),
         new_token(),
         list_tokens(),
+        list_principals(),
         revoke_token(),
         revoke_tokens(),
     ]
@@ -51,6 +52,17 @@ fn put_role() -> Operation {
         .fails(&[Code::PreconditionFailed, Code::ChangeRefused, Code::TableFull, Code::FeatureLevel])
         .response("The stored role", "RoleState", role())
         .with_headers(&["Idempotency-Replayed"])
+}
+
+fn list_principals() -> Operation {
+    let web = json!({
+        "name": "web", "credentials": ["token"], "roles": ["anonymous", "shop"], "admin": false,
+        "allow": [{ "prefix": "shop/", "can": ["read"] }], "tokens": 1, "leases": 0, "shared": false,
+    });
+    Operation::new("GET", Route::Principals, "Access", "listPrincipals", "List everybody who has access")
+        .query(query::PRINCIPALS)
+        .reads()
+        .response("A page of principals", "Principals", json!({ "principals": [web], "more": false }))
 }
 
 fn list_roles() -> Operation {

@@ -90,6 +90,9 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<access::NewToken>(&mut all);
     derive::<access::TokenMade>(&mut all);
     derive::<access::Tokens>(&mut all);
+    derive::<balsa_wire::principals::CredentialKind>(&mut all);
+    derive::<balsa_wire::principals::Principal>(&mut all);
+    derive::<balsa_wire::principals::Principals>(&mut all);
     derive::<access::TokensRevoked>(&mut all);
     derive::<access::Security>(&mut all);
     derive::<access::Needs>(&mut all);

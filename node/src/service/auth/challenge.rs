@@ -1,0 +1,19 @@
+//! The challenge for basic authentication, for which clients such as wget wait before they send a password.
+
+use crate::service::{ConnectionInfo, Service};
+use hyper::header::{HeaderMap, HeaderValue};
+
+impl Service {
+    /// Returns the `WWW-Authenticate` value to add to a 401, unless the password would travel without TLS. A browser gets none,
+    /// because it would show a prompt, and then send the password with requests that other sites cause.
+    pub(crate) fn basic_challenge(
+        &self,
+        request: &HeaderMap,
+        connection: ConnectionInfo,
+    ) -> Option<HeaderValue> {
+        // Over plain HTTP, as behind a proxy, browsers omit the first header. The console sends the second.
+        let is_browser = request.contains_key("sec-fetch-site") || request.contains_key("x-requested-with");
+        (!is_browser && self.accepts_secrets(connection))
+            .then(|| HeaderValue::from_static("Basic realm=\"Balsa\""))
+    }
+}
