@@ -69,18 +69,28 @@ suite_go() {
 
 # jetcd's own tests need Docker.
 suite_java() {
-  [ classpath -nt "$here/java/pom.xml" ] || mvn --batch-mode --quiet --file "$here/java/pom.xml" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile="$work/classpath" -Dmdep.regenerateFile
+  install_java
   start_nodes 3
   timeout --foreground 3m java -XX:TieredStopAtLevel=1 -cp "$(<classpath)" "$here/java/Calls.java"
 }
 
 suite_node() {
-  cp -r "$here/node" .
+  install_node
   cd node
-  npm install --prefer-offline --ignore-scripts --no-audit --no-fund
   start_nodes 3
   timeout --foreground 3m node --test-force-exit --test-reporter tap calls.mjs
+}
+
+suite_logins() {
+  build_etcdctl
+  go -C "$here/go" build -o "$work/bin/" ./holder
+  go -C "$here/go" build -o "$work/bin/real-etcd" go.etcd.io/etcd/server/v3
+  install_java
+  install_node
+  install_python
+  python/bin/pip --quiet --disable-pip-version-check install --no-deps etcd3==0.12.0
+  python3 -B "$here/logins.py" bin/real-etcd bin/etcdctl "$BALSA_NODE" go=bin/holder 'node=node node/holder.mjs' \
+    "java=java -XX:TieredStopAtLevel=1 -cp $(<classpath) $here/java/Holder.java" "python=python/bin/python $here/python/holder.py"
 }
 
 etcd_tests() { # PACKAGE PATTERN ARGUMENTS...
@@ -109,6 +119,16 @@ go_tests() { # NAME ARGUMENTS...
 python_tests() { timeout --foreground 10m "$work/python/bin/python" -m pytest -q -rpfEs -p no:cacheprovider "$@"; }
 
 build_etcdctl() { go -C "$here/go" build -o "$work/bin/" go.etcd.io/etcd/etcdctl/v3; }
+
+install_java() {
+  [ classpath -nt "$here/java/pom.xml" ] || mvn --batch-mode --quiet --file "$here/java/pom.xml" \
+    org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile="$work/classpath" -Dmdep.regenerateFile
+}
+
+install_node() {
+  cp -r "$here/node" .
+  npm --prefix node install --prefer-offline --ignore-scripts --no-audit --no-fund
+}
 
 install_python() {
   [ -x python/bin/pip ] || python3 -m venv python
