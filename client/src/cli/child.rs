@@ -5,14 +5,14 @@
 use super::connection;
 use super::error::CliError;
 use super::signals::{Received, Signals};
-use rustix::process::{self, Pid, Signal, WaitOptions};
+use rustix::process::{self, Pid, Signal};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
 /// How often to check whether the command's process group has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// A script that waits for the end of its input, and then stops the process or group `$1` within `$2` seconds.
@@ -53,6 +53,12 @@ impl ChildProcess {
             .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
             .ok_or_else(|| failed(&"it has no ID"))?;
         let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
+        // Under another lock, this process is killed only when that lock has no time left.
+        let orphan_grace = if std::env::var_os(super::lock::TOKEN_VARIABLE).is_some() {
+            Duration::ZERO
+        } else {
+            orphan_grace
+        };
         let mut guard = Command::new("/bin/sh");
         guard.args([
             "-c",
@@ -132,9 +138,7 @@ impl ChildProcess {
 
     /// Returns whether the exited command has left processes in its group.
     fn has_descendants(&self) -> bool {
-        // As PID 1 of a container, this process inherits them, and must collect those that have exited.
-        while self.has_group && matches!(process::waitpgid(self.pid, WaitOptions::NOHANG), Ok(Some(_))) {}
-        self.has_group && process::test_kill_process_group(self.pid).is_ok()
+        self.has_group && process::test_kill_process_group(self.pid).is_ok() && !has_only_zombies(self.pid)
     }
 
     fn send(&self, signal: i32, to_descendants: bool) {
@@ -145,6 +149,19 @@ impl ChildProcess {
             balsa_sys::send_signal(self.pid.as_raw_pid(), signal);
         }
     }
+}
+
+/// Returns whether Linux shows that all processes of a group have exited. In a container, nobody may ever collect them.
+fn has_only_zombies(group: Pid) -> bool {
+    let state = |process: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(process.path().join("stat")).ok()?;
+        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+        let is_zombie = fields.next()? == "Z";
+        (fields.nth(1)?.parse() == Ok(group.as_raw_pid())).then_some(is_zombie)
+    };
+    let members: Vec<bool> =
+        std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(state).collect();
+    !members.is_empty() && !members.contains(&false)
 }
 
 /// Converts an exit status to the exit code that a shell would report.

@@ -30,7 +30,7 @@ pub(super) struct Connection {
     pub(super) endpoints: String,
     /// The name of the context in use.
     pub(super) context: Option<String>,
-    /// The endpoints that the context and the variables would give without `--endpoints`.
+    /// The endpoints that the context and the user's own variables would give.
     implied_endpoints: String,
     /// The variables that make a child process use this connection. An absent value removes one.
     variables: Vec<(&'static str, Option<OsString>)>,
@@ -49,19 +49,25 @@ impl Connection {
     ) -> Result<&'static Connection, CliError> {
         let named =
             flags.context.map(|name| name.trim().to_owned()).or_else(|| set_variable("BALSA_CONTEXT"));
-        let from_variable = endpoints_variable(named.as_deref());
-        let given = flags.endpoints.map(str::to_owned).or(from_variable.clone());
+        let variable =
+            set_variable("BALSA_ENDPOINTS").filter(|text| address::endpoints(text).next().is_some());
+        let parents_context = variable.as_deref().and_then(context_of_parent);
+        let is_superseded =
+            parents_context.as_ref().zip(named.as_ref()).is_some_and(|(parents, own)| parents != own);
+        let given = flags.endpoints.map(str::to_owned).or(variable.clone().filter(|_| !is_superseded));
         // The current context applies only if no endpoints are given.
         let selected =
             if named.is_some() || given.is_none() { Contexts::load()?.select(named)? } else { None };
         let (name, context) = selected.unzip();
         let saved = context.as_ref().map(|context| context.endpoints.clone());
-        let implied_endpoints =
-            from_variable.or(saved.clone()).unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned());
-        let endpoints = given.unwrap_or_else(|| implied_endpoints.clone());
+        let endpoints = given.or(saved.clone()).unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned());
+        let implied_endpoints = variable
+            .filter(|_| parents_context.is_none())
+            .or(saved)
+            .unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned());
 
         DEFAULTS.get_or_init(|| defaults(flags, &endpoints, name.as_deref(), context));
-        let variables = variables(name.as_deref(), Some(&endpoints).filter(|it| Some(*it) != saved.as_ref()));
+        let variables = variables(name.as_deref(), &endpoints);
         let connection = Connection { endpoints, context: name, implied_endpoints, variables };
         warnings.extend(connection.empty_variables(flags));
         Ok(RESOLVED.get_or_init(|| connection))
@@ -99,15 +105,11 @@ pub(crate) fn pass_to(command: &mut std::process::Command) {
     }
 }
 
-/// Returns the value of `BALSA_ENDPOINTS`, unless a parent has set it and this command names another context.
-fn endpoints_variable(context: Option<&str>) -> Option<String> {
-    let endpoints =
-        set_variable("BALSA_ENDPOINTS").filter(|text| address::endpoints(text).next().is_some())?;
-    let parent = std::env::var(PARENT).unwrap_or_default();
-    let is_superseded = parent.split_once(' ').is_some_and(|(parents_context, parents_endpoints)| {
-        parents_endpoints == endpoints && context.is_some_and(|context| context != parents_context)
-    });
-    (!is_superseded).then_some(endpoints)
+/// If a parent command has set `BALSA_ENDPOINTS` to `endpoints`, returns the name of its context, which is empty if it has none. A
+/// child that names another context ignores those endpoints.
+fn context_of_parent(endpoints: &str) -> Option<String> {
+    let parent = std::env::var(PARENT).ok()?;
+    parent.split_once(' ').filter(|(_, parents)| *parents == endpoints).map(|(context, _)| context.to_owned())
 }
 
 fn defaults(flags: &Flags<'_>, endpoints: &str, name: Option<&str>, context: Option<Context>) -> Defaults {
@@ -130,18 +132,14 @@ fn defaults(flags: &Flags<'_>, endpoints: &str, name: Option<&str>, context: Opt
     Defaults { ca, token_file, expected_cluster: expected }
 }
 
-/// Returns the variables for a child process. `endpoints` is absent if they are the context's.
-fn variables(context: Option<&str>, endpoints: Option<&String>) -> Vec<(&'static str, Option<OsString>)> {
-    let endpoints = endpoints.map(|list| Vec::from_iter(address::endpoints(list)).join(","));
+/// Returns the variables for a child process.
+fn variables(context: Option<&str>, endpoints: &str) -> Vec<(&'static str, Option<OsString>)> {
     let mut all = vec![("BALSA_CONTEXT", context.map(OsString::from))];
     // The user's own variable keeps its meaning.
-    if endpoints != set_variable("BALSA_ENDPOINTS") {
-        let parent =
-            endpoints.as_ref().map(|endpoints| format!("{} {endpoints}", context.unwrap_or_default()));
-        all.extend([
-            ("BALSA_ENDPOINTS", endpoints.map(OsString::from)),
-            (PARENT, parent.map(OsString::from)),
-        ]);
+    if set_variable("BALSA_ENDPOINTS").as_deref() != Some(endpoints) {
+        let endpoints = Vec::from_iter(address::endpoints(endpoints)).join(",");
+        let parent = format!("{} {endpoints}", context.unwrap_or_default());
+        all.extend([("BALSA_ENDPOINTS", Some(endpoints.into())), (PARENT, Some(parent.into()))]);
     }
     // The child may change its directory or its home.
     let files = ["BALSA_CA", "BALSA_TOKEN_FILE"].map(|name| (name, set_variable(name).map(Into::into)));

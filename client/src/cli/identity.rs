@@ -4,7 +4,7 @@ use super::connection::Connection;
 use super::error::CliError;
 use super::output::Output;
 use crate::transport::{BufferedResponse, IDENTITY_PATH, Retry, parse, plain, text};
-use crate::{Client, ReadError};
+use crate::{Cause, Client, ReadError};
 use balsa_wire::header;
 use balsa_wire::verdict::Outlook;
 use reqwest::Method;
@@ -44,6 +44,20 @@ pub(super) async fn mismatch(client: &Client) -> Option<String> {
     let expected = client.transport().expected_cluster.as_ref()?;
     let responses = survey(client, IDENTITY_PATH, usize::MAX).await;
     responses.iter().find_map(|response| expected.mismatch(&response.endpoint, &response.headers))
+}
+
+/// Fails unless every endpoint shows that it belongs to the expected cluster, for a command that sends its own requests.
+pub(super) async fn verify_all(client: &Client) -> Result<(), CliError> {
+    let (transport, request) =
+        (client.transport(), plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent));
+    for endpoint in transport.given().iter().filter(|_| transport.expected_cluster.is_some()) {
+        match transport.send_once(endpoint, &request, client.timeout()).await {
+            Ok(_) | Err(Cause::Problem(_)) => {}
+            Err(Cause::Invalid(mismatch)) => return Err(CliError::Usage(mismatch)),
+            Err(cause) => return Err(ReadError { cause }.into()),
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the endpoints belong to several clusters. Otherwise, each run of `balsa` would use whichever responds first.

@@ -22,7 +22,7 @@ const MARGIN_MAX: Duration = Duration::from_secs(5);
 /// The pause before a client that has lost its lease while waiting for a lock requests a new lease.
 const REQUEUE_PAUSE: Duration = Duration::from_secs(1);
 /// The environment variable that passes the fencing token to the child command.
-const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
+pub(super) const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
 
 /// A run of `balsa lock` or `balsa elect`.
 struct Holder<'a> {

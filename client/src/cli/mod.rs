@@ -183,9 +183,8 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
     if command.needs_one_cluster() {
         identity::check_one_cluster(&client()?).await?;
     }
-    // Every request is checked anyway. These commands promise the exit code 2, or do not use the client.
-    if (command.is_destructive()
-        || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Bench(_) | Command::Load(_)))
+    // Every request is checked anyway. These commands also promise the exit code 2, or would keep retrying.
+    if (command.is_destructive() || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Load(_)))
         && let Some(mismatch) = identity::mismatch(&client()?).await
     {
         return Err(CliError::Usage(mismatch));
@@ -280,7 +279,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
             failover_test::run(&endpoints, args, output).await?;
         }
         Command::Bench(args) => {
-            client()?; // building a client validates the endpoints
+            identity::verify_all(&client()?).await?;
             bench::run(&endpoints, args, output).await?;
         }
         Command::BenchBaseline => {

@@ -30,7 +30,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<(), CliErro
     }
     output.warn_about(
         all.iter().filter(|principal| principal.shared).map(|principal| &principal.name),
-        "an etcd user and tokens have this name, so they share all roles and leases; if they are different parties, rename one",
+        "an etcd user and tokens have this name, so they share all roles and leases; if they are different parties, issue tokens with another name, and revoke these",
     );
     Ok(())
 }

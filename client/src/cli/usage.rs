@@ -29,6 +29,9 @@ pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result
         output.print_response(&usage, || {
             render(output, &["prefix", "keys", "bytes", "old versions", "history", "largest key"], rows)
         });
+        if usage.total.keys == 0 && !prefix.is_empty() {
+            output.no_key_with(prefix);
+        }
         if usage.more {
             output.note(
                 "there are more folders, which count only in the total; use a longer prefix to see them",

@@ -76,6 +76,7 @@ async fn a_child_reaches_its_parents_cluster_unless_it_names_another() -> Outcom
             format!("$balsa --endpoints $staging lock l -- $balsa --context production lock l -- {get}"),
             "production",
         ),
+        ("BALSA_ENDPOINTS=$own $balsa --context production lock l -- sh -c 'curl -s $BALSA_ENDPOINTS/v1/kv/shop/db?raw'".to_owned(), "\"production\""),
         (format!("$balsa lock l -- sh -c 'cd /; {get}'"), "production"),
     ] {
         assert_eq!(store.sh(&format!("{prelude}; {script}"), "").await?.0.trim(), expected, "{script}");

@@ -235,8 +235,12 @@ async fn success_needs_evidence() -> Outcome<()> {
         let store = start(&keys).await?;
         let link = Link::start(&[&store.address()], fault, spares_reads).await?;
         let setup = format!("export BALSA_ENDPOINTS={}; flags='--timeout 2s'", link.url);
-        let is_wanted: fn(&str, Kind) -> bool =
-            if spares_reads { |_, kind| matches!(kind, Write | Receipt) } else { |_, kind| kind != Rejected };
+        let is_wanted: fn(&str, Kind) -> bool = if spares_reads {
+            |_, kind| matches!(kind, Write | Receipt)
+        } else {
+            // A watch resumes for ever.
+            |arguments, kind| kind != Rejected && !arguments.contains("--from")
+        };
         assert_all(&run_all(&store, &setup, is_wanted).await?, |ran| match ran.code {
             0 => ran.kind == Receipt && fault == Fault::Cut,
             1 => !ran.has_written,

@@ -61,3 +61,11 @@ async fn a_short_job_keeps_its_lock_for_the_minimum_time() -> Outcome<()> {
     assert_eq!(scenario(script).await?.0, "4\n");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_service_under_two_locks_ends_with_the_outer_one() -> Outcome<()> {
+    let script = r#"hold "exec $balsa lock inner --ttl 10m -- bash -c 'trap \"\" TERM; $idle'" --kill-after 100ms
+        kill $holder; wait $holder || true
+        started=$SECONDS; await gone; ((SECONDS - started < 4))"#;
+    scenario(script).await.map(drop)
+}
