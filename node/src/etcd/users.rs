@@ -71,30 +71,38 @@ pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done
             return Err(EtcdError::precondition("user name already exists"));
         }
         crate::roles::check_user_name(&name).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
-        check_is_unused(&call, access, &name, &user)?;
+        check_is_unused(&call, access, &name)?;
         Ok(Change::User(name.clone(), Some(user.clone())))
     })
     .await
 }
 
-/// Fails if a new user would share the name, and so the roles, of other credentials.
-fn check_is_unused(call: &Call, access: &Access, name: &str, user: &User) -> Result<(), EtcdError> {
-    let (service, now_ms) = (&call.context.service, call.context.status().cluster_time_ms);
-    let shared =
-        service.client_certificates.as_ref().and_then(|certificates| certificates.principal.as_deref());
-    // A user without a password stands for a certificate, and a declared role cannot be granted afterwards.
-    let inherited =
-        roles_of(access, name).into_iter().find(|role| service.check_role_is_editable(role).is_ok());
-    let why = if access.tokens().values().any(|token| token.name == name && !token.has_expired(now_ms)) {
-        format!("a token has it; choose another name, or run `balsa token delete --name {name}`")
-    } else if user.hash.is_empty() || name == ROOT {
+/// Fails if a new user would take over the roles or leases of somebody else.
+///
+/// A role may list a user before it is added. That is presumed unless a certificate could have the name, or the role is an
+/// administrator's that the settings do not declare.
+fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdError> {
+    let service = &call.context.service;
+    let certificates = service.client_certificates.as_ref();
+    let is_anothers = |role: &&String| {
+        certificates.is_some_and(|certificates| certificates.principal.is_none())
+            || access.rights_of(name).is_admin() && service.check_role_is_editable(role).is_ok()
+    };
+    let why = if name == ROOT {
         return Ok(());
-    } else if shared == Some(name) {
+    } else if access.tokens().values().any(|token| token.name == name) {
+        format!("a token has it; choose another name, or run `balsa token delete --name {name}`")
+    } else if certificates.is_some_and(|certificates| certificates.principal.as_deref() == Some(name)) {
         "all client certificates have it; choose another name".to_owned()
-    } else if let Some(role) = inherited {
+    } else if let Some(role) = roles_of(access, name).into_iter().find(is_anothers) {
         format!(
-            "the role `{role}` lists it, perhaps for a certificate; choose another name, or run `balsa role remove-member {role} {name}`, \
-             and grant the role to the new user"
+            "the role `{role}` lists it, perhaps for a certificate or a former token; choose another name, or remove it from that role \
+             until the user exists"
+        )
+    } else if let Some(lease) = call.context.view().leases_of(Some(name), 0, 1).first() {
+        format!(
+            "it still owns leases; wait until they expire, or revoke them, starting with `balsa lease revoke {}`",
+            lease.number
         )
     } else {
         return Ok(());

@@ -116,7 +116,7 @@ impl Conversion {
         }
         if users.values().any(|user| !user.hash.is_empty()) {
             let gained = "a password alone is enough to log in: if etcd ran with --client-cert-auth, start the nodes with \
-                          --etcd-require-client-cert";
+                          --etcd-client-ca FILE --etcd-require-client-cert true";
             self.notes.push(gained.to_owned());
         }
     }

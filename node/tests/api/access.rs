@@ -484,3 +484,18 @@ async fn a_page_on_another_port_cannot_load_a_stored_script() {
         ("secret()", Some("same-origin"))
     );
 }
+
+#[tokio::test]
+async fn only_programs_are_asked_for_a_password() {
+    let closed = SecureServer::start().await;
+    for (header, is_asked) in
+        [("User-Agent: Wget", true), ("Sec-Fetch-Site: none", false), ("X-Requested-With: console", false)]
+    {
+        let response = closed.server.send("GET", "/v1/kv/a", &[header], "").await;
+        assert_eq!(
+            (response.status, format!("{response:?}").contains("Basic realm")),
+            (401, is_asked),
+            "{header}"
+        );
+    }
+}

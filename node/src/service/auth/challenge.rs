@@ -11,8 +11,10 @@ impl Service {
         request: &HeaderMap,
         connection: ConnectionInfo,
     ) -> Option<HeaderValue> {
-        // Over plain HTTP, as behind a proxy, browsers omit the first header. The console sends the second.
-        let is_browser = request.contains_key("sec-fetch-site") || request.contains_key("x-requested-with");
+        // Over plain HTTP, browsers omit the first header. They send the second for a page, and the console sends the third.
+        let is_browser = ["sec-fetch-site", "upgrade-insecure-requests", "x-requested-with"]
+            .iter()
+            .any(|name| request.contains_key(*name));
         (!is_browser && self.accepts_secrets(connection))
             .then(|| HeaderValue::from_static("Basic realm=\"Balsa\""))
     }

@@ -315,7 +315,6 @@ async fn a_new_user_cannot_take_the_name_of_a_token_or_of_a_member() {
             error(&closed, &closed.admin, "auth/user/add", json!({"name": name, "password": "a"})).await;
         assert!(message.contains("is taken"), "{name}: {message}");
     }
-    manage(&closed, "user/add", json!({"name": "certified", "options": {"no_password": true}})).await;
 
     closed.as_admin("POST", "/v1/tokens", r#"{"name": "web"}"#).await;
     closed.server.send("POST", "/v1/leases", &[&basic("web:secret")], r#"{"ttl": "1m"}"#).await;
@@ -327,6 +326,11 @@ async fn a_new_user_cannot_take_the_name_of_a_token_or_of_a_member() {
     assert_eq!(principal(&closed, "certified").await["admin"], true);
     assert_eq!(principal(&closed, "anonymous").await["credentials"], json!(["nothing"]));
     assert_eq!(closed.server.send("GET", "/v1/principals", &[&basic("web:secret")], "").await.status, 403);
+
+    manage(&closed, "user/delete", json!({"name": "web"})).await;
+    let message =
+        error(&closed, &closed.admin, "auth/user/add", json!({"name": "web", "password": "a"})).await;
+    assert!(message.contains("still owns leases"), "{message}");
 }
 
 #[tokio::test]
