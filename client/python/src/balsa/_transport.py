@@ -284,7 +284,9 @@ class Transport:
             return response
         if call.connection:
             call.connection.close()
-        raise mismatch or self._error_of(endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers)
+        raise mismatch or self._error_of(
+            endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers
+        )
 
     async def _exchange(self, request: httpx.Request, call: Call) -> httpx.Response:
         runtime = self.runtime

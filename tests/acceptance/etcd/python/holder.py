@@ -6,6 +6,8 @@ import time
 import etcd3
 
 client = etcd3.client("127.0.0.1", 23790, user="web", password="secret", timeout=3)
+# grpcio rejects call credentials without TLS. The library also sends its token as metadata.
+client.call_credentials = client.watcher._credentials = None
 lease = client.lease(10)
 client.put("held/python", "", lease)
 
