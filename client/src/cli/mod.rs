@@ -67,7 +67,7 @@ pub use args::Args;
 pub(crate) use connection::pass_to as pass_connection_to;
 pub use error::{EXIT_NOT_APPLIED, EXIT_UNKNOWN, EXIT_USAGE};
 
-use crate::{Client, ExactlyOnce, WriteError};
+use crate::{Builder, Client, ExactlyOnce, WriteError};
 use args::{Command, ContextCommand, MembersCommand};
 use balsa_wire::address;
 use error::CliError;
@@ -167,6 +167,11 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
             .timeout(timeout)
             .exactly_once(ExactlyOnce::IdempotencyKey)
     };
+    // A program that has parsed the arguments itself has resolved no connection.
+    let expected_cluster = match &command {
+        Command::Undo(args) if connection::Connection::current().is_none() => args.cluster.clone(),
+        _ => None,
+    };
     let built = LazyLock::new(|| {
         if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
             output.note(&warning);
@@ -174,7 +179,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         if crate::credentials::is_token_file_ignored() {
             output.note("warning: BALSA_TOKEN is set, so BALSA_TOKEN_FILE is ignored; unset BALSA_TOKEN to use the file");
         }
-        builder().build()
+        expected_cluster.iter().fold(builder(), Builder::expect_cluster).build()
     });
     let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
     if let Command::Backup(args) = &command {

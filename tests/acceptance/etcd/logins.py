@@ -1,4 +1,4 @@
-"""Four clients each hold a watch and a lease with a password, through a repeated setup script, a restart and a key rotation.
+"""Four clients each hold a watch and a lease with a password, through a restart, a key rotation and a repeated setup script.
 
 Usage: logins.py ETCD ETCDCTL BALSA_NODE NAME=COMMAND... Each client must do at least as well on Balsa as on etcd. A client logs in as
 web:secret at 127.0.0.1:23790, keeps the key held/NAME on a lease of 10 s, and prints each value that the key `news` gets.
@@ -101,7 +101,7 @@ def survivors(is_etcd):
             return {name for name in CLIENTS if news in Path(work, name).read_text().split()}
 
         assert within(120, lambda: server.holders() == watchers("start") == set(CLIENTS)), "a client does not start"
-        for event in (server.set_up, server.restart, server.rotate_key):
+        for event in (server.restart, server.rotate_key, server.set_up):
             event()
             server.outlast_leases()
             within(10, lambda event=event: watchers(event.__name__) == set(CLIENTS))
@@ -111,7 +111,7 @@ def survivors(is_etcd):
 
 
 on_etcd, on_balsa = survivors(is_etcd=True), survivors(is_etcd=False)
-for case in [(name, what, event) for name in CLIENTS for event in ("set_up", "restart", "rotate_key") for what in ("watch", "lease")]:
+for case in [(name, what, event) for name in CLIENTS for event in ("restart", "rotate_key", "set_up") for what in ("watch", "lease")]:
     verdict = "not ok" if case in on_etcd - on_balsa else "ok"
     print(verdict, *case, f"etcd={case in on_etcd} balsa={case in on_balsa}")
 sys.exit(not on_etcd <= on_balsa)

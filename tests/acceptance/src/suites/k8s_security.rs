@@ -58,10 +58,9 @@ async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
     let done = AtomicBool::new(false);
     let strangers = never_served(&release, &done);
     let steps = async {
-        release.wait_until_healthy(MEMBERS, LIMIT).await?;
+        let figures = serve_authorized_clients(&release).await?;
         let sidecar =
             Namespace::with("balsa-shop", async |shop| application::run(&release, shop).await).await?;
-        let figures = format!("{}, {sidecar}", serve_authorized_clients(&release).await?);
         let folder = tempfile::tempdir().context("make a folder for a backup")?;
         let backup = folder.path().join("balsa.backup");
         use_the_tools(&release, binary::text(&backup)?).await?;
@@ -69,7 +68,7 @@ async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
             install_again(&release).await?;
             restore(&release, binary::text(&backup)?).await?;
         }
-        Ok::<_, Failure>(figures)
+        Ok::<_, Failure>(format!("{figures}, {sidecar}"))
     };
     let legitimate = async {
         let figures = steps.await;
