@@ -159,6 +159,7 @@ fn roles_change_without_a_restart_unless_they_are_invalid() {
     let mut snapshot = running("0 1 2?", Some(0));
     snapshot.cluster.spec.security.closed = true;
     pass_check(&mut snapshot);
+    snapshot.check = None;
     let template = snapshot.accepted.as_ref().unwrap().template.clone();
     snapshot.cluster.spec.security.roles = typed(json!({"shop": {"members": ["web"]}}));
     assert!(!reconcile(&mut snapshot).contains("check"));
