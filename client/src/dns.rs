@@ -58,7 +58,7 @@ impl Dns {
     pub(crate) fn system() -> Dns {
         Dns::new(|host| {
             Box::pin(async {
-                // A runtime would wait for one of its blocking threads at shutdown, even if nobody needs the result.
+                // A runtime would wait for one of its blocking threads at shutdown, even if the result is unused.
                 let (sender, found) = oneshot::channel();
                 std::thread::Builder::new().spawn(move || sender.send(balsa_sys::lookup_host(&host, 0)))?;
                 found.await.map_err(io::Error::other)?

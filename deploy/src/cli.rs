@@ -55,7 +55,7 @@ pub enum Command {
         /// New number of replicas
         replicas: u32,
     },
-    /// Replace a member whose volume or host is lost. Deletes its volume, but only if the others are a healthy majority
+    /// Replace a member after a volume or host failure. Deletes its volume, but only if the others are a healthy majority
     Replace {
         /// Slot of the member, which is its Pod's ordinal. The Pod's name works too
         slot: String,

@@ -185,9 +185,9 @@ settings! {
         cluster_key: PathBuf, "BALSA_CLUSTER_KEY", "FILE";
         /// Display name of the cluster, such as production, shown by `balsa status` and the console
         cluster_name: String, "BALSA_CLUSTER_NAME", "NAME";
-        /// Name of the physical machine that this node runs on. Status reports a host whose loss would cost the quorum
+        /// Name of the physical machine that this node runs on. Status reports single points of failure
         topology_host: String, "BALSA_TOPOLOGY_HOST", "NAME";
-        /// Name of the zone or rack that this node runs in. Status reports a zone whose loss would cost the quorum
+        /// Name of the zone or rack that this node runs in. Status reports a za host or zone that is a single point of failure
         topology_zone: String, "BALSA_TOPOLOGY_ZONE", "NAME";
         /// Address to serve the etcd API on, such as 127.0.0.1:2379. Default: the etcd API is disabled
         etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";

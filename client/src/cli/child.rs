@@ -93,7 +93,7 @@ impl ChildProcess {
         self.was_signalled || status.signal().is_some()
     }
 
-    /// Passes a signal on. One that asks to stop also goes to the command's descendants.
+    /// Forwards a signal. Termination signals also go to the command's descendants.
     pub(super) fn forward(&mut self, received: Received) {
         self.was_signalled |= received.is_fatal();
         self.was_terminated |= received.is(Signal::TERM);
@@ -151,7 +151,7 @@ impl ChildProcess {
     }
 }
 
-/// Returns whether Linux shows that all processes of a group have exited. In a container, nobody may ever collect them.
+/// Returns whether Linux shows that all processes of a group have exited. In a container, zombies may never be reaped.
 fn has_only_zombies(group: Pid) -> bool {
     let state = |process: std::fs::DirEntry| {
         let stat = std::fs::read_to_string(process.path().join("stat")).ok()?;

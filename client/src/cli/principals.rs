@@ -1,4 +1,4 @@
-//! `balsa principals`: lists everybody who has access.
+//! `balsa principals`: lists all principals.
 
 use super::access::rules;
 use super::error::CliError;

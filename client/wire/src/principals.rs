@@ -1,4 +1,4 @@
-//! The list of everybody who has access to a cluster.
+//! The principals of a cluster.
 
 use crate::access::Rule;
 use serde::{Deserialize, Serialize};

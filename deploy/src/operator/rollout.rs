@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-/// The resource's annotation whose change repeats a rollout that was rolled back.
+/// The retry annotation. Changing its value retries a rollout after a rollback.
 pub(super) const RETRY: &str = "balsa.kv/retry";
 
 /// A change of the Pod template that has not succeeded.

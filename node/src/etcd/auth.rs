@@ -25,8 +25,8 @@ pub(super) async fn enable(call: Arc<Call>, _: Empty) -> Result<Done, EtcdError>
     .await
 }
 
-/// Handles etcd's `AuthStatus`. Setup scripts create the user `root` only if it reports that authentication is disabled, so it does
-/// while anybody may write, and to a caller that is an administrator without a login, until that user exists.
+/// Handles etcd's `AuthStatus`. Setup scripts create the user `root` only if it reports that authentication is disabled, so it reports
+/// that while anonymous writes are allowed, and to administrators until that user exists.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
     let view = call.context.view();
     let is_open = view.access().anonymous().check(Permission::Write, Scope::Any).is_ok();

@@ -77,7 +77,7 @@ pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done
     .await
 }
 
-/// Fails if a new user would take over the roles or leases of somebody else.
+/// Fails if a new user would take over the roles or leases of another principal.
 ///
 /// A role may list a user before it is added. That is presumed unless a certificate could have the name, or the role is an
 /// administrator's that the settings do not declare.
@@ -110,7 +110,7 @@ fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdE
     Err(EtcdError::plain(Code::FailedPrecondition, format!("the name `{name}` is taken: {why}")))
 }
 
-/// Replaces a user's password. As in etcd, an empty one makes logins impossible. Setting the same password again ends no login.
+/// Replaces a user's password. As in etcd, an empty one makes logins impossible. Setting the same password keeps logins valid.
 pub(super) async fn change_password(
     call: Arc<Call>,
     request: ChangePasswordRequest,

@@ -1,4 +1,4 @@
-//! `GET /v1/principals`: everybody who has access, with their kinds of credentials and their effective permissions.
+//! `GET /v1/principals`: all principals, with their credential types and effective permissions.
 
 use super::error::HttpError;
 use super::extract::RequestHead;

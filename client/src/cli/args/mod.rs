@@ -148,7 +148,7 @@ impl Command {
         ) || matches!(self, Command::FailoverTest(args) if !args.processes)
     }
 
-    /// Returns whether the command is a single write whose status alone proves that it did its job. Any other command fails if the
+    /// Returns whether the command is a single write that the HTTP status code alone confirms. Any other command fails if the
     /// body of a response is lost.
     pub(super) fn needs_no_response(&self) -> bool {
         match self {
@@ -475,7 +475,7 @@ The file is $BALSA_CONTEXTS_FILE, or else balsa/contexts.json in $XDG_CONFIG_HOM
     },
     /// Show the name that this client is authenticated as, and its permissions
     Whoami,
-    /// List everybody who has access: tokens, etcd users, certificates and service accounts, with their permissions
+    /// List all principals: tokens, etcd users, certificates and service accounts, with their permissions
     #[command(after_help = "\
 The columns are name, kinds of credentials, roles, number of leases, and permissions. In a pipe, they are separated by tabs.
 All credentials with one name are one principal. Every caller also has the permissions of `anonymous`.")]

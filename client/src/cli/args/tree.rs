@@ -256,7 +256,7 @@ pub struct SyncArgs {
     /// After a change, signal the processes with this name, such as nginx; in a Pod, this needs shareProcessNamespace
     #[arg(long, value_name = "NAME", group = "signalled", conflicts_with = "command")]
     pub reload_process: Option<String>,
-    /// After a change, signal the process whose ID is in this file
+    /// After a change, signal the process in this PID file
     #[arg(long, value_name = "FILE", group = "signalled", conflicts_with = "command")]
     pub reload_pid_file: Option<PathBuf>,
     /// Signal for --reload-process or --reload-pid-file: HUP, USR1, USR2, INT, QUIT or TERM [default: HUP]

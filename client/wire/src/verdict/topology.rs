@@ -29,7 +29,7 @@ pub struct MemberLocation {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Topology {
-    /// The members whose host or zone the responding node knows, ordered by slot.
+    /// The members with a host or zone known to the responding node, ordered by slot.
     pub members: Vec<MemberLocation>,
 }
 
@@ -57,7 +57,7 @@ impl Topology {
         voters(seen).filter_map(|member| self.name(member, domain)).collect::<BTreeSet<_>>().len()
     }
 
-    /// Returns the host or zone whose loss would cost the quorum, although the loss of one member would not.
+    /// Returns the host or zone that is a single point of failure, if the cluster otherwise tolerates a failed member.
     pub fn critical<'a>(&'a self, seen: &'a ClusterAnswer, domain: Domain) -> Option<CriticalDomain<'a>> {
         let healthy = voters(seen).filter(|member| member.health == Health::Healthy);
         let spare = healthy.clone().count().saturating_sub(voters(seen).count() / 2 + 1);

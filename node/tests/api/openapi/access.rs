@@ -59,7 +59,7 @@ fn list_principals() -> Operation {
         "name": "web", "credentials": ["token"], "roles": ["anonymous", "shop"], "admin": false,
         "allow": [{ "prefix": "shop/", "can": ["read"] }], "tokens": 1, "leases": 0, "shared": false,
     });
-    Operation::new("GET", Route::Principals, "Access", "listPrincipals", "List everybody who has access")
+    Operation::new("GET", Route::Principals, "Access", "listPrincipals", "List all principals")
         .query(query::PRINCIPALS)
         .reads()
         .response("A page of principals", "Principals", json!({ "principals": [web], "more": false }))
