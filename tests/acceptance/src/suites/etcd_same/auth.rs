@@ -88,10 +88,20 @@ pub(super) async fn compare(etcd: &Path, mut random: Random, count: u64) -> Outc
             ),
             None => (root.clone(), management_call(&mut random)),
         };
+        let earlier = match path {
+            "auth/user/changepw" => servers.compare(&nobody, "auth/authenticate", &body).await?,
+            _ => None,
+        };
         if let Some(tokens) =
             servers.compare(&caller, path, &body).await.context(format!("auth call {nth}"))?
         {
             logins.insert(user, tokens);
+        }
+        // Setting the same password invalidates logins only on etcd, so Balsa's earlier login must work like etcd's new one.
+        if let Some([_, kept]) = earlier {
+            let [renewed, _] =
+                servers.compare(&nobody, "auth/authenticate", &body).await?.unwrap_or_default();
+            logins.extend(USERS.into_iter().find(|user| body["name"] == *user).zip(Some([renewed, kept])));
         }
     }
     ensure(!logins.is_empty(), || "no user has logged in".to_owned())
