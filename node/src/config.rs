@@ -187,7 +187,7 @@ settings! {
         cluster_name: String, "BALSA_CLUSTER_NAME", "NAME";
         /// Name of the physical machine that this node runs on. Status reports single points of failure
         topology_host: String, "BALSA_TOPOLOGY_HOST", "NAME";
-        /// Name of the zone or rack that this node runs in. Status reports a za host or zone that is a single point of failure
+        /// Name of the zone or rack that this node runs in. Status reports single points of failure
         topology_zone: String, "BALSA_TOPOLOGY_ZONE", "NAME";
         /// Address to serve the etcd API on, such as 127.0.0.1:2379. Default: the etcd API is disabled
         etcd_listen: SocketAddr, "BALSA_ETCD_LISTEN", "IP:PORT";
