@@ -4,7 +4,8 @@ use crate::connections::Scheme;
 use crate::credentials::{DEFAULTS, Token, set_variable};
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, SetupError, WriteError};
-use crate::transport::{ExactlyOnce, ExpectedCluster, Request, Retry, Transport, parse, plain, random};
+use crate::expected_cluster::ExpectedCluster;
+use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
 use balsa_wire::address;
 use balsa_wire::cluster::{
     AddMember, ClusterAnswer, FeatureLevel, MembershipAnswer, Role, TransferLeadership,

@@ -2,7 +2,7 @@
 //! or a Pod's mounted secrets.
 
 use crate::error::SetupError;
-use crate::transport::ExpectedCluster;
+use crate::expected_cluster::ExpectedCluster;
 #[cfg(feature = "tls")]
 use crate::trust::TrustRoots;
 use balsa_wire::problem::Problem;

@@ -52,6 +52,7 @@ mod connector;
 mod credentials;
 mod dns;
 mod error;
+mod expected_cluster;
 mod transport;
 #[cfg(feature = "tls")]
 mod trust;

@@ -5,10 +5,10 @@
 //! about keys or the rules of the store.
 
 mod admin;
-mod expected_cluster;
+mod cluster_check;
 mod hedged;
 
-pub(crate) use expected_cluster::{ExpectedCluster, IDENTITY_PATH};
+pub(crate) use cluster_check::IDENTITY_PATH;
 
 use crate::boot_clock::BootInstant;
 use crate::connections::{Connections, Permit, Scheme, describe};
@@ -16,6 +16,7 @@ use crate::connector::ConnectTimeouts;
 use crate::credentials::Token;
 use crate::endpoints::Endpoints;
 use crate::error::{Cause, SetupError};
+use crate::expected_cluster::ExpectedCluster;
 use crate::retry::{Attempt, EndpointFault, KEY_MEMORY, RetryState, Step};
 use crate::session::{Session, Ticket};
 use balsa_wire::cluster::ClusterAnswer;

@@ -1,9 +1,10 @@
 //! `balsa whoami`, `balsa role` and `balsa token`.
 
+use super::args::prefix;
 use super::args::{RoleCommand, TokenCommand};
 use super::error::CliError;
+use super::hints;
 use super::output::Output;
-use super::{hints, prefix};
 use crate::{Client, RolesVersion, WriteError};
 use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
 use balsa_wire::duration::format_ms;

@@ -1,13 +1,13 @@
 //! `balsa apply` and `balsa import`, which write a file's keys. `apply` fails where `import` only warns.
 
-use super::args::{ApplyArgs, Hazard, ImportArgs};
+use super::args::{ApplyArgs, Hazard, ImportArgs, prefix};
 use super::batch::{self, Change, Writer, print_applied, print_planned, warn_about_siblings};
+use super::difference;
 use super::error::CliError;
 use super::hints::UndoHint;
 use super::output::{Output, name};
 use super::plan::{Leased, Mode, Plan};
 use super::signals::Signals;
-use super::{difference, prefix};
 use crate::{Client, WriteError};
 use balsa_wire::bulk::{self, Unchanged};
 use balsa_wire::problem::{Code, Outcome};

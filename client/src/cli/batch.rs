@@ -3,10 +3,10 @@
 //! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never overwritten. From feature
 //! level 6, a batch is a bulk write. Below, it is a transaction.
 
+use super::args::prefix::DELIMITER;
 use super::error::CliError;
 use super::keys::{Items, is_same};
 use super::output::Output;
-use super::tree::DELIMITER;
 use crate::client::with_json;
 use crate::transport::Retry;
 use crate::{Client, WriteError};

@@ -11,6 +11,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
+/// The environment variable that passes the fencing token to the child command.
+pub(super) const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
 /// How often to check whether the command's process group has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
@@ -54,11 +56,8 @@ impl ChildProcess {
             .ok_or_else(|| failed(&"it has no ID"))?;
         let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
         // Under another lock, this process is killed only when that lock has no time left.
-        let orphan_grace = if std::env::var_os(super::lock::TOKEN_VARIABLE).is_some() {
-            Duration::ZERO
-        } else {
-            orphan_grace
-        };
+        let orphan_grace =
+            if std::env::var_os(TOKEN_VARIABLE).is_some() { Duration::ZERO } else { orphan_grace };
         let mut guard = Command::new("/bin/sh");
         guard.args([
             "-c",

@@ -3,8 +3,8 @@
 //!
 //! The user's shell blocks meanwhile, so completion has a short timeout, uses stale reads, and ignores errors.
 
+use super::args::prefix::DELIMITER;
 use super::output::Output;
-use super::tree::DELIMITER;
 use crate::Client;
 use std::time::Duration;
 

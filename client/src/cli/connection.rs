@@ -6,7 +6,7 @@
 use super::context::{Context, Contexts};
 use super::error::CliError;
 use crate::credentials::{DEFAULTS, Defaults, set_variable};
-use crate::transport::ExpectedCluster;
+use crate::expected_cluster::ExpectedCluster;
 use balsa_wire::address;
 use std::ffi::OsString;
 use std::path::Path;
@@ -96,7 +96,7 @@ impl Connection {
 }
 
 /// Makes a child process use the connection of this process.
-pub(crate) fn pass_to(command: &mut std::process::Command) {
+pub(super) fn pass_to(command: &mut std::process::Command) {
     for (name, value) in Connection::current().iter().flat_map(|connection| &connection.variables) {
         match value {
             Some(value) => command.env(name, value),

@@ -1,11 +1,11 @@
 //! `balsa diff`: compares keys with other keys, an earlier revision, a file or another cluster.
 
 use super::args::DiffArgs;
+use super::args::prefix::DELIMITER;
 use super::error::CliError;
 use super::keys::{self, Items};
 use super::output::Output;
 use super::plan::{Mode, Plan};
-use super::tree::DELIMITER;
 use super::{batch, context, difference, identity, revisions};
 use crate::Client;
 use std::collections::BTreeSet;

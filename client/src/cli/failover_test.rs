@@ -17,6 +17,7 @@ pub(super) async fn run(endpoints: &[&str], args: FailoverArgs, output: &Output)
         Some(processes) => failover::run(&plan, processes).await?,
         None => {
             let mut striker = Command::new(args.kill_command.unwrap_or_default());
+            striker.prepare = super::connection::pass_to;
             if let Some(heal) = args.heal_command {
                 striker = striker.heal_by(heal);
             }

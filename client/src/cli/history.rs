@@ -1,12 +1,13 @@
 //! `balsa history` of one key.
 
+use super::args::prefix::DELIMITER;
 use super::args::{Format, HistoryArgs};
 use super::difference::difference;
 use super::error::CliError;
 use super::output::Output;
 use super::permitted;
+use super::revisions;
 use super::watch::line;
-use super::{revisions, tree};
 use crate::{Client, WatchError, WatchEvent};
 use balsa_wire::access::Right;
 use balsa_wire::duration::spoken;
@@ -151,7 +152,7 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     })
     .await?;
     let Some(begins) = begins else {
-        if key.ends_with(tree::DELIMITER) {
+        if key.ends_with(DELIMITER) {
             return revisions::list(client, output, key, &args).await;
         }
         let why = if is_cut { "any changes to it have been compacted" } else { "it was never set" };

@@ -1,7 +1,7 @@
 //! `balsa lock` and `balsa elect`: run a command while a lock is held, and stop it when the lock is lost.
 
 use super::args::{ElectArgs, FOREVER, HolderArgs, LockArgs};
-use super::child::{ChildProcess, by_signal, exit_code};
+use super::child::{ChildProcess, TOKEN_VARIABLE, by_signal, exit_code};
 use super::error::CliError;
 use super::output::Output;
 use super::signals::{Signals, has_terminal};
@@ -21,8 +21,6 @@ const MARGIN_TTL_DIVISOR: u32 = 6;
 const MARGIN_MAX: Duration = Duration::from_secs(5);
 /// The pause before a client that has lost its lease while waiting for a lock requests a new lease.
 const REQUEUE_PAUSE: Duration = Duration::from_secs(1);
-/// The environment variable that passes the fencing token to the child command.
-pub(super) const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
 
 /// A run of `balsa lock` or `balsa elect`.
 struct Holder<'a> {

@@ -15,7 +15,6 @@ mod hints;
 mod input;
 mod output;
 mod permitted;
-mod prefix;
 mod reload;
 mod signals;
 mod table;
@@ -64,7 +63,6 @@ mod manual;
 mod reference;
 
 pub use args::Args;
-pub(crate) use connection::pass_to as pass_connection_to;
 pub use error::{EXIT_NOT_APPLIED, EXIT_UNKNOWN, EXIT_USAGE};
 
 use crate::{Builder, Client, ExactlyOnce, WriteError};

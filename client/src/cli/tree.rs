@@ -1,15 +1,13 @@
 //! `balsa ls`: lists keys like a directory, one level at a time.
 
 use super::args::LsArgs;
+use super::args::prefix::DELIMITER;
 use super::error::CliError;
 use super::output::Output;
 use super::{permitted, revisions};
 use crate::Client;
 use balsa_wire::access::Right;
 use serde_json::json;
-
-/// The separator that divides keys into folders.
-pub(super) const DELIMITER: &str = "/";
 
 pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result<(), CliError> {
     let asked = args.prefix.as_deref().unwrap_or_default();

@@ -3,12 +3,12 @@
 //! A dry run comes first, so that an undo that lacks a permission, space or history fails before it writes.
 
 use super::args::UndoArgs;
+use super::args::prefix::DELIMITER;
 use super::batch::{print_applied, print_planned, warn_about_siblings};
 use super::error::CliError;
 use super::hints::UndoHint;
 use super::output::Output;
 use super::signals::Signals;
-use super::tree::DELIMITER;
 use super::{hints, revisions};
 use crate::{Cause, Client, ReadError, WriteError};
 use balsa_wire::history::{Denial, RevertAnswer, RevertRequest, RevisionTime};

@@ -1,9 +1,9 @@
 //! `balsa watch`: prints one line per change.
 
+use super::args::prefix::DELIMITER;
 use super::args::{Events, WatchArgs};
 use super::error::{CliError, is_rejection};
 use super::output::Output;
-use super::tree::DELIMITER;
 use crate::{Client, WatchError, WatchEvent};
 use balsa_wire::kv::Item;
 use serde::Serialize;

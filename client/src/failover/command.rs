@@ -11,13 +11,15 @@ use std::process::Stdio;
 pub struct Command {
     strike: String,
     heal: Option<String>,
+    /// Adjusts each shell's environment before it starts.
+    pub(crate) prepare: fn(&mut std::process::Command),
 }
 
 impl Command {
     /// Uses the shell command `strike` to kill the leader. A supervisor must restart the node, unless
     /// [`Command::heal_by`] is set.
     pub fn new(strike: impl Into<String>) -> Command {
-        Command { strike: strike.into(), heal: None }
+        Command { strike: strike.into(), heal: None, prepare: |_| {} }
     }
 
     /// Sets the shell command that restarts the killed node.
@@ -25,34 +27,33 @@ impl Command {
         self.heal = Some(heal.into());
         self
     }
+
+    async fn run(&self, command: &str, leader: &Member) -> Result<(), String> {
+        let mut shell = tokio::process::Command::new("sh");
+        (self.prepare)(shell.as_std_mut());
+        let status = shell
+            .args(["-c", command])
+            .env("BALSA_LEADER_ID", &leader.id)
+            .env("BALSA_LEADER_SLOT", leader.slot.to_string())
+            .env("BALSA_LEADER_ADDRESS", &leader.client_address)
+            .env("BALSA_LEADER_PEER_ADDRESS", &leader.peer_address)
+            .stdin(Stdio::null())
+            .status()
+            .await
+            .map_err(|error| format!("cannot run `sh -c '{command}'`: {error}"))?;
+        if status.success() { Ok(()) } else { Err(format!("`{command}` ended with {status}")) }
+    }
 }
 
 impl Striker for Command {
     async fn strike(&mut self, leader: &Member) -> Result<(), String> {
-        run(&self.strike, leader).await
+        self.run(&self.strike, leader).await
     }
 
     async fn heal(&mut self, leader: &Member) -> Result<(), String> {
         match &self.heal {
-            Some(heal) => run(heal, leader).await,
+            Some(heal) => self.run(heal, leader).await,
             None => Ok(()),
         }
     }
-}
-
-async fn run(command: &str, leader: &Member) -> Result<(), String> {
-    let mut shell = tokio::process::Command::new("sh");
-    #[cfg(feature = "cli")]
-    crate::cli::pass_connection_to(shell.as_std_mut());
-    let status = shell
-        .args(["-c", command])
-        .env("BALSA_LEADER_ID", &leader.id)
-        .env("BALSA_LEADER_SLOT", leader.slot.to_string())
-        .env("BALSA_LEADER_ADDRESS", &leader.client_address)
-        .env("BALSA_LEADER_PEER_ADDRESS", &leader.peer_address)
-        .stdin(Stdio::null())
-        .status()
-        .await
-        .map_err(|error| format!("cannot run `sh -c '{command}'`: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("`{command}` ended with {status}")) }
 }

@@ -1,6 +1,5 @@
 //! The configuration that last passed validation.
 
-use super::rollout::Rollout;
 use crate::resource::{BalsaCluster, ClusterSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use ring::digest::{SHA256, digest};
@@ -22,6 +21,25 @@ pub(super) struct Accepted {
     pub(super) pull_secrets: Vec<String>,
     /// The rollout that led here, unless it has succeeded. It is not a field of the status, which an outdated CRD would drop.
     pub(super) rollout: Option<Rollout>,
+}
+
+/// A change of the Pod template that has not succeeded.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(super) enum Rollout {
+    /// Not all members run the accepted template yet.
+    Running {
+        last_good: Box<Accepted>,
+        /// The Unix time since which an updated Pod has been missing or unready.
+        down_since_s: Option<i64>,
+    },
+    /// The accepted configuration is the last good one again, because the template with this hash failed.
+    RolledBack {
+        template_hash: String,
+        why: String,
+        /// The value of the retry annotation at the time of the rollback.
+        retry: Option<String>,
+    },
 }
 
 impl Accepted {

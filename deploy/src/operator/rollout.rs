@@ -3,35 +3,15 @@
 //! The settings check cannot find every mistake, such as a memory request that no machine satisfies. While the
 //! StatefulSet has such a template, every Pod that is lost stays down, so the template must not stay.
 
-use super::accepted::{Accepted, hash};
+use super::accepted::{Accepted, Rollout, hash};
 use super::snapshot::Snapshot;
 use crate::observed::{Observed, Pod, Set};
 use balsa_wire::cluster::{Health, Phase};
 use kube::ResourceExt;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 /// The retry annotation. Changing its value retries a rollout after a rollback.
 pub(super) const RETRY: &str = "balsa.kv/retry";
-
-/// A change of the Pod template that has not succeeded.
-#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
-#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub(super) enum Rollout {
-    /// Not all members run the accepted template yet.
-    Running {
-        last_good: Box<Accepted>,
-        /// The Unix time since which an updated Pod has been missing or unready.
-        down_since_s: Option<i64>,
-    },
-    /// The accepted configuration is the last good one again, because the template with this hash failed.
-    RolledBack {
-        template_hash: String,
-        why: String,
-        /// The value of the annotation [`RETRY`] at the time of the rollback.
-        retry: Option<String>,
-    },
-}
 
 impl Snapshot {
     pub(super) fn retry(&self) -> Option<&str> {

@@ -3,7 +3,8 @@
 //!
 //! A request passes through these modules:
 //! 1. `listener` accepts the connection, enforces the connection limit, detects TLS (`connection`) and drains on shutdown.
-//! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords.
+//! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords, and
+//!    `challenge` requests them.
 //! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for old feature levels
 //!    and `renewals`), `watch`, `locks`, `long_reads`, `backup` and `key_hash`.
 //! 4. `limits` bounds the resources that they use.
@@ -16,6 +17,7 @@
 mod auth;
 mod backup;
 mod caller;
+mod challenge;
 mod compat;
 mod connection;
 mod context;

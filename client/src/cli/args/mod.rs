@@ -9,6 +9,7 @@ mod groups;
 mod kv;
 mod leases;
 mod load;
+pub(super) mod prefix;
 mod read;
 mod tree;
 

@@ -3,8 +3,8 @@
 
 use super::Args;
 use super::groups::with_groups;
+use super::prefix;
 use crate::cli::connection::{Connection, DEFAULT_ENDPOINTS, Flags};
-use crate::cli::prefix;
 use balsa_wire::address;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;

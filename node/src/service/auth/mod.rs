@@ -1,7 +1,6 @@
 //! The sources of a caller's identity, and the errors of access control. `caller` combines them.
 
 pub(super) mod access_error;
-mod challenge;
 pub(super) mod credentials;
 pub(super) mod local_access;
 pub(super) mod login_token;

@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::objects::roles;
-use crate::operator::rollout::Rollout;
+use crate::operator::accepted::Rollout;
 use balsa_random::Random;
 use balsa_wire::access::RoleState;
 use std::collections::BTreeMap;

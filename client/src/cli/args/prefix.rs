@@ -1,15 +1,16 @@
 //! The checks of prefix arguments. Every argument that has the name `prefix` gets them, whichever command it belongs to.
 
-use super::args::Hazard;
-use super::tree::DELIMITER;
+use super::tree::Hazard;
 use balsa_wire::access::Rule;
 use clap::ArgMatches;
 
+/// The separator that divides keys into folders.
+pub(in crate::cli) const DELIMITER: &str = "/";
 /// The commands that only list whole keys. There, a prefix without a final slash is an ordinary search.
 const LISTINGS: [&str; 6] = ["du", "history", "locks", "ls", "range", "watch"];
 
 /// Returns the reason to suspect that a prefix covers other keys than intended.
-pub(super) fn hazard(prefix: &str) -> Option<(Hazard, String)> {
+pub(in crate::cli) fn hazard(prefix: &str) -> Option<(Hazard, String)> {
     if prefix.trim().is_empty() {
         Some((Hazard::EmptyPrefix, "the prefix is empty, so it covers every key".to_owned()))
     } else if prefix == DELIMITER || prefix.contains("//") {

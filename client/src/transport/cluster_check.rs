@@ -4,49 +4,21 @@
 //! A node before 0.5 rejects that parameter. The rejection shows its cluster, and if that is right, the request is sent again without
 //! the parameter.
 
-use super::{Request, Retry, Transport, invalid, no_response, plain, text};
+use super::{Request, Retry, Transport, invalid, no_response, plain};
 use crate::error::Cause;
+use crate::expected_cluster::ExpectedCluster;
 use crate::retry::Attempt;
 use balsa_wire::header::{self, EXPECTED_CLUSTER_PARAMETER};
 use balsa_wire::percent::encode_segment;
 use balsa_wire::problem::Code;
-use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, Response};
-use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The path at which any node shows its cluster. Requests for it carry no token, and expect no cluster.
 pub(crate) const IDENTITY_PATH: &str = "/livez";
 
-/// The only cluster that may serve a client.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ExpectedCluster {
-    pub(crate) id: String,
-    /// The name of the context that expects it.
-    pub(crate) context: Option<String>,
-    /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones that have.
-    pub(crate) proven: Option<Arc<Mutex<HashSet<String>>>>,
-}
-
 impl ExpectedCluster {
-    pub(crate) fn new(id: String) -> ExpectedCluster {
-        ExpectedCluster { id, ..ExpectedCluster::default() }
-    }
-
-    /// Describes the problem if a response comes from another cluster.
-    pub(crate) fn mismatch(&self, endpoint: &str, headers: &HeaderMap) -> Option<String> {
-        let (expected, found) = (&self.id, text(headers, header::CLUSTER).unwrap_or("none"));
-        (found != expected).then(|| match &self.context {
-            Some(name) => format!(
-                "the context {name} expects cluster {expected}, but {endpoint} belongs to {found}. Check --endpoints, \
-                 BALSA_ENDPOINTS and any port-forward. If the cluster was restored or recovered, run: balsa context accept {name}"
-            ),
-            None => format!("the request is meant for cluster {expected}, but {endpoint} belongs to cluster {found}"),
-        })
-    }
-
     /// Fails unless a node's response comes from this cluster.
     fn check(&self, endpoint: &str, headers: &HeaderMap) -> Result<(), Attempt> {
         match self.mismatch(endpoint, headers) {

@@ -1,0 +1,36 @@
+//! The cluster that a client is meant for.
+
+use balsa_wire::header;
+use parking_lot::Mutex;
+use reqwest::header::HeaderMap;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// The only cluster that may serve a client.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExpectedCluster {
+    pub(crate) id: String,
+    /// The name of the context that expects it.
+    pub(crate) context: Option<String>,
+    /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones that have.
+    pub(crate) proven: Option<Arc<Mutex<HashSet<String>>>>,
+}
+
+impl ExpectedCluster {
+    pub(crate) fn new(id: String) -> ExpectedCluster {
+        ExpectedCluster { id, ..ExpectedCluster::default() }
+    }
+
+    /// Describes the problem if a response comes from another cluster.
+    pub(crate) fn mismatch(&self, endpoint: &str, headers: &HeaderMap) -> Option<String> {
+        let expected = &self.id;
+        let found = headers.get(header::CLUSTER).and_then(|id| id.to_str().ok()).unwrap_or("none");
+        (found != expected).then(|| match &self.context {
+            Some(name) => format!(
+                "the context {name} expects cluster {expected}, but {endpoint} belongs to {found}. Check --endpoints, \
+                 BALSA_ENDPOINTS and any port-forward. If the cluster was restored or recovered, run: balsa context accept {name}"
+            ),
+            None => format!("the request is meant for cluster {expected}, but {endpoint} belongs to cluster {found}"),
+        })
+    }
+}
