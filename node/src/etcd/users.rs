@@ -117,14 +117,18 @@ pub(super) async fn change_password(
 ) -> Result<Done, EtcdError> {
     let ChangePasswordRequest { name, password, hashedPassword: hash } = request;
     authorize(&call).await?;
-    let current = administrator_view(&call).await?.access().users().get(&name).cloned().unwrap_or_default();
+    let view = administrator_view(&call).await?;
+    let (revision, current) =
+        (view.revision(), view.access().users().get(&name).cloned().unwrap_or_default());
+    drop(view);
     let user = if password.is_empty() && hash.is_empty() {
         User::default()
     } else if hash.is_empty()
         && password.len() <= PASSWORD_BYTES_MAX
         && call.context.has_password(&current, &password).await?
     {
-        current
+        // Nothing is written, so a concurrent change of the password is not reverted.
+        return Ok(Done { header: call.header(revision) });
     } else {
         with_password(&call, password, &hash).await?
     };
