@@ -409,7 +409,15 @@ fn authenticate_token(
     authorization: &Authorization<'_>,
     connection: ConnectionInfo,
 ) -> Result<Option<Principal>, AccessError> {
-    let Authorization::Secret(secret) = authorization else { return foreign_credentials(view) };
+    let secret = match authorization {
+        Authorization::Secret(secret) => secret,
+        Authorization::Unsupported => return foreign_credentials(view),
+        Authorization::DiscardedLogin => {
+            let why =
+                "the HTTP API accepts no passwords, because etcd_require_client_cert is set; use a token";
+            return foreign_credentials(view).map_err(|_| AccessError::InvalidCredentials(why.to_owned()));
+        }
+    };
     if let Some(tls) = service.tls.as_ref().filter(|_| secret.starts_with(login_token::PREFIX)) {
         if !service.accepts_secrets(connection) {
             return Err(AccessError::PlaintextPassword);

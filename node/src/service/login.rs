@@ -1,13 +1,13 @@
 //! Authentication with a user's password, for etcd's `Authenticate` and for HTTP basic authentication.
 
 use super::auth::access_error::AccessError;
-use super::auth::credentials::Password;
+use super::auth::credentials::{Password, is_token};
 use super::auth::login_token;
 use super::auth::passwords::Fingerprints;
 use super::context::RequestContext;
 use super::error::Error;
 use balsa_store::command::User;
-use balsa_tls::{ClientTls, jwt};
+use balsa_tls::ClientTls;
 use balsa_wire::secrets;
 
 impl RequestContext {
@@ -40,8 +40,7 @@ impl RequestContext {
             }
             self.trace.notes().change = Some(format!("none: wrong password for user {}", password.user));
         }
-        let token = secrets::bare_token(password.text.as_bytes());
-        if token.starts_with(secrets::TOKEN_PREFIX) || jwt::is_signed_token(&token) {
+        if is_token(&secrets::bare_token(password.text.as_bytes())) {
             Ok(None)
         } else if is_protected {
             Err(AccessError::InvalidCredentials("the user name or the password is wrong".to_owned()).into())

@@ -1,6 +1,8 @@
 //! The credentials that a request presents.
 
-use balsa_wire::base64;
+use super::login_token;
+use balsa_tls::jwt;
+use balsa_wire::{base64, secrets};
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue};
 use std::borrow::Cow;
 
@@ -37,6 +39,8 @@ pub(crate) enum Authorization<'a> {
     Secret(Cow<'a, str>),
     /// The `Authorization` header is malformed, or uses an authentication scheme that Balsa does not support.
     Unsupported,
+    /// A password, or a token that was issued for one, on a port that accepts neither.
+    DiscardedLogin,
 }
 
 impl Credentials<'_> {
@@ -58,10 +62,11 @@ impl Credentials<'_> {
 
     /// Discards a password, and a token that was issued for one.
     pub(crate) fn discard_login(&mut self) {
-        self.password = None;
-        if matches!(&self.authorization, Some(Authorization::Secret(secret)) if secret.starts_with(super::login_token::PREFIX))
+        let has_password = self.password.take().is_some();
+        if let Some(Authorization::Secret(secret)) = &self.authorization
+            && (secret.starts_with(login_token::PREFIX) || has_password && !is_token(secret))
         {
-            self.authorization = Some(Authorization::Unsupported);
+            self.authorization = Some(Authorization::DiscardedLogin);
         }
     }
 
@@ -69,6 +74,11 @@ impl Credentials<'_> {
     pub(crate) fn of_token(token: &str) -> Credentials<'_> {
         Credentials { authorization: Some(Authorization::Secret(token.into())), ..Credentials::default() }
     }
+}
+
+/// Returns whether a secret has the form of an access token or a signed token.
+pub(in crate::service) fn is_token(secret: &str) -> bool {
+    secret.starts_with(secrets::TOKEN_PREFIX) || jwt::is_signed_token(secret)
 }
 
 /// Parses an `Authorization` header. The secret is the token after `Bearer`, or the password of `Basic`.
@@ -81,12 +91,28 @@ fn parse(value: &HeaderValue) -> Option<(Cow<'_, str>, Option<Password>)> {
     let decoded = base64::decode(rest).filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (user, text) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
     let password = Password { user: user.to_owned(), text: text.to_owned() };
-    Some((balsa_wire::secrets::bare_token(text.as_bytes()).into(), Some(password)))
+    Some((secrets::bare_token(text.as_bytes()).into(), Some(password)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_passwords_and_their_tokens_are_discarded() {
+        let token = format!(":{}abc", secrets::TOKEN_PREFIX);
+        for (pair, is_discarded) in [("app:secret", true), (":login.app.code", true), (&token, false)] {
+            let header = format!("Basic {}", base64::encode(pair.as_bytes())).parse().unwrap();
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, header)]);
+            let mut credentials = Credentials::from_headers(&headers);
+            credentials.discard_login();
+            assert!(credentials.password.is_none());
+            assert_eq!(
+                matches!(credentials.authorization, Some(Authorization::DiscardedLogin)),
+                is_discarded
+            );
+        }
+    }
 
     #[test]
     fn the_secret_is_a_bearer_token_or_a_basic_password() {
