@@ -249,11 +249,11 @@ failoverTest:
   crash: false
   # -- Number of writes, and of reads, that the failover test sends per second
   perSecond: 200
-  # -- Resource requests and limits for the failover test's Pod. Without a CPU request, the test can be starved on a busy host and
-  # time out
+  # -- Resource requests and limits for the failover test's Pod. The default load needs about 100m CPU, and more to catch up after
+  # a failover. With less, its requests time out in the Pod
   resources:
     requests:
-      cpu: 100m
+      cpu: 300m
       memory: 64Mi
     limits:
       memory: 512Mi

@@ -413,7 +413,7 @@ impl Transport {
     ) -> (Attempt, Option<BufferedResponse>) {
         let began = Instant::now();
         let Some(mut permit) = self.permit(endpoint, request, limit).await else {
-            let error = "all connections are in use by earlier calls of this client".to_owned();
+            let error = "all connections are in use by earlier calls of this client; the node is slow, or this process lacks CPU time".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
         let (silence, end) = (limit, began + left);

@@ -66,7 +66,7 @@ impl Installation<'_> {
                     "imagePullPolicy": node.image_pull_policy,
                     "command": ["/balsa-deploy"],
                     "args": arguments,
-                    "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
+                    "resources": {"requests": {"cpu": "300m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
                     "securityContext": node.security_context,
                     "volumeMounts": closed.then_some([mount]),
                 }],

@@ -657,7 +657,7 @@ spec:
                 limits:
                   memory: 512Mi
                 requests:
-                  cpu: 100m
+                  cpu: 300m
                   memory: 64Mi
               securityContext:
                 allowPrivilegeEscalation: false
