@@ -29,6 +29,8 @@ pub const DEFAULT_NAME: &str = "balsa";
 const INITIAL_SIZE: &str = "balsa.kv/initial-size";
 /// The StatefulSet annotation that makes the operator leave an installation alone.
 const PAUSED: &str = "balsa.kv/paused";
+/// The StatefulSet annotation that lists the members which are being replaced. An ID has no effect once its member is removed.
+pub(crate) const REPLACING: &str = "balsa.kv/replacing";
 
 /// A Kubernetes client together with the namespace and name of the installation to manage.
 #[derive(Clone)]
@@ -382,6 +384,20 @@ impl Context {
         self.send_idempotent("set the image", || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
     }
 
+    /// Records the members that are being replaced. Returns `false` if the StatefulSet has changed since `set` was read.
+    pub(crate) async fn mark_replacing(&self, set: &StatefulSet, ids: &[&str]) -> Outcome<bool> {
+        let metadata =
+            json!({"resourceVersion": set.resource_version(), "annotations": {REPLACING: ids.join(",")}});
+        let (sets, how, patch) = (self.sets(), patch_params(), Patch::Merge(json!({"metadata": metadata})));
+        let mark = || async {
+            match sets.patch(&self.name, &how, &patch).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
+                patched => patched.map(|_| true),
+            }
+        };
+        self.send_idempotent("annotate the StatefulSet", mark).await
+    }
+
     async fn patch_set(&self, action: &str, patch: Value) -> Outcome<()> {
         let (sets, how, patch) = (self.sets(), patch_params(), Patch::Merge(patch));
         self.send_idempotent(action, || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
@@ -524,6 +540,13 @@ pub(crate) fn read_set(set: &StatefulSet) -> Set {
         backups,
         volume_size: spec.volume_claim_templates.iter().flatten().find_map(requested_size),
         is_managed: set.owner_references().iter().any(|owner| owner.kind == BalsaCluster::kind(&())),
+        replacing: set
+            .annotations()
+            .get(REPLACING)
+            .into_iter()
+            .flat_map(|ids| ids.split(','))
+            .map(str::to_owned)
+            .collect(),
         is_paused: set.annotations().contains_key(PAUSED),
     }
 }

@@ -107,6 +107,8 @@ pub struct Set {
     pub is_managed: bool,
     /// Whether a recovery or restore has told the operator to leave the installation alone.
     pub is_paused: bool,
+    /// The IDs of the members whose volumes `replace` has begun to delete.
+    pub replacing: BTreeSet<String>,
 }
 
 /// The state of a Pod, and the status reported by the Balsa node inside it.

@@ -2,15 +2,17 @@
 //! member's place.
 //!
 //! This is the only command that deletes a volume. It does so only while the other members form a healthy majority, which has
-//! every acknowledged write.
+//! every acknowledged write. It first marks the member on the StatefulSet with a conditional write, so that a concurrent command
+//! does not count that member.
 
-use crate::context::Context;
+use crate::context::{Context, REPLACING};
 use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use balsa_wire::cluster::Member;
 use balsa_wire::verdict::{INTEGRITY, Tone};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::api::ListParams;
 use std::time::Duration;
 
 /// The next step of a replacement that is safe.
@@ -49,10 +51,18 @@ pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
         is_healthy_voter(member)
             && view.is_some_and(|it| it.node.as_ref() == Some(&member.id) && it.leader == leader.leader)
     };
-    let healthy: Vec<u32> = leader.members.iter().filter(confirms).map(|member| member.slot).collect();
+    let (marked, staying): (Vec<&Member>, _) =
+        leader.members.iter().partition(|member| set.replacing.contains(&member.id));
+    let healthy: Vec<u32> = staying.into_iter().filter(confirms).map(|member| member.slot).collect();
     let others = healthy.iter().filter(|other| **other != slot).count();
     let needed = observed.voters().len() / 2 + 1;
     if others < needed {
+        if let Some(Member { slot: other, .. }) = marked.iter().find(|member| member.slot != slot) {
+            return reject(format!(
+                "slot {other} is being replaced. If that command was interrupted, run it again, or cancel it by removing the \
+                 StatefulSet's annotation {REPLACING}"
+            ));
+        }
         return reject(format!(
             "a majority needs {needed} healthy voters, and without this one the cluster has {others}. Run `status` for details"
         ));
@@ -66,6 +76,12 @@ pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
     if healthy.contains(&slot) && !is_moved {
         return reject("its member is healthy. To move it to another host, pass --move".into());
     }
+    let obstacles: Option<Vec<&str>> = observed.pods.iter().map(|pod| pod.host_obstacle.as_deref()).collect();
+    if let Some(obstacles) =
+        obstacles.filter(|_| healthy.contains(&slot) && observed.unused_domains.is_empty())
+    {
+        return reject(format!("no host was found for its new Pod: {}", obstacles.join(", ")));
+    }
     Ok(match observed.pod(slot) {
         Some(pod) if pod.view.is_some() => Step::Delete,
         Some(pod) if pod.ready => Step::Wait,
@@ -73,16 +89,36 @@ pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
     })
 }
 
+/// Returns the IDs of the members in `slot`, and of those that are already being replaced.
+fn to_mark(observed: &Observed, slot: u32) -> Vec<&str> {
+    let is_marked = |member: &Member| observed.set.iter().any(|set| set.replacing.contains(&member.id));
+    observed
+        .members()
+        .iter()
+        .filter(|member| member.slot == slot || is_marked(member))
+        .map(|member| &member.id[..])
+        .collect()
+}
+
 /// Replaces the member in `slot`, and waits until its successor is a healthy voter. `timeout` applies to each wait.
 pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Duration) -> Outcome<()> {
     let (mut progress, name) = (Progress::start(), context.pod_name(slot));
-    let mut observed = context.observe().await?;
-    if plan(&observed, slot, is_moved)? == Step::Wait {
-        let has_changed = |seen: &Observed| plan(seen, slot, is_moved) != Ok(Step::Wait);
-        let what = format!("Kubernetes to notice that {name} is down");
-        observed = progress.wait(context, &what, timeout, has_changed).await?;
-    }
-    let grace_s = (plan(&observed, slot, is_moved)? == Step::ForceDelete).then_some(0);
+    let (observed, step) = loop {
+        let set = context.get(&context.name).await?;
+        let observed = context.observe_set(set.as_ref(), &ListParams::default()).await?;
+        let step = plan(&observed, slot, is_moved)?;
+        if step == Step::Wait {
+            let has_changed = |seen: &Observed| plan(seen, slot, is_moved) != Ok(Step::Wait);
+            progress
+                .wait(context, &format!("Kubernetes to notice that {name} is down"), timeout, has_changed)
+                .await?;
+        } else if let Some(set) = set
+            && context.mark_replacing(&set, &to_mark(&observed, slot)).await?
+        {
+            break (observed, step);
+        }
+    };
+    let grace_s = (step == Step::ForceDelete).then_some(0);
     // The claim goes first, so that no new Pod can mount it. Kubernetes keeps it until its Pod is gone.
     if let Some(claim) = observed.claim(slot) {
         progress.say(&format!("the other members are a healthy majority: deleting {}", claim.name));
@@ -99,6 +135,9 @@ pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Dura
     };
     let seen = progress.wait(context, &format!("the new {name} to catch up"), timeout, is_replaced).await?;
     let host = seen.pod(slot).and_then(|pod| pod.node.as_deref()).unwrap_or_default();
+    if is_moved && observed.pod(slot).is_some_and(|old| old.node.as_deref() == Some(host)) {
+        progress.say("warning: the member has not moved, because the scheduler chose the same host");
+    }
     progress.say(&format!("done: {name} runs on {host}; {}", seen.summary()));
     Ok(())
 }
@@ -154,6 +193,27 @@ mod tests {
         assert_rejected(&observed, 2, "the cluster has 1");
         (observed.pods[1].being_deleted, observed.pods[1].view) = (false, None);
         assert_rejected(&observed, 2, "the cluster has 1");
+    }
+
+    #[test]
+    fn a_member_that_another_command_replaces_does_not_count() {
+        for (size, members, at_once) in [(3, "0 1 2", 1), (5, "0 1 2 3 4", 2)] {
+            let mut observed = installation(size, members, Some(0));
+            for slot in 1..=at_once {
+                assert_eq!(plan(&observed, slot, true), Ok(Step::Delete));
+                observed.set.as_mut().unwrap().replacing =
+                    to_mark(&observed, slot).into_iter().map(str::to_owned).collect();
+            }
+            assert_rejected(&observed, 0, "slot 1 is being replaced");
+            assert_eq!(plan(&observed, 1, true), Ok(Step::Delete));
+        }
+    }
+
+    #[test]
+    fn a_healthy_member_is_not_moved_without_a_destination() {
+        let mut observed = installation(3, "0 1 2", Some(0));
+        observed.pods.iter_mut().for_each(|pod| pod.host_obstacle = Some("node1 is cordoned".into()));
+        assert!(plan(&observed, 2, true).unwrap_err().to_string().contains("node1 is cordoned"));
     }
 
     #[test]

@@ -55,6 +55,14 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     .await?;
     follow_advice(namespace, "--move`").await?;
     ensure_spread(&release).await?;
+    release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
+    let both = tokio::join!(
+        deploy(namespace, &["replace", "1", "--move"]),
+        deploy(namespace, &["replace", "2", "--move"])
+    );
+    ensure(both.0.is_ok() != both.1.is_ok(), || {
+        format!("exactly one of two concurrent moves must succeed: {both:?}")
+    })?;
 
     let report = load.finish().await?;
     report.ensure_no_failures()?;
