@@ -56,6 +56,7 @@ metadata:
 spec:
   restartPolicy: Never
   activeDeadlineSeconds: 120 # for an image that cannot be pulled
+  terminationGracePeriodSeconds: 0 # so that a Pod on a lost host does not block the next check
   # The current account, because a new one does not exist yet.
   serviceAccountName: {{ dig "spec" "template" "spec" "serviceAccountName" $spec.serviceAccountName $live }}
   {{- pick $spec "automountServiceAccountToken" "enableServiceLinks" "imagePullSecrets" "securityContext" "nodeSelector" "tolerations" | toYaml | nindent 2 }}

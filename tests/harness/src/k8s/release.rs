@@ -84,7 +84,7 @@ impl Release<'_> {
     /// Runs `helm test`.
     pub async fn test(&self) -> Outcome<()> {
         let timeout = format!("--timeout={}s", HELM_LIMIT.as_secs());
-        let test = ["test", NAME, "--namespace", self.namespace.name(), &timeout];
+        let test = ["test", "--logs", NAME, "--namespace", self.namespace.name(), &timeout];
         self.namespace.lab().call("helm", &test, "", HELM_LIMIT + Duration::from_secs(10)).await.map(drop)
     }
 
