@@ -28,8 +28,10 @@ pub(super) fn parse_signal(text: &str) -> Result<Signal, String> {
 }
 
 pub(super) fn parse_url(text: &str) -> Result<Url, String> {
+    let lacks_host =
+        text.starts_with('/') || text.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok());
     let text = if text.contains("://") { text.to_owned() } else { format!("http://{}", text.trim()) };
-    let url = Url::parse(&text).ok().filter(|url| url.scheme() == "http");
+    let url = Url::parse(&text).ok().filter(|url| url.scheme() == "http" && !lacks_host);
     url.ok_or_else(|| "use a URL such as http://127.0.0.1:9090/-/reload".to_owned())
 }
 
@@ -81,15 +83,18 @@ pub(super) fn named(name: &str) -> Result<Vec<Pid>, CliError> {
 /// Sends `signal` to the processes, and returns whether any of them is running.
 pub(super) fn signal(pids: &[Pid], signal: Signal) -> Result<bool, CliError> {
     let mut is_running = false;
-    for &pid in pids {
+    let reload = RELOAD_SIGNALS.iter().find(|(_, it)| *it == signal);
+    // A program that has only just started may have no handler yet. Beside one that has, it is taken for a namesake.
+    let (ready, others): (Vec<Pid>, Vec<Pid>) =
+        pids.iter().partition(|pid| reload.is_none() || handles(**pid, signal));
+    if let (Some((name, _)), [], [pid, ..]) = (reload, &ready[..], &others[..]) {
         let number = pid.as_raw_pid();
-        // A program that has only just started may have no handler yet.
-        if let Some((name, _)) = RELOAD_SIGNALS.iter().find(|(_, it)| *it == signal && !handles(pid, signal))
-        {
-            return Err(CliError::Failed(format!(
-                "process {number} has no handler for SIG{name}, so it was not signalled"
-            )));
-        }
+        return Err(CliError::Failed(format!(
+            "process {number} has no handler for SIG{name}, so it was not signalled"
+        )));
+    }
+    for pid in ready {
+        let number = pid.as_raw_pid();
         match kill_process(pid, signal) {
             Ok(()) => is_running = true,
             Err(Errno::SRCH) => {}

@@ -78,7 +78,11 @@ async fn a_signal_reaches_only_a_main_process_that_handles_it() -> Outcome<()> {
         trap 'touch ready stop; kill $sync 2>/dev/null; wait' EXIT
         put 2; await 'grep -q "no handler for SIGUSR1" log'; touch ready
         await '[ "$(cat seen)" = 2 ] && [ -s pid ]'
+        ./$name -c 'touch namesake; until [ -e stop ]; do sleep 0.02; done' >/dev/null 2>&1 &
+        await '[ -e namesake ]'
         put 3; await '[ "$(cat seen)" = 23 ]'; [ ! -e worker ]
+        [[ $($balsa sync a file --reload-url 9090 --reload-process '' 2>&1) = *'use a URL'* ]]
+        [[ $($balsa sync a file --reload-process '' --reload-url 9090 2>&1) = *'a value is required'* ]]
         $balsa sync a file --raw --once --reload-pid-file pid --reload-signal USR1; await '[ "$(cat seen)" = 233 ]'
         for pid in 0 -1 ''; do
             echo $pid >bad; $balsa sync a file --raw --once --reload-pid-file bad 2>&1 || echo $?

@@ -254,7 +254,7 @@ pub struct SyncArgs {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub command_timeout: Option<Duration>,
     /// After a change, signal the processes with this name, such as nginx; in a Pod, this needs shareProcessNamespace
-    #[arg(long, value_name = "NAME", group = "signalled", conflicts_with = "command")]
+    #[arg(long, value_name = "NAME", group = "signalled", conflicts_with = "command", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub reload_process: Option<String>,
     /// After a change, signal the process in this PID file
     #[arg(long, value_name = "FILE", group = "signalled", conflicts_with = "command")]
