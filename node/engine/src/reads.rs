@@ -228,11 +228,20 @@ impl<T: Tickets> Engine<T> {
     /// Fails the reads that have timed out, and retries ReadIndex requests that got no response.
     pub(super) fn expire_reads(&mut self) {
         let (now, retry_ms, own) = (self.now_ms, self.config.read_retry_ms, self.config.id);
-        self.retry_batches(|leader, batch| leader != own && batch.asked_ms + retry_ms <= now);
+        let (current, term) = (self.raft.leader(), self.raft.term());
+        let is_overdue = |leader, batch: &Batch<T>| leader != own && batch.asked_ms + retry_ms <= now;
+        self.retry_batches(|leader, batch| {
+            is_overdue(leader, batch) && (Some(leader) != current || batch.reads.is_empty())
+        });
         let late = |read: &Read<T>| read.deadline_ms <= now;
         let no_leader = self.raft.leader().is_none();
         let mut rejected: Vec<Read<T>> = self.reads.arrived.extract_if(.., |read| late(read)).collect();
-        for batch in self.reads.asked.iter_mut() {
+        for (id, leader, batch) in self.reads.asked.iter_mut() {
+            // The retry keeps its ID, because the first response may only be slow. Both requests follow all reads of the batch.
+            if is_overdue(leader, batch) {
+                batch.asked_ms = now;
+                self.effects.push(Effect::Send { to: leader, message: PeerMessage::ReadIndex { id, term } });
+            }
             rejected.extend(batch.reads.extract_if(.., |read| late(read)));
         }
         for reads in self.reads.confirmed.values_mut() {

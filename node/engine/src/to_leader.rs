@@ -73,9 +73,9 @@ impl<Q> ForwardedRequests<Q> {
         over.map(|(_, (_, request))| request).collect()
     }
 
-    /// Iterates over the requests that were sent to a leader and have no response yet.
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Q> {
-        self.open.values_mut().map(|(_, request)| request)
+    /// Iterates over the pending requests, each with its ID and the leader that it was sent to.
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, NodeId, &mut Q)> {
+        self.open.iter_mut().map(|(id, (leader, request))| (*id, *leader, request))
     }
 
     /// Returns the number of requests that were sent to a leader and have no response yet.

@@ -89,9 +89,11 @@ fn lost_or_rejected_read_index_request_is_retried() {
     engine.handle(config().read_retry_ms - 1, Event::Tick);
     assert_eq!(finish(&mut engine).0, None, "there is time");
     engine.handle(config().read_retry_ms, Event::Tick);
+    assert_eq!(finish(&mut engine).0, Some(lost));
+    read(&mut engine, 2, 10_000);
     let not_taken = finish(&mut engine).0.expect("another question");
     replies(&mut engine, LEADER, lost, Some(0));
-    assert_eq!(finish(&mut engine), (None, vec![]), "that is not the question any more");
+    assert_eq!(finish(&mut engine), (None, vec![(1, Ok(()))]), "a slow response counts");
     replies(&mut engine, LEADER, not_taken, None);
     assert_eq!(finish(&mut engine), (None, vec![]), "a retry waits for the next tick");
     engine.handle(100, Event::Tick);
@@ -104,7 +106,7 @@ fn lost_or_rejected_read_index_request_is_retried() {
     engine.handle(100, Event::Message { from: LEADER, message });
     let again = finish(&mut engine).0.expect("a question over the next connection");
     replies(&mut engine, LEADER, again, Some(0));
-    assert_eq!(finish(&mut engine).1, [(1, Ok(()))]);
+    assert_eq!(finish(&mut engine).1, [(2, Ok(()))]);
 }
 
 /// A follower's ReadIndex request acknowledges the leader's term, so with three voters, that follower and the leader
