@@ -29,6 +29,15 @@ fn what_to_do(error: &OpenError) -> &'static str {
     if matches!(error, OpenError::Damaged { .. }) { DATA_LOSS_ADVICE } else { "" }
 }
 
+/// Returns no advice for a store that is intact, and only needs another build.
+fn store_advice(error: &StoreError) -> &'static str {
+    if matches!(error, StoreError::FeatureLevel { .. } | StoreError::UnknownFormat { .. }) {
+        ""
+    } else {
+        DATA_LOSS_ADVICE
+    }
+}
+
 /// The reason why a node cannot start from its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
@@ -39,7 +48,7 @@ pub enum BootError {
     #[error("the log cannot be written: {0}")]
     LogWrite(#[from] LogError),
     /// The store could not be opened.
-    #[error("the store cannot be opened: {}{}", .0, DATA_LOSS_ADVICE)]
+    #[error("the store cannot be opened: {}{}", .0, store_advice(.0))]
     Store(#[from] StoreError),
     /// The store is behind the start of the log, so the missing state cannot be replayed.
     #[error(
