@@ -91,7 +91,9 @@ fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdE
     let why = if name == ROOT {
         return Ok(());
     } else if access.tokens().values().any(|token| token.name == name) {
-        format!("a token has it; choose another name, or run `balsa token delete --name {name}`")
+        format!(
+            "a token has it; choose another name, or remove it from its roles and run `balsa token delete --name {name}`"
+        )
     } else if certificates.is_some_and(|certificates| certificates.principal.as_deref() == Some(name)) {
         "all client certificates have it; choose another name".to_owned()
     } else if let Some(role) = roles_of(access, name).into_iter().find(is_anothers) {
