@@ -65,6 +65,7 @@ mod fence;
 mod history;
 mod leases;
 mod mirror;
+mod prefixes;
 mod range;
 mod request;
 mod txn;

@@ -116,6 +116,9 @@ impl Installation<'_> {
         set.annotations_mut().insert("balsa.kv/initial-size".into(), self.initial_size.to_string());
         set.annotations_mut().insert("balsa.kv/replica-count".into(), spec.replica_count.to_string());
         set.annotations_mut().insert(roles::ANNOTATION.into(), self.roles().to_string());
+        let mut prefixes = json!(spec.security.prefixes);
+        prefixes.sort_all_objects();
+        set.annotations_mut().insert("balsa.kv/prefixes".into(), prefixes.to_string());
         set
     }
 

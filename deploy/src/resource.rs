@@ -214,6 +214,10 @@ pub struct Security {
     /// RBAC roles by name, in the format of the HTTP API. A change takes effect within seconds, and restarts nothing.
     #[schemars(schema_with = "rules::any_object")]
     pub roles: Map<String, Value>,
+    /// Quotas and kept history by prefix, in the format of the HTTP API. A rule raises the feature level to 7.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(schema_with = "rules::any_object")]
+    pub prefixes: Map<String, Value>,
     /// Grant admin access to anyone who can `kubectl port-forward` to a Pod. Defaults to true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub local_access: Option<bool>,

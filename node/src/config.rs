@@ -380,7 +380,7 @@ settings! {
         /// Highest feature level (version of the replicated commands) that this node accepts. A new cluster starts at
         /// the highest level that all members accept, and an existing one raises its level when a write first needs it.
         /// After that, members cannot be downgraded to a build without that level. Set a lower value to keep a downgrade
-        /// possible [default: 6]
+        /// possible [default: 7]
         feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
     }
 

@@ -135,6 +135,8 @@ single_series! {
     store_garbage_bytes: IntGauge = gauge "balsa_store_garbage_bytes" "Estimated bytes of deleted or replaced rows in the store's files, which are reclaimed in the background.";
     store_total_bytes: IntGauge = gauge "balsa_store_total_bytes" "Bytes of the store, on disk and in its overlay.";
     store_in_use_bytes: IntGauge = gauge "balsa_store_in_use_bytes" "Bytes of the store, on disk and in its overlay, without the estimated garbage.";
+    quota_used_percent: IntGauge = gauge "balsa_prefix_quota_used_percent" "The use of the fullest prefix quota. It has no label, because anyone can read the metrics; `balsa prefix list` names the prefixes.";
+    limits_near: IntGauge = gauge "balsa_limits_near" "The number of limits on replies, sessions, leases, locks, watchers and connections of which 80% are used; `balsa status` names the principals.";
     store_quota_bytes: IntGauge = gauge "balsa_store_quota_bytes" "The setting `quota_bytes`. Without a quota, the size of the store at which this node's disk would be nearly full.";
     overlay_bytes: IntGauge = gauge "balsa_overlay_size_bytes" "Bytes of the store's overlay in memory.";
     reply_table_entries: IntGauge = gauge "balsa_reply_table_entries" "Recorded replies to requests with idempotency keys.";

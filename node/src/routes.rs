@@ -50,6 +50,7 @@ routes! {
     Cluster "/v1/cluster" "GET, HEAD",
     Samples "/v1/samples" "GET, HEAD",
     Usage "/v1/usage" "GET, HEAD",
+    Prefixes "/v1/prefixes" "GET, HEAD, PUT, DELETE",
     Top "/v1/top" "GET, HEAD",
     LocalTop "/v1/top/local" "GET, HEAD",
     Members "/v1/cluster/members" "POST",
@@ -134,6 +135,7 @@ impl Route {
                 | Route::Top
                 | Route::LocalTop
                 | Route::Compact
+                | Route::Prefixes
                 | Route::Members
                 | Route::Member
                 | Route::Promote

@@ -18,7 +18,7 @@
 mod background;
 mod certificates;
 mod cluster_key;
-mod declared_roles;
+mod declarations;
 mod disk_probe;
 mod engine_health;
 mod inbox;
@@ -361,9 +361,9 @@ async fn start(
     }
     let addresses = (settings.peer_address.clone(), settings.client_address.clone());
     background.spawn(background::announce(handle.clone(), addresses));
-    if listeners.key.is_some() && (config.roles.is_some() || settings.kubernetes.is_some()) {
+    if listeners.key.is_some() && config.roles.is_some() || settings.kubernetes.is_some() {
         let (roles, api) = (config.roles.clone().unwrap_or_default(), settings.kubernetes.clone());
-        background.spawn(declared_roles::keep(roles, api, listeners.service.clone()));
+        background.spawn(declarations::keep(roles, api, listeners.service.clone()));
     }
     if config.topology_host.is_some() || config.topology_zone.is_some() {
         let locations = listeners.service.locations.clone();

@@ -1,12 +1,12 @@
 //! Finding the revision for a time, and describing the moments that a store's history covers.
 
-use balsa_store::{Position, STAMPS_LEVEL, Stamp, StoreError, View};
+use balsa_store::{STAMPS_LEVEL, Stamp, StoreError, View};
 use balsa_wire::time::format_exactly;
 use std::time::SystemTime;
 
 /// Returns the revision that was current at a time, or the reason why that is unknown.
 pub(crate) fn stamp_at(view: &View, unix_ms: u64) -> Result<Result<Stamp, String>, StoreError> {
-    let Some(found) = view.revision_at(unix_ms)? else { return Ok(Err(coverage(&view.position()))) };
+    let Some(found) = view.revision_at(unix_ms)? else { return Ok(Err(coverage(view)?)) };
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
     if view.is_in_doubt(&found, now_ms)? {
         return Ok(Err(format!(
@@ -17,9 +17,13 @@ pub(crate) fn stamp_at(view: &View, unix_ms: u64) -> Result<Result<Stamp, String
     Ok(Ok(found))
 }
 
-pub(crate) fn coverage(position: &Position) -> String {
+pub(crate) fn coverage(view: &View) -> Result<String, StoreError> {
+    let (position, oldest_ms) = (view.position(), view.oldest_time_ms()?);
     let (oldest, newest) = (position.compacted, position.revision);
     let times = match position.timeline {
+        Some(times) if let Some(oldest_ms) = oldest_ms.filter(|oldest_ms| *oldest_ms < times.first_ms) => {
+            format!("with times from {} to {}", format_exactly(oldest_ms), format_exactly(times.last_ms))
+        }
         Some(times) => {
             let (first, last) = (format_exactly(times.first_ms), format_exactly(times.last_ms));
             format!("with times from {first} (revision {}) to {last}", times.first_revision)
@@ -29,5 +33,5 @@ pub(crate) fn coverage(position: &Position) -> String {
         }
         None => "without times".to_owned(),
     };
-    format!("it has the revisions {oldest} to {newest}, {times}")
+    Ok(format!("it has the revisions {oldest} to {newest}, {times}"))
 }

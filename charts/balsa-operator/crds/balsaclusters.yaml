@@ -506,6 +506,10 @@ spec:
                     default: false
                     description: Accept tokens over plain HTTP. Enable this only if a service mesh encrypts the traffic.
                     type: boolean
+                  prefixes:
+                    description: Quotas and kept history by prefix, in the format of the HTTP API. A rule raises the feature level to 7.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   roles:
                     default: {}
                     description: RBAC roles by name, in the format of the HTTP API. A change takes effect within seconds, and restarts nothing.

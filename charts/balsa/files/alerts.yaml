@@ -184,3 +184,21 @@ groups:
           summary: Members of {{ $labels.job }} hold different states at the same index
           description: This must never happen. Before you do anything else, find out which members agree.
           runbook: docs/runbook.md#balsadigestmismatch
+      - alert: BalsaQuotaFilling
+        expr: max by (namespace, job) (balsa_prefix_quota_used_percent) >= 80
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A prefix of {{ $labels.job }} uses at least 80% of its quota
+          description: At the limit, writes that grow the prefix are rejected. `balsa prefix list` names it.
+          runbook: docs/runbook.md#balsaquotafilling
+      - alert: BalsaLimitNear
+        expr: max by (namespace, job) (balsa_limits_near) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A principal of {{ $labels.job }} is near a limit
+          description: It may leak locks, leases, watchers or idempotency keys. `balsa status` names it.
+          runbook: docs/runbook.md#balsalimitnear

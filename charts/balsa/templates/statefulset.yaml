@@ -14,6 +14,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: {{ include "balsa.initialSize" . | quote }}
     balsa.kv/replica-count: {{ include "balsa.text" .Values.replicaCount | quote }}
+    balsa.kv/prefixes: {{ (.Values.security | default dict).prefixes | default dict | toJson | quote }}
     {{- if not (include "balsa.hasOwnRoles" .) }}
     balsa.kv/roles: {{ include "balsa.roles" . | quote }}
     {{- end }}

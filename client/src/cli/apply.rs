@@ -7,6 +7,7 @@ use super::error::CliError;
 use super::hints::UndoHint;
 use super::output::{Output, name};
 use super::plan::{Leased, Mode, Plan};
+use super::quota_plan::QuotaPlan;
 use super::signals::Signals;
 use crate::{Client, WriteError};
 use balsa_wire::bulk::{self, Unchanged};
@@ -72,7 +73,11 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
         }
         return Ok(());
     }
-    job.run(job.writer.split(&plan.changes)).await
+    let batches = job.writer.split(&plan.changes);
+    if batches.len() > 1 && job.writer.has_bulk {
+        job.check().await?;
+    }
+    job.run(batches).await
 }
 
 /// The writing of a plan's changes.
@@ -92,6 +97,7 @@ impl<'a> Job<'a> {
         if batches.len() > 1 && !self.may_split {
             return Err(self.too_large());
         }
+        let mut quotas = QuotaPlan::default();
         for part in &batches {
             match self.writer.check(part).await {
                 Err(error) if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 => {
@@ -103,7 +109,7 @@ impl<'a> Job<'a> {
                     return Err(self.explain(part, error.into()));
                 }
                 Err(error) => return Err(CliError::Write(WriteError::NotApplied(error.cause().clone()))),
-                Ok(()) => {}
+                Ok(effects) => quotas.add(&effects)?,
             }
         }
         Ok(batches)

@@ -13,6 +13,7 @@ use crate::{Client, WriteError};
 use balsa_wire::bulk::{self, BulkAnswer, BulkChange, BulkRequest, Unchanged};
 use balsa_wire::cluster::ClusterAnswer;
 use balsa_wire::kv::Item;
+use balsa_wire::prefixes::QuotaEffect;
 use balsa_wire::problem::Code;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, TxnAnswer, TxnRequest};
@@ -143,16 +144,17 @@ impl<'a> Writer<'a> {
         unless_conflict(self.post::<BulkAnswer>("/v1/bulk", &request).await.map(|done| done.revision))
     }
 
-    /// Fails if the cluster would reject a batch for its permissions, limits or space. A node before 0.5 cannot tell.
-    pub(super) async fn check(&self, part: &[&Change]) -> Result<(), WriteError> {
+    /// Fails if the cluster would reject a batch for its permissions, limits or space, and returns its effects on the quotas. A node
+    /// before 0.5 cannot tell.
+    pub(super) async fn check(&self, part: &[&Change]) -> Result<Vec<QuotaEffect>, WriteError> {
         let mut body = bulk_request(part);
         body.dry_run = true;
         let request = with_json(Method::POST, "/v1/bulk".to_owned(), Retry::Idempotent, &body)?;
         match self.client.write::<BulkAnswer>(&request).await {
             Err(error) if matches!(error.cause().code(), Some(Code::UnknownMember | Code::NoSuchRoute)) => {
-                Ok(())
+                Ok(Vec::new())
             }
-            checked => checked.map(drop),
+            checked => checked.map(|response| response.quotas),
         }
     }
 

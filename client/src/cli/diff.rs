@@ -97,7 +97,7 @@ async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> 
     if args.a.ends_with(DELIMITER) != other.ends_with(DELIMITER) {
         return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
     }
-    let at = revisions::resolve_if_given(clients[0], output, args.revision).await?;
+    let at = revisions::resolve_if_given(clients[0], output, args.revision, &args.a).await?;
     let sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
     if sides.iter().all(Items::is_empty) {
         output.note("warning: neither side has such a key; the name of a folder ends with a slash");

@@ -17,7 +17,7 @@ use std::process::Stdio;
 use tokio::io::AsyncReadExt as _;
 
 pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -> Result<(), CliError> {
-    let at = revisions::resolve_if_given(client, output, args.revision).await?;
+    let at = revisions::resolve_if_given(client, output, args.revision, &args.prefix).await?;
     save(output, keys::read(client, &args.prefix, at).await?.0, args)
 }
 

@@ -14,7 +14,12 @@ use std::time::Duration;
 const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn get(client: &Client, output: &Output, args: GetArgs) -> Result<(), CliError> {
-    let at = revisions::resolve_if_given(client, output, args.revision).await?;
+    // A revision from one prefix's kept history says nothing about the times of another, so use their common prefix.
+    let first = args.keys.first().map_or("", String::as_str);
+    let ends = first.match_indices('/').map(|(at, _)| at + 1).chain([first.len()]);
+    let common =
+        ends.map(|end| &first[..end]).rfind(|start| args.keys.iter().all(|key| key.starts_with(start)));
+    let at = revisions::resolve_if_given(client, output, args.revision, common.unwrap_or_default()).await?;
     for key in &args.keys {
         get_one(client, output, key, at, &args).await?;
     }

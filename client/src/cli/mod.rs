@@ -50,7 +50,9 @@ mod backup;
 mod cluster;
 mod contexts;
 mod identity;
+mod prefix_rules;
 mod principals;
+mod quota_plan;
 mod restore;
 mod status;
 
@@ -231,10 +233,10 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         }
         Command::Txn { file } => txn::run(&client()?, output, &file).await?,
         Command::Watch(args) => watch::run(&client()?, output, args).await?,
-        Command::Compact { revision } => {
-            let revision = revisions::resolve_typed(&client()?, output, revision).await?;
-            output.compacted(&client()?.compact(revision).await?);
+        Command::Compact { revision, prefix } => {
+            prefix_rules::compact(&client()?, output, revision, prefix.as_deref()).await?
         }
+        Command::Prefix { command } => prefix_rules::run(&client()?, output, command).await?,
         Command::FeatureLevel { level } => {
             let reached = client()?.raise_feature_level(level).await.inspect_err(|error| {
                 if error

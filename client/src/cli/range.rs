@@ -27,7 +27,10 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
     if let Some(end) = args.end {
         request = request.end(end);
     }
-    if let Some(revision) = revisions::resolve_if_given(client, output, args.revision).await? {
+    if let Some(revision) =
+        revisions::resolve_if_given(client, output, args.revision, prefix.as_deref().unwrap_or_default())
+            .await?
+    {
         request = request.revision(revision);
     }
     if args.desc {

@@ -3,19 +3,38 @@
 use super::args::HistoryArgs;
 use super::error::CliError;
 use super::output::Output;
-use crate::Client;
-use balsa_wire::history::RevisionSummary;
+use crate::{Client, ReadError};
+use balsa_wire::history::{RevisionSummary, RevisionTime};
+use balsa_wire::percent::encode_segment;
 use balsa_wire::time::{Moment, format_exactly};
 use balsa_wire::zone::TypedMoment;
 
 const UNKNOWN: &str = "unknown";
 
+/// Looks up a moment. If the common history does not reach it, tries the history that is kept for `key`, which may be a prefix.
+pub(super) async fn find(client: &Client, moment: Moment, key: &str) -> Result<RevisionTime, ReadError> {
+    let is_gone =
+        |error: &ReadError| error.cause.problem().is_some_and(|problem| problem.oldest_revision.is_some());
+    match client.revision_at(&moment.to_string()).await {
+        Err(common) if is_gone(&common) && !key.is_empty() => {
+            let target = format!(
+                "/v1/revision?at={}&key={}",
+                encode_segment(&moment.to_string()),
+                encode_segment(key)
+            );
+            // A node before 0.5 rejects the parameter.
+            client.read(target).await.map_err(|kept| if is_gone(&kept) { kept } else { common })
+        }
+        found => found,
+    }
+}
+
 /// Returns the revision at a moment. For a time, says which revision that is.
-async fn resolve(client: &Client, output: &Output, moment: Moment) -> Result<u64, CliError> {
+async fn resolve(client: &Client, output: &Output, moment: Moment, key: &str) -> Result<u64, CliError> {
     if let Moment::Revision(revision) = moment {
         return Ok(revision);
     }
-    let found = client.revision_at(&moment.to_string()).await?;
+    let found = find(client, moment, key).await?;
     output.note(&format!(
         "using revision {} ({}), the newest at {moment}",
         found.revision,
@@ -29,16 +48,15 @@ pub(super) async fn resolve_typed(
     client: &Client,
     output: &Output,
     mut typed: TypedMoment,
+    key: &str,
 ) -> Result<u64, CliError> {
     if let Some(local) = typed.local {
-        let at = async |moment: Moment| {
-            client.revision_at(&moment.to_string()).await.ok().map(|found| found.revision)
-        };
+        let at = async |moment: Moment| find(client, moment, key).await.ok().map(|found| found.revision);
         if at(local).await == at(typed.utc).await {
             typed.local = None;
         }
     }
-    resolve(client, output, typed.choose(|warning| output.note(warning)).map_err(CliError::Usage)?).await
+    resolve(client, output, typed.choose(|warning| output.note(warning)).map_err(CliError::Usage)?, key).await
 }
 
 /// Resolves an optional argument like [`resolve`].
@@ -46,9 +64,10 @@ pub(super) async fn resolve_if_given(
     client: &Client,
     output: &Output,
     moment: Option<Moment>,
+    key: &str,
 ) -> Result<Option<u64>, CliError> {
     match moment {
-        Some(moment) => resolve(client, output, moment).await.map(Some),
+        Some(moment) => resolve(client, output, moment, key).await.map(Some),
         None => Ok(None),
     }
 }

@@ -38,6 +38,10 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         let round = query_all(client, output.format()).await;
         let mut keys: Keys = round.responses.iter().filter_map(keys_of).collect();
         let mut backups: Backups = round.responses.iter().filter_map(backups::of).collect();
+        // Only a node itself knows how near it is to its own limits.
+        let all_findings = round.responses.iter().flat_map(|report| verdict(report).1);
+        let mut limits =
+            Vec::from_iter(all_findings.filter(|it| it.code == "BalsaLimitNear" && !it.slots.is_empty()));
         let report = match best(round.responses) {
             Some(report) => report,
             None if args.watch => {
@@ -50,7 +54,9 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         if args.watch && output.is_terminal() {
             output.bytes(CLEAR_SCREEN);
         }
-        let (verdict, findings) = verdict(&report);
+        let (verdict, mut findings) = verdict(&report);
+        limits.retain(|limit| limit.slots != [report.state.slot]);
+        findings.extend(limits);
         print_verdict(output, &report, &verdict, &findings);
         keys.extend(keys_of(&report));
         backups.extend(backups::of(&report));

@@ -11,7 +11,7 @@ use serde_json::json;
 
 pub(super) async fn ls(client: &Client, output: &Output, args: LsArgs) -> Result<(), CliError> {
     let asked = args.prefix.as_deref().unwrap_or_default();
-    let revision = revisions::resolve_if_given(client, output, args.revision).await?;
+    let revision = revisions::resolve_if_given(client, output, args.revision, asked).await?;
     permitted::list(client, output, asked, &[Right::Read], async |prefix| {
         list(client, output, prefix, revision, &args).await
     })

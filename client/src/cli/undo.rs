@@ -8,12 +8,14 @@ use super::batch::{print_applied, print_planned, warn_about_siblings};
 use super::error::CliError;
 use super::hints::UndoHint;
 use super::output::Output;
+use super::quota_plan::QuotaPlan;
 use super::signals::Signals;
 use super::{hints, revisions};
 use crate::{Cause, Client, ReadError, WriteError};
 use balsa_wire::history::{Denial, RevertAnswer, RevertRequest, RevisionTime};
 use balsa_wire::problem::{Code, Outcome, Problem};
 use balsa_wire::revisions::Revisions;
+use balsa_wire::time::Moment;
 use serde::Serialize;
 use serde_json::json;
 use std::collections::HashSet;
@@ -75,15 +77,18 @@ pub(super) async fn run(client: &Client, output: &Output, args: UndoArgs) -> Res
         return Undo { client, output, request, is_relative: false }.revert(args.dry_run).await;
     }
     request.revisions = match (args.to, &request.key) {
-        (Some(to), _) => after(client, revisions::resolve_typed(client, output, to).await?).await?,
+        (Some(to), key) => {
+            let key = key.as_ref().unwrap_or(&request.prefix);
+            after(client, revisions::resolve_typed(client, output, to, key).await?, key).await?
+        }
         (None, key) => last_change(client, output, key.as_deref().unwrap_or_default()).await?,
     };
     Undo { client, output, request, is_relative: true }.restore(args.to.is_some(), args.dry_run).await
 }
 
-/// Returns the revisions after `revision`, which must exist.
-async fn after(client: &Client, revision: u64) -> Result<Revisions, CliError> {
-    client.revision_at(&revision.to_string()).await?;
+/// Returns the revisions after `revision`, at which `key` must be readable.
+async fn after(client: &Client, revision: u64, key: &str) -> Result<Revisions, CliError> {
+    revisions::find(client, Moment::Revision(revision), key).await?;
     let newest = client.read::<RevisionTime>("/v1/revision".to_owned()).await?.revision;
     Ok([revision + 1..=newest].into_iter().collect())
 }
@@ -219,6 +224,7 @@ impl Undo<'_> {
     ) -> Result<Totals, CliError> {
         let (mut request, mut totals) = (self.request.clone(), Totals::default());
         (request.dry_run, request.all_or_nothing) = (true, false);
+        let mut quotas = QuotaPlan::default();
         while !request.revisions.is_empty() {
             let mut batch = self.send(&request).await.map_err(|error| match error {
                 WriteError::NotApplied(_) => self.explain(error.into()),
@@ -226,6 +232,7 @@ impl Undo<'_> {
                 WriteError::Applied(cause) | WriteError::Unknown(cause) => ReadError { cause }.into(),
             })?;
             totals.add(&mut batch);
+            quotas.add(&batch.quotas)?;
             request.cursor = batch.cursor.take();
             if !visit(&mut batch) || request.cursor.is_none() {
                 break;
@@ -330,6 +337,11 @@ impl Undo<'_> {
             Some(problem) if problem.status == 403 && prefix.is_empty() && key.is_none() => {
                 output.note(
                     "add --prefix with a folder that you may read and write; `balsa whoami` lists them",
+                );
+            }
+            Some(problem) if problem.code == Code::Compacted && key.is_none() => {
+                output.note(
+                    "if `balsa prefix list` shows a prefix that keeps its history, name it with --prefix",
                 );
             }
             Some(problem) if problem.code == Code::StorageFull => {

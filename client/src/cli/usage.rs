@@ -6,6 +6,7 @@ use super::permitted;
 use super::table::{Cell, size, table};
 use crate::Client;
 use balsa_wire::access::Right;
+use balsa_wire::prefixes::PrefixStatus;
 use balsa_wire::usage::{Traffic, Usage};
 
 pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
@@ -31,6 +32,23 @@ pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result
         });
         if usage.total.keys == 0 && !prefix.is_empty() {
             output.no_key_with(prefix);
+        }
+        // A node before 0.5 has no rules.
+        for status in client.prefixes().await.unwrap_or_default() {
+            if !status.prefix.starts_with(prefix) && !prefix.starts_with(&status.prefix) {
+                continue;
+            }
+            let name = output.escaped(&status.prefix);
+            if let [Some(size), Some(keys)] = quota_use(output, &status)
+                && status.keys.is_some()
+            {
+                output.note(&format!("quota of `{name}`: size {size}, keys {keys}"));
+            }
+            if let Some(kept) =
+                status.kept_bytes.filter(|kept| *kept > 0 && status.prefix.len() > prefix.len())
+            {
+                output.note(&format!("kept history of `{name}`, in addition: size {}", bytes(output, kept)));
+            }
         }
         if usage.more {
             output.note(
@@ -80,12 +98,23 @@ fn prefix(traffic: &Traffic) -> String {
     if traffic.prefix.is_empty() { "(none)".to_owned() } else { traffic.prefix.clone() }
 }
 
-fn bytes(output: &Output, bytes: u64) -> String {
+/// Formats the bytes and the keys of a quota with their limits.
+pub(super) fn quota_use(output: &Output, status: &PrefixStatus) -> [Option<String>; 2] {
+    let sizes = [status.bytes, status.max_bytes].map(|size| size.map(|size| bytes(output, size)));
+    let keys = [status.keys, status.max_keys].map(|keys| keys.map(|keys| keys.to_string()));
+    [sizes, keys].map(|pair| match pair {
+        [Some(used), Some(limit)] => Some(format!("{used} of {limit}")),
+        [None, Some(limit)] => Some(format!("{limit} each")),
+        [used, None] => used,
+    })
+}
+
+pub(super) fn bytes(output: &Output, bytes: u64) -> String {
     if output.is_terminal() { size(bytes) } else { bytes.to_string() }
 }
 
 /// Aligns the columns on a terminal, and separates them by tabs in a pipe.
-fn render(output: &Output, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub(super) fn render(output: &Output, head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     if output.is_terminal() {
         return table(head, rows.map(|row| row.into_iter().map(Cell::plain).collect())).trim_end().to_owned();
     }

@@ -1,6 +1,7 @@
 //! The request and response of a bulk write, which changes many keys at one revision.
 
 use crate::kv::present;
+use crate::prefixes::QuotaEffect;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -71,4 +72,7 @@ pub struct Unchanged {
 pub struct BulkAnswer {
     /// The store's revision afterwards.
     pub revision: u64,
+    /// In a dry run, the effects on the quotas, which a client must check and add up over its batches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quotas: Vec<QuotaEffect>,
 }

@@ -1,6 +1,7 @@
 //! The history of changes: times and authors, reverts, compaction and watch events.
 
 use crate::kv::Item;
+use crate::prefixes::QuotaEffect;
 use crate::revisions::Revisions;
 use serde::{Deserialize, Serialize};
 
@@ -115,6 +116,9 @@ pub struct RevertAnswer {
     /// In a dry run, the error with which the real run would fail because the caller lacks a permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denied: Option<Denial>,
+    /// In a dry run, the effects on the quotas, which a client must check and add up over its batches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quotas: Vec<QuotaEffect>,
     /// The position at which the next request continues; absent after the last key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,

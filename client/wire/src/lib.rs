@@ -8,6 +8,7 @@
 //! - [`leases`]: leases and locks
 //! - [`access`]: authentication and role-based access control (RBAC)
 //! - [`roles`]: validation of roles
+//! - [`prefixes`]: quotas and kept history
 //! - [`history`]: compaction and watch events
 //! - [`revisions`]: sets of revisions
 //! - [`time`], [`zone`]: times, and those that are typed without a zone
@@ -19,7 +20,7 @@
 //! - [`backup`]: the backup file format
 //! - [`backup_status`]: the state of scheduled backups
 //! - [`header`]: HTTP header names
-//! - [`address`], [`duration`], [`percent`], [`base64`], [`text`]: parsers and encodings
+//! - [`address`], [`duration`], [`size`], [`percent`], [`base64`], [`text`]: parsers and encodings
 //! - [`environment`]: detection of misspelled `BALSA_…` variables
 //! - [`ca_variables`]: detection of mistakes in `SSL_CERT_FILE` and similar variables
 //! - [`setting`]: cleaning of setting values
@@ -43,6 +44,7 @@ pub mod history;
 pub mod kv;
 pub mod leases;
 pub mod percent;
+pub mod prefixes;
 pub mod principals;
 pub mod problem;
 pub mod recent;
@@ -51,6 +53,7 @@ pub mod revisions;
 pub mod roles;
 pub mod secrets;
 pub mod setting;
+pub mod size;
 pub mod text;
 pub mod time;
 pub mod txn;

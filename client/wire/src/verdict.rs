@@ -256,11 +256,14 @@ pub fn without_member(seen: &ClusterAnswer, id: &str) -> Verdict {
 
 /// Returns advice to raise the feature level, if all members support a higher one than the cluster has.
 pub fn feature_level_advice(seen: &ClusterAnswer) -> Option<String> {
+    const SHARES_LEVEL: u32 = 7;
     let supported = seen.members.iter().map(|member| member.feature_level).min().flatten()?;
     (seen.caught_up && (1..supported).contains(&seen.feature_level)).then(|| {
+        let adds_shares = (seen.feature_level + 1..=supported).contains(&SHARES_LEVEL);
+        let risk = if adds_shares { " Until then, principals have no shares of the cluster's tables." } else { "" };
         format!(
             "All members support feature level {supported}. Once you no longer need to roll back to an older version, \
-             enable its features with `balsa feature-level {supported}`."
+             enable its features with `balsa feature-level {supported}`.{risk}"
         )
     })
 }

@@ -18,6 +18,8 @@ impl Accepted {
         let (spec, old) = (&snapshot.cluster.spec, snapshot.accepted.as_ref());
         let installation = snapshot.installation(spec);
         snapshot.valid_roles()?;
+        balsa_wire::prefixes::parse(&serde_json::json!(spec.security.prefixes).to_string())
+            .map_err(|why| crate::Failure(format!("security.prefixes: {why}")))?;
         let mut template = installation.pod_template()?;
         installation.supporting(&template)?;
 

@@ -51,6 +51,7 @@ impl Accepted {
         self.spec.persistence.size = newer.spec.persistence.size.clone();
         self.spec.service = newer.spec.service.clone();
         self.spec.network_policy = newer.spec.network_policy.clone();
+        self.spec.security.prefixes = newer.spec.security.prefixes.clone();
     }
 
     /// Forgets for how long a Pod has been down, because someone else is stopping and starting the Pods.

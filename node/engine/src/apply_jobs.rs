@@ -30,7 +30,8 @@ pub enum ApplyJob<T: Tickets> {
     Apply(VecDeque<Committed<T>>),
     /// Record that a flush has made the store durable up to this index.
     Flushed(u64),
-    /// Start a flush of the store that deletes unreachable data (garbage collection), if there is any such data.
+    /// Start a flush of the store that deletes unreachable data (garbage collection), if there is any such data. Also report
+    /// the hints for the leader, which a flush may have changed.
     Sweep,
     /// Renew the store's read view, so that data files replaced by compaction can be deleted, and report its digests.
     RenewView,
@@ -260,10 +261,17 @@ impl StoreWriter {
             }
             ApplyJob::Flushed(index) => {
                 self.stage.store_mut().handle_flushed(index).map_err(JobError::Flushed)?;
-                Ok(Outcome { event: Some(Event::Flushed(Index(index))), ..self.flushing() })
+                Ok(Outcome {
+                    event: Some(Event::Flushed(Index(index))),
+                    next: Some(ApplyJob::Sweep),
+                    ..self.flushing()
+                })
             }
             ApplyJob::Sweep => {
-                Ok(Outcome { flush: self.stage.store_mut().rotate_to_sweep(), ..Outcome::default() })
+                let store = self.stage.store_mut();
+                let (index, hints) = (Index(store.applied_index()), store.leader_hints());
+                let event = store.damage().is_none().then_some(Event::Applied { index, hints });
+                Ok(Outcome { flush: store.rotate_to_sweep(), event, ..Outcome::default() })
             }
             ApplyJob::RenewView => {
                 self.stage.store_mut().renew_view();

@@ -8,7 +8,7 @@
 //! recent, an idle leader proposes the command periodically while anything can expire.
 //!
 //! Nothing expires early. Expiry can be late by a tick, a commit and any backlog. Each tick expires at most
-//! [`EXPIRE_BATCH`] leases and keys, or 12,800 per second by default, so mass expiry leaves most of the capacity for
+//! [`EXPIRE_BATCH`] leases and keys of one owner, or 12,800 per second by default, so mass expiry leaves most of the capacity for
 //! writes. A leader change adds the time without a leader, plus at most [`UNLOGGED_MS`].
 
 use super::Engine;

@@ -39,6 +39,7 @@ pub mod log_stage;
 mod members;
 pub mod message;
 mod reads;
+mod reclaim;
 mod repair;
 pub mod request;
 pub mod safety;
@@ -178,6 +179,7 @@ pub struct Engine<T: Tickets> {
     members: Members,
     levels: Levels,
     storage: Storage,
+    reclaim: reclaim::Reclaim,
     health: Health,
     integrity: Integrity,
     repair: Repair,
@@ -244,6 +246,7 @@ impl<T: Tickets> Engine<T> {
             members: Members::default(),
             levels: Levels::new(hints),
             storage: Storage::default(),
+            reclaim: reclaim::Reclaim::default(),
             health: Health::default(),
             integrity: Integrity::default(),
             repair: Repair::default(),
@@ -504,15 +507,20 @@ impl<T: Tickets> Engine<T> {
         if self.compacting.is_some_and(|proposed| proposed <= index) {
             self.compacting = None;
         }
+        self.maybe_reclaim();
         self.maybe_trim_history();
     }
 
     /// As leader, proposes to compact the store's history up to `revision`. Returns `false` if this node is not the
     /// leader or a compaction is already pending.
     fn compact(&mut self, revision: u64) -> bool {
+        self.propose_compaction(Operation::Compact(Compact::at(revision)))
+    }
+
+    fn propose_compaction(&mut self, operation: Operation) -> bool {
         let may = self.compacting.is_none() && self.raft.is_leader();
         if may {
-            self.compacting = self.propose_own(Operation::Compact(Compact::at(revision)));
+            self.compacting = self.propose_own(operation);
         }
         may
     }

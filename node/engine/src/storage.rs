@@ -5,13 +5,15 @@
 //! quota, the leader rejects writes that need space ([`command::needs_space`]) and accepts those that free it. This
 //! works because the log accepts entries until half of the headroom is left.
 //!
-//! The condition clears when keys are deleted. If MVCC history is using the space, the leader compacts it automatically.
+//! The condition clears when keys are deleted. If MVCC history is using the space, the leader compacts it automatically:
+//! [early](super::reclaim) if values are being overwritten, and otherwise once the store has been full for a while.
 
 use super::Engine;
 use super::event::Tickets;
+use super::reclaim::Capacity;
 use balsa_raft::NodeId;
 use balsa_raft::quorum::{VoteResult, joint_vote};
-use balsa_store::command;
+use balsa_store::command::{self, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::event::Space;
@@ -92,9 +94,23 @@ impl<T: Tickets> Engine<T> {
             self.storage.reported_ms = self.now_ms;
             self.introduce_to_all();
         }
+        self.note_capacity(self.capacity(space));
         self.update_storage_full();
         self.maybe_trim_history();
         self.maybe_compact_for_space();
+    }
+
+    /// Returns the lower of the capacities that the quota and the disk give. It is 0 if neither limits the store.
+    fn capacity(&self, space: Space) -> Capacity {
+        let (headroom, quota) = (self.config.disk_headroom_bytes, self.config.quota_bytes);
+        let usable = space.free_bytes.saturating_add(self.archived.bytes()).saturating_sub(headroom);
+        // The history is not to blame if the store is small, and need not go if another member can lead.
+        let has_spare_disk =
+            self.storage.free_bytes.values().any(|free| *free / 2 > headroom.max(space.free_bytes));
+        let by_disk = (space.store_bytes >= headroom / 8 && !has_spare_disk)
+            .then(|| space.store_bytes.saturating_add(usable));
+        let total_bytes = by_disk.into_iter().chain((quota > 0).then_some(quota)).min().unwrap_or_default();
+        Capacity { total_bytes, free_bytes: total_bytes.saturating_sub(space.store_bytes) }
     }
 
     /// As leader, compacts the history that exceeds its limits. If space is scarce, its minimum age does not apply.
@@ -104,6 +120,8 @@ impl<T: Tickets> Engine<T> {
             hints.wants_compaction.max(hints.extra_history.filter(|_| self.is_space_scarce()))
         {
             self.compact(revision);
+        } else if let Some(trim) = hints.trim {
+            self.propose_compaction(Operation::CompactKept(trim));
         }
     }
 
@@ -174,7 +192,7 @@ impl<T: Tickets> Engine<T> {
         let membership = self.raft.membership();
         let has_room = |id| Some(!self.is_low_on_disk(id));
         let (quota, store) = (self.config.quota_bytes, self.storage.store_bytes);
-        let full = if self.meets_quota() {
+        let full = if self.meets_quota() && !self.is_reclaiming() {
             Some(format!(
                 "the store uses {store} bytes, the quota is {quota}: raise quota_bytes, or delete keys and compact the history"
             ))

@@ -134,6 +134,12 @@ impl<T: Tickets> Engine<T> {
             let error = write.failure(WriteError::StorageFull { why });
             return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
+        if self.is_throttled_for_space(&write.command) {
+            let error = write.failure(
+                Unavailable::Overloaded { what: "heavy writers wait while the history is compacted" }.into(),
+            );
+            return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
+        }
         if self.is_throttled_for_snapshots(&write.command) {
             let error = write.failure(
                 Unavailable::Overloaded { what: "writes are throttled while a member catches up" }.into(),
@@ -192,7 +198,7 @@ impl<T: Tickets> Engine<T> {
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::StorageFull(why) };
             return self.effects.push(Effect::Send { to: from, message });
         }
-        let proposed = if self.is_throttled_for_snapshots(&command) {
+        let proposed = if self.is_throttled_for_space(&command) || self.is_throttled_for_snapshots(&command) {
             Err(ProposeError::Overloaded)
         } else {
             self.propose_stamped(command)

@@ -11,6 +11,7 @@ use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
 use balsa_wire::duration::parse_ms;
 use balsa_wire::secrets::masked;
 use balsa_wire::setting::{self, bare, given};
+use balsa_wire::size::{self, number};
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, ValueEnum};
 use std::ffi::OsStr;
@@ -159,7 +160,7 @@ impl Value for u64 {
                 "use a number of milliseconds, or one with ms, s, m, h or d, as in 500ms or 5s".into()
             })
         } else if setting.contains("_bytes") {
-            bytes(text)
+            size::parse(text)
         } else {
             Err("use a whole number, as in 3".into())
         }
@@ -185,54 +186,6 @@ impl Value for u32 {
 impl Value for usize {
     fn read(setting: &str, text: &OsStr) -> Result<usize, String> {
         u64::read(setting, text)?.try_into().map_err(|_| format!("it must be at most {}", usize::MAX))
-    }
-}
-
-/// Parses a number without a unit: `1000`, `1_000`, `1,000`, `0x3e8`, or `1.6777216e+07`, which is how Helm renders
-/// large numbers.
-fn number(text: &str) -> Option<u64> {
-    let text = text.replace('_', "");
-    if let Some(digits) = text.strip_prefix("0x") {
-        return u64::from_str_radix(digits, 16).ok();
-    }
-    if let Some((first, groups)) = text.split_once(',') {
-        let are_thousands = (1..=3).contains(&first.len()) && groups.split(',').all(|group| group.len() == 3);
-        return text.replace(',', "").parse().ok().filter(|_| are_thousands);
-    }
-    let in_powers_of_ten = || text.parse().ok().filter(|_| text.contains(['e', 'E']));
-    text.parse().ok().or_else(|| in_powers_of_ten().and_then(exact))
-}
-
-/// Converts a float to an integer if it is a whole number small enough to be represented exactly.
-fn exact(number: f64) -> Option<u64> {
-    const EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
-    (number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(&number)).then_some(number as u64)
-}
-
-/// Parses a size with a unit, such as `16MiB`, into bytes.
-fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || "use a number of bytes, or one with KiB, MiB or GiB, as in 16MiB".to_owned();
-    let (count, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(wrong)?);
-    let count = count.trim();
-    let count = number(count).map(|count| count as f64).or_else(|| count.parse().ok()).ok_or_else(wrong)?;
-    let unit = unit.to_uppercase();
-    let unit = unit.strip_suffix('B').unwrap_or(&unit);
-    let power = match unit {
-        "" => 0,
-        "K" | "KI" => 1,
-        "M" | "MI" => 2,
-        "G" | "GI" => 3,
-        "T" | "TI" => 4,
-        _ => return Err(wrong()),
-    };
-    let bytes = |base: f64| exact(count * base.powi(power)).ok_or_else(wrong);
-    match unit.len() {
-        1 => Err(format!(
-            "it can mean {} or {} bytes; write the number, or {count}{unit}iB",
-            bytes(1000.0)?,
-            bytes(1024.0)?
-        )),
-        _ => bytes(1024.0),
     }
 }
 

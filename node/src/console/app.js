@@ -3,11 +3,11 @@ import { html, render, useEffect, useState } from './preact.js';
 import { Cluster } from './cluster.js';
 import { Dialog, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, setPage, setToken, signOut, usePage, visible } from './kit.js';
 
-const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', changes: 'Changes', locks: 'Locks', load: 'Load', access: 'Access' });
+const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', changes: 'Changes', locks: 'Locks', load: 'Load', limits: 'Limits', access: 'Access' });
 /** Imports a module. Each retry uses a new URL, because browsers may cache a failed import. @param {string} file @param {number} tries @returns {Promise<any>} */
 const load = (file, tries) => import(tries ? `${file}?again=${tries}` : file);
 /** Views that are loaded lazily, when they are first opened. @type {Record<string, (tries: number) => Promise<any>>} */
-const OTHERS = { keys: tries => load('./keys.js', tries).then(found => found.Keys), changes: tries => load('./changes.js', tries).then(found => found.Changes), locks: tries => load('./locks.js', tries).then(found => found.Locks), load: tries => load('./load.js', tries).then(found => found.Load), access: tries => load('./access.js', tries).then(found => found.Access) };
+const OTHERS = { keys: tries => load('./keys.js', tries).then(found => found.Keys), changes: tries => load('./changes.js', tries).then(found => found.Changes), locks: tries => load('./locks.js', tries).then(found => found.Locks), load: tries => load('./load.js', tries).then(found => found.Load), limits: tries => load('./limits.js', tries).then(found => found.Limits), access: tries => load('./access.js', tries).then(found => found.Access) };
 
 function toggleScheme() {
   const root = document.documentElement;

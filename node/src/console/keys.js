@@ -128,7 +128,7 @@ export function Keys({ place }) {
     if (event.target.value !== 'revision') return go({ at: '' });
     event.target.value = at ? 'at' : '';
     const show = async (/** @type {string} */ typed) => {
-      const answer = await ask(`v1/revision?${new URLSearchParams({ at: typed.replaceAll(',', '') })}`);
+      const answer = await ask(`v1/revision?${new URLSearchParams({ at: typed.replaceAll(',', ''), ...(key && { key }) })}`);
       return answer.status === 200 ? go({ at: String(JSON.parse(answer.text).revision) }) : toast(answer.problem?.detail ?? 'The request failed.');
     };
     askPerson({ title: 'Browse a past revision', text: 'A time works too, such as 14:02 (UTC) or 1h ago.', field: { label: 'At revision' }, action: 'Show', onYes: show });

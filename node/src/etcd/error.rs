@@ -99,6 +99,7 @@ impl EtcdError {
                 let report = Box::new(Error::from_reply(result, false).report());
                 EtcdError { report, ..EtcdError::plain(Code::ResourceExhausted, message) }
             }
+            CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded).into(),
             _ => EtcdError::unexpected_reply(),
         }
     }
@@ -156,6 +157,7 @@ impl From<Error> for EtcdError {
             Error::Write(WriteError::StorageFull { .. }) => {
                 (Code::ResourceExhausted, "mvcc: database space exceeded")
             }
+            Error::QuotaExceeded(_) => (Code::ResourceExhausted, ""),
             Error::WritesOverloaded(_) | Error::ReadsOverloaded | Error::ResponsesOverloaded => {
                 (Code::ResourceExhausted, "too many requests")
             }

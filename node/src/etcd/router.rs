@@ -434,6 +434,9 @@ impl Route {
         context.authenticate(&credentials).await?;
         if self.needs_permission {
             context.count_if_anonymous();
+            if !self.path.ends_with("/LeaseKeepAlive") {
+                context.claim_connection().inspect_err(|_| context.disconnect())?;
+            }
             context.authorize(Permission::Anything, Scope::Any).await?;
         }
         Ok(())

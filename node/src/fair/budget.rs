@@ -1,6 +1,7 @@
 //! A limit on a countable resource that one client cannot use up for the others.
 //!
-//! Anyone may claim up to the limit. Beyond it, a reserve of one eighth is open to clients that hold almost nothing. A budget may
+//! Anyone may claim up to the limit. Beyond it, a reserve of one eighth is open to clients that hold almost nothing. One principal
+//! may have many clients, so a second eighth is open to the principals that hold less than most of the limit. A budget may
 //! also stop a single connection at four fifths of what the others leave.
 
 use super::{Holder, Share};
@@ -14,6 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 const RESERVE_DIVISOR: usize = 8;
 /// A client may use the reserve while it holds at most the limit divided by this number.
 const LIGHT_CLIENT_DIVISOR: usize = 32;
+/// Beyond the limit, a principal gets more while it holds at most this many times the free part of both reserves.
+const PRINCIPAL_TO_FREE: usize = 3;
 /// A connection gets no more once it holds this many times what is still free.
 const CONNECTION_TO_FREE: usize = 4;
 /// Claims are charged to their holders only while the use is above the limit divided by this number. Below it, a claim takes
@@ -31,6 +34,8 @@ struct Shared {
     used: AtomicUsize,
     charged: Mutex<HashMap<Share, usize>>,
     has_connection_shares: bool,
+    /// The last principal that held more than half of the limit, with its name.
+    dominant: Mutex<Option<(Holder, String)>>,
 }
 
 /// A part of a [`Budget`], which is released on drop.
@@ -41,6 +46,13 @@ pub(crate) struct Claim {
     amount: usize,
     /// The part of `amount` that is charged to the holder.
     charged: usize,
+}
+
+/// A charge to a principal for a resource that was claimed before the principal was known. It is released on drop.
+#[derive(Debug)]
+pub(crate) struct Attribution {
+    budget: Budget,
+    share: Share,
 }
 
 impl Budget {
@@ -54,7 +66,7 @@ impl Budget {
         Budget(Arc::new(Shared { limit: limit.into(), has_connection_shares: true, ..Shared::default() }))
     }
 
-    /// Returns the highest limit that fits into `total` together with its reserve.
+    /// Returns the highest limit that fits into `total` together with the reserve for the clients of one principal.
     pub(crate) fn limit_within(total: usize) -> usize {
         total - total.div_ceil(RESERVE_DIVISOR + 1)
     }
@@ -84,6 +96,50 @@ impl Budget {
         Claim { budget: self.clone(), holder, amount, charged: amount }
     }
 
+    /// Claims one unit for a holder whose principal is not known yet. Behind a proxy, it shares its address with a dominant
+    /// principal, so it may then use three quarters of the reserve.
+    pub(crate) fn claim_unattributed(&self, holder: Holder) -> Option<Claim> {
+        self.claim(holder, 1).or_else(|| {
+            let has_reserve = self.used() < self.limit() + self.limit() / RESERVE_DIVISOR * 3 / 4;
+            (has_reserve && self.dominant().is_some()).then(|| self.overdraw(holder, 1))
+        })
+    }
+
+    /// Returns whether claims are being charged to their holders.
+    pub(crate) fn is_charging(&self) -> bool {
+        self.used() > self.limit() / UNCHARGED_DIVISOR
+    }
+
+    /// Charges one unit that is already claimed to the holder's principal. A principal with more than half of the limit gets only
+    /// the first half of the reserve.
+    pub(crate) fn attribute(&self, holder: Holder) -> Option<Attribution> {
+        let limit = self.limit();
+        if self.held_by_principal(holder) > limit / 2 && self.used() > limit + limit / RESERVE_DIVISOR / 2 {
+            return None;
+        }
+        let share = Share::Principal(holder.principal);
+        *self.charged().entry(share).or_default() += 1;
+        Some(Attribution { budget: self.clone(), share })
+    }
+
+    /// Records the name of the holder's principal for [`Budget::dominant`].
+    pub(crate) fn note_name(&self, holder: Holder, name: &str) {
+        if self.held_by_principal(holder) > self.limit() / 2 {
+            *self.0.dominant.lock() = Some((holder, name.to_owned()));
+        }
+    }
+
+    /// If four fifths of the limit are used, returns the principal that holds more than half of it, and its charged amount.
+    pub(crate) fn dominant(&self) -> Option<(String, usize)> {
+        let (holder, name) = self.0.dominant.lock().clone()?;
+        let (held, limit) = (self.held_by_principal(holder), self.limit());
+        (held > limit / 2 && self.used() >= limit - limit / 5).then_some((name, held))
+    }
+
+    fn held_by_principal(&self, holder: Holder) -> usize {
+        self.charged().get(&Share::Principal(holder.principal)).copied().unwrap_or_default()
+    }
+
     fn charged(&self) -> MutexGuard<'_, HashMap<Share, usize>> {
         self.0.charged.lock()
     }
@@ -107,7 +163,7 @@ impl Claim {
         let after = before.saturating_add(more);
         if after > limit / UNCHARGED_DIVISOR {
             let mut charged = self.budget.charged();
-            let [connection, client] =
+            let [connection, client, principal] =
                 self.holder.shares().map(|share| charged.get(&share).map_or(0, |held| held - self.charged));
             let is_allowed = if client <= limit / LIGHT_CLIENT_DIVISOR && self.amount + more <= limit {
                 after <= limit.saturating_add(limit / RESERVE_DIVISOR)
@@ -115,7 +171,10 @@ impl Claim {
                 after <= limit
                     && !(shared.has_connection_shares && connection / CONNECTION_TO_FREE > limit - before)
             };
-            if !is_allowed {
+            let free = limit.saturating_add(2 * (limit / RESERVE_DIVISOR)).saturating_sub(after);
+            let is_light_principal =
+                after > limit && principal + self.amount + more <= PRINCIPAL_TO_FREE * free;
+            if !is_allowed && !is_light_principal {
                 shared.used.fetch_sub(more, Relaxed);
                 return false;
             }
@@ -135,10 +194,20 @@ impl Drop for Claim {
         }
         let mut charged = self.budget.charged();
         for share in self.holder.shares() {
-            if let Some(held) = charged.remove(&share).filter(|held| *held > self.charged) {
-                charged.insert(share, held - self.charged);
-            }
+            release(&mut charged, share, self.charged);
         }
+    }
+}
+
+impl Drop for Attribution {
+    fn drop(&mut self) {
+        release(&mut self.budget.charged(), self.share, 1);
+    }
+}
+
+fn release(charged: &mut HashMap<Share, usize>, share: Share, amount: usize) {
+    if let Some(held) = charged.remove(&share).filter(|held| *held > amount) {
+        charged.insert(share, held - amount);
     }
 }
 
@@ -162,6 +231,33 @@ mod tests {
         assert_eq!(Budget::limit_within(budget.used()), 320);
         drop(claims);
         assert_eq!((budget.used(), budget.charged().len()), (0, 0));
+    }
+
+    #[test]
+    fn a_principal_with_many_clients_leaves_a_part_to_the_others() {
+        let budget = Budget::new(320);
+        let noisy: Vec<Claim> = (0..40).flat_map(|client| exhaust(&budget, client, client)).collect();
+        budget.note_name(Holder::default(), "noisy");
+        let other = Holder { principal: 1, ..Holder::numbered(99, 99) };
+        let quiet = Vec::from_iter(std::iter::from_fn(|| budget.claim(other, 1)));
+        budget.note_name(other, "quiet");
+        assert_eq!((noisy.len(), quiet.len()), (360, 30));
+        assert_eq!(budget.dominant(), Some(("noisy".to_owned(), 320)));
+        drop(noisy);
+        assert_eq!(budget.dominant(), None);
+    }
+
+    #[test]
+    fn a_principal_that_is_known_late_gets_half_of_the_reserve() {
+        let budget = Budget::new(320);
+        let connect = |principal, client| {
+            let holder = Holder::numbered(client, client);
+            Some((budget.claim(holder, 1)?, budget.attribute(Holder { principal, ..holder })?))
+        };
+        let held =
+            [1, 2].map(|principal| Vec::from_iter((0..).map_while(|client| connect(principal, client))));
+        assert_eq!(held.map(|all| all.len()), [340, 20]);
+        assert!(budget.charged().is_empty());
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! Fair sharing of the node's resources among clients: a [`Budget`] rejects at its limit, and a [`FairSemaphore`] queues.
 //!
-//! Shares exist on two levels. A *client* is a principal at an IP address, however many connections it opens. A single
-//! connection has a share too, because clients behind a proxy look alike, and HTTP/2 lets one connection make thousands of
-//! requests.
+//! Shares exist on three levels. A principal has one, however many machines it uses. A *client* is a principal at an IP address,
+//! however many connections it opens. A single connection has a share too, because clients behind a proxy look alike, and HTTP/2
+//! lets one connection make thousands of requests.
 
 mod budget;
 mod semaphore;
 
-pub(crate) use budget::{Budget, Claim};
+pub(crate) use budget::{Attribution, Budget, Claim};
 pub(crate) use semaphore::{FairPermit, FairSemaphore};
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -24,25 +24,27 @@ impl ConnectionId {
     }
 }
 
-/// The client and the connection to which the use of a resource is charged.
+/// The principal, the client and the connection to which the use of a resource is charged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Holder {
+    principal: u64,
     client: u64,
     pub(crate) connection: ConnectionId,
 }
 
 impl Holder {
     pub(crate) fn new(principal: &str, address: Option<IpAddr>, connection: ConnectionId) -> Holder {
-        Holder { client: hash((principal, address)), connection }
+        let principal = hash(principal);
+        Holder { principal, client: hash((principal, address)), connection }
     }
 
     #[cfg(test)]
     pub(crate) fn numbered(client: u64, connection: u64) -> Holder {
-        Holder { client, connection: ConnectionId(connection) }
+        Holder { principal: 0, client, connection: ConnectionId(connection) }
     }
 
-    fn shares(self) -> [Share; 2] {
-        [Share::Connection(self.connection), Share::Client(self.client)]
+    fn shares(self) -> [Share; 3] {
+        [Share::Connection(self.connection), Share::Client(self.client), Share::Principal(self.principal)]
     }
 }
 
@@ -51,6 +53,7 @@ impl Holder {
 enum Share {
     Connection(ConnectionId),
     Client(u64),
+    Principal(u64),
 }
 
 fn hash(value: impl Hash) -> u64 {

@@ -1,6 +1,6 @@
-//! A semaphore in which no client or connection can build up a long queue ahead of the others.
+//! A semaphore in which no principal, client or connection can build up a long queue ahead of the others.
 //!
-//! A request first takes a permit of its connection, then one of its client, and only then joins the common queue.
+//! A request first takes a permit of its connection, then those of its client and its principal, and only then joins the common queue.
 
 use super::{Holder, Share};
 use parking_lot::Mutex;
@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 #[derive(Debug)]
 pub(crate) struct FairSemaphore {
     common: Arc<Semaphore>,
+    total: usize,
     share: usize,
     shares: Mutex<HashMap<Share, Weak<Semaphore>>>,
     /// Cloned by each request that waits for other clients.
@@ -21,7 +22,7 @@ pub(crate) struct FairSemaphore {
 /// A permit of a [`FairSemaphore`], which is released on drop.
 #[derive(Debug)]
 pub(crate) struct FairPermit {
-    _permits: [OwnedSemaphorePermit; 3],
+    _permits: [OwnedSemaphorePermit; 4],
 }
 
 impl FairSemaphore {
@@ -29,6 +30,7 @@ impl FairSemaphore {
     pub(crate) fn new(total: usize, share: usize) -> FairSemaphore {
         FairSemaphore {
             common: Arc::new(Semaphore::new(total)),
+            total,
             share,
             shares: Mutex::default(),
             waiting: Arc::default(),
@@ -49,17 +51,20 @@ impl FairSemaphore {
         let acquire = |semaphore: Arc<Semaphore>| async {
             semaphore.acquire_owned().await.expect("the semaphore is never closed")
         };
-        let [connection, client] = self.shares_of(holder);
+        let [connection, client, principal] = self.shares_of(holder);
         let (connection, client) = (acquire(connection).await, acquire(client).await);
         let _waiting = contends.then(|| Arc::clone(&self.waiting));
-        FairPermit { _permits: [connection, client, acquire(Arc::clone(&self.common)).await] }
+        FairPermit {
+            _permits: [connection, client, acquire(principal).await, acquire(Arc::clone(&self.common)).await],
+        }
     }
 
     /// Returns a permit if one is available now.
     pub(crate) fn try_acquire(&self, holder: Holder) -> Option<FairPermit> {
-        let [connection, client] = self.shares_of(holder).map(|share| share.try_acquire_owned().ok());
+        let [connection, client, principal] =
+            self.shares_of(holder).map(|share| share.try_acquire_owned().ok());
         Some(FairPermit {
-            _permits: [connection?, client?, Arc::clone(&self.common).try_acquire_owned().ok()?],
+            _permits: [connection?, client?, principal?, Arc::clone(&self.common).try_acquire_owned().ok()?],
         })
     }
 
@@ -68,14 +73,15 @@ impl FairSemaphore {
         Arc::strong_count(&self.waiting) > 1
     }
 
-    fn shares_of(&self, holder: Holder) -> [Arc<Semaphore>; 2] {
+    fn shares_of(&self, holder: Holder) -> [Arc<Semaphore>; 3] {
         let mut shares = self.shares.lock();
         holder.shares().map(|share| {
             if shares.len() == shares.capacity() {
                 shares.retain(|_, semaphore| semaphore.strong_count() > 0);
             }
             shares.get(&share).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let semaphore = Arc::new(Semaphore::new(self.share));
+                let permits = if matches!(share, Share::Principal(_)) { self.total } else { self.share };
+                let semaphore = Arc::new(Semaphore::new(permits));
                 shares.insert(share, Arc::downgrade(&semaphore));
                 semaphore
             })
@@ -103,6 +109,18 @@ mod tests {
             assert!(queue.iter_mut().all(|request| request.now_or_never().is_none()));
             assert!(other.now_or_never().is_some());
         }
+    }
+
+    #[test]
+    fn a_request_overtakes_the_many_clients_of_another_principal() {
+        let semaphore = FairSemaphore::new(1, 1);
+        let running = semaphore.try_acquire(Holder::default()).unwrap();
+        let holders =
+            [1, 2, 3].map(|client| Holder { principal: client / 3, ..Holder::numbered(client, client) });
+        let mut queue = holders.map(|holder| Box::pin(semaphore.acquire(holder)));
+        assert!(queue.iter_mut().all(|request| request.now_or_never().is_none()));
+        drop(running);
+        assert_eq!(queue.each_mut().map(|request| request.now_or_never().is_some()), [false, false, true]);
     }
 
     #[test]

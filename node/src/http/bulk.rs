@@ -56,7 +56,10 @@ pub(super) async fn post(
     let mut response = BulkAnswer::default();
     if dry_run {
         let needs_space = bulk.changes.iter().any(|change| change.value.is_some());
-        context.check_write(&Operation::Bulk(bulk)).await?;
+        let operation = Operation::Bulk(bulk);
+        context.check_write(&operation).await?;
+        context.confirm_read().await?;
+        response.quotas = context.quota_effects(operation).await?;
         if let Some(why) = context.status().storage_full.clone().filter(|_| needs_space) {
             return Err(Error::from(WriteError::StorageFull { why }).into());
         }

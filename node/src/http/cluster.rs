@@ -52,6 +52,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     balsa_status::notices::add_findings(&status, &context.service.place, &mut verdict, &mut findings);
     let backups = context.service.scheduled_backups.load().as_ref().map(|report| report.at(recent::now_ms()));
     findings.extend(backups.as_ref().and_then(BackupStatus::finding));
+    findings.extend(context.pressure_findings(&view));
     let outlook = Outlook {
         name: context.service.cluster_name.clone(),
         verdict,

@@ -49,6 +49,7 @@ const FILES: &[File] = files! {
     "history.js" "text/javascript; charset=utf-8",
     "changes.js" "text/javascript; charset=utf-8",
     "access.js" "text/javascript; charset=utf-8",
+    "limits.js" "text/javascript; charset=utf-8",
     "load.js" "text/javascript; charset=utf-8",
     "store.js" "text/javascript; charset=utf-8",
     "locks.js" "text/javascript; charset=utf-8",

@@ -228,9 +228,10 @@ fn service_code(error: &Error) -> Code {
         Error::KeyTooLong { .. } => Code::KeyTooLong,
         Error::Origin(_) => Code::CrossOrigin,
         Error::Access(_) => Code::Other, // access errors get their codes from `access_problem`
-        Error::ClusterKeyRequired | Error::DeclaredRole | Error::Admin(AdminError::Rejected(_)) => {
-            Code::ChangeRefused
-        }
+        Error::ClusterKeyRequired
+        | Error::DeclaredRole
+        | Error::PrefixRule(_)
+        | Error::Admin(AdminError::Rejected(_)) => Code::ChangeRefused,
         Error::Compacted { .. } => Code::Compacted,
         Error::FutureRevision { .. } => Code::FutureRevision,
         Error::Watch(RegisterError::Closed) => Code::Stopping,
@@ -248,6 +249,7 @@ fn service_code(error: &Error) -> Code {
         Error::NoLease { .. } => Code::LeaseNotFound,
         Error::LockBusy { .. } => Code::LockBusy,
         Error::LockLost { .. } => Code::LockLost,
+        Error::QuotaExceeded(_) => Code::StorageFull,
         Error::TableFull { .. } => Code::TableFull,
         Error::SessionExpired => Code::SessionExpired,
         Error::RequestMismatch => Code::RequestMismatch,

@@ -52,6 +52,9 @@ impl FromRequestParts<RouteState> for RequestContext {
             }
             context.authenticate(&credentials).await?;
             context.count_if_anonymous();
+            if route.priority(parts.method.as_str()).is_none() {
+                context.claim_connection()?;
+            }
         }
         if route.access() == Access::AnyPermission {
             context.authorize(Permission::Anything, Scope::Any).await?;
@@ -140,6 +143,7 @@ fn is_audited(route: Route, method: &Method, query: Option<&str>) -> bool {
         | Route::Promote
         | Route::TransferLeadership
         | Route::Role
+        | Route::Prefixes
         | Route::Tokens
         | Route::Token => !matches!(*method, Method::GET | Method::HEAD),
         _ => false,

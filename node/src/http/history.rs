@@ -13,7 +13,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_store::access::{ALL, Scope};
-use balsa_store::command::{Compact, Operation, Permission};
+use balsa_store::command::{Compact, CompactKept, Operation, Permission};
 use balsa_store::{Stamp, Summary};
 use balsa_wire::history::{CompactAnswer, CompactRequest, HistoryPage, RevisionSummary, RevisionTime};
 use balsa_wire::time::Moment;
@@ -34,7 +34,7 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     };
     let over = key.as_ref().map_or(span.scope(), |key| Scope::One(key.as_bytes()));
     context.prepare_read(Consistency::Linearizable, Permission::Read, over).await?;
-    let view = context.view_for(Permission::Read, over)?;
+    let view = context.view_for(Permission::Read, over)?.with_kept_history(span.bounds());
     let limit = limit.map_or(PAGE_REVISIONS, |limit| limit.min(PAGE_REVISIONS as u64) as usize);
     let wanted = move |summary: &Summary| match events {
         None => true,
@@ -68,11 +68,16 @@ fn to_wire(Summary { revision, stamp, put, deleted, keys }: Summary) -> Revision
 }
 
 /// `GET /v1/revision`: returns the revision at a time, or the time of a revision. It names no author, because the caller
-/// may lack access to the revision's keys.
+/// may lack access to the revision's keys. With `key`, it also searches the history that is kept for that key.
 pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
-    let at = head.query(query::REVISION)?.at;
+    let Query { at, key, .. } = head.query(query::REVISION)?;
     context.confirm_read().await?;
-    let view = context.view();
+    let view = match key {
+        Some(key) => context
+            .view_for(Permission::Read, Scope::One(key.as_bytes()))?
+            .with_kept_history(KeyInterval::of_key(&key).bounds()),
+        None => context.view(),
+    };
     let (oldest, newest) = (view.compacted_revision(), view.revision());
     let revision = match at {
         None => newest,
@@ -82,7 +87,7 @@ pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Resu
         Some(Moment::Revision(wanted)) if wanted < oldest => return Err(Error::Compacted { oldest }.into()),
         Some(Moment::Revision(wanted)) => wanted,
         Some(Moment::Time(ms)) => {
-            let Stamp { revision, unix_ms, .. } = stamp_at(&context, ms).await?;
+            let Stamp { revision, unix_ms, .. } = stamp_at(&context, view, ms).await?;
             return Ok(Json(RevisionTime { revision, time_ms: Some(unix_ms) }).into_response());
         }
     };
@@ -90,13 +95,13 @@ pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Resu
     Ok(Json(RevisionTime { revision, time_ms: stamp.map(|stamp| stamp.unix_ms) }).into_response())
 }
 
-/// `POST /v1/compact`: discards the history before a revision.
+/// `POST /v1/compact`: discards the history before a revision. Of the prefixes that keep theirs, only `prefix` is included.
 pub(super) async fn compact(
     context: RequestContext,
     head: RequestHead,
     body: Body,
 ) -> Result<Response, HttpError> {
-    head.query(&[])?;
+    let prefix = head.query(query::PREFIX)?.prefix;
     head.reject_conditions()?;
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     let CompactRequest { revision } = body::parse(&write.body, "{\"revision\": N}")?;
@@ -106,6 +111,18 @@ pub(super) async fn compact(
     if revision > newest {
         return Err(Error::FutureRevision { wanted: revision, newest }.into());
     }
-    let (done, replayed) = write.execute::<Compact>(Operation::Compact(Compact::at(revision))).await?;
+    let operation = match prefix {
+        None => Operation::Compact(Compact::at(revision)),
+        Some(prefix) => {
+            let kept =
+                context.view().prefix_rules().all().get(prefix.as_bytes()).and_then(|state| state.kept);
+            let kept = kept.ok_or(HttpError::Parameters(
+                "`prefix` must be that of a rule that keeps history; `balsa prefix list` shows them",
+            ))?;
+            context.audit_change(format!("compacted the history of {prefix:?}"));
+            Operation::CompactKept(CompactKept { id: kept.id, revision })
+        }
+    };
+    let (done, replayed) = write.execute::<Compact>(operation).await?;
     Ok((Replayed(replayed), Json(CompactAnswer { oldest_revision: done.revision })).into_response())
 }

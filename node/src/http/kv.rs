@@ -25,6 +25,7 @@ use hyper::header::{
     ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
 use serde::Serialize;
+use std::ops::Bound;
 
 #[derive(Serialize)]
 struct PutResponse<'a> {
@@ -51,7 +52,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let conditions = conditions::for_read(&head.headers)?;
     let over = Scope::One(key.as_bytes());
     let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
-    let past = moment::revision_to_read(&context, &query).await?;
+    let keys = (Bound::Included(key.as_bytes()), Bound::Included(key.as_bytes()));
+    let past = moment::revision_to_read(&context, &query, keys).await?;
     let (view, found) = match past {
         None => {
             let view = context.view_for(Permission::Read, over)?;
@@ -60,7 +62,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         }
         Some(revision) => {
             let view = context.view_at_least(revision, over).await?;
-            let (past, key) = (view.clone(), key.to_owned());
+            let (past, key) = (view.clone().reaching(revision, keys), key.to_owned());
             (view, context.read_history(move || past.get_at(key.as_bytes(), revision)).await?)
         }
     };

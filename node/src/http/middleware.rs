@@ -10,7 +10,7 @@ use crate::metrics;
 use crate::service::{Error, LARGE_BYTES, RequestSummary, RequestTrace, SERVER_TIMING, Service, StreamMeter};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
-use axum::http::header::WWW_AUTHENTICATE;
+use axum::http::header::{CONNECTION, HeaderValue, WWW_AUTHENTICATE};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -80,6 +80,9 @@ async fn run(
     }
     if let Some(challenge) = challenge.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
         response.headers_mut().append(WWW_AUTHENTICATE, challenge);
+    }
+    if matches!(*error, HttpError::Service(Error::TooManyConnections)) {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     // Do not wait a second time for a request body that timed out or was cut off.
     if !matches!(*error, HttpError::Body(BodyError::Late { .. } | BodyError::Incomplete))

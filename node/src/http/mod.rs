@@ -35,6 +35,7 @@ mod middleware;
 mod moment;
 mod page;
 mod path;
+mod prefixes;
 mod principals;
 pub mod query;
 mod range;

@@ -4,25 +4,27 @@ use super::error::HttpError;
 use super::query::Query;
 use crate::service::RequestContext;
 use crate::timeline;
-use balsa_store::Stamp;
+use balsa_store::{KeyRange, Stamp, View};
 use balsa_wire::time::Moment;
 
-/// Returns the past revision that `?revision` or `?at` selects.
+/// Returns the past revision that `?revision` or `?at` selects for `keys`.
 pub(super) async fn revision_to_read(
     context: &RequestContext,
     query: &Query,
+    keys: KeyRange<'_>,
 ) -> Result<Option<u64>, HttpError> {
     match (query.revision, query.at) {
         (revision, None) => Ok(revision),
         (None, Some(Moment::Revision(revision))) => Ok(Some(revision)),
         // Boxed so that this rare path does not enlarge every read's future.
-        (None, Some(Moment::Time(ms))) => Ok(Some(Box::pin(stamp_at(context, ms)).await?.revision)),
+        (None, Some(Moment::Time(ms))) => {
+            Ok(Some(Box::pin(stamp_at(context, context.view().with_kept_history(keys), ms)).await?.revision))
+        }
         (Some(_), Some(_)) => Err(HttpError::Parameters("use either `revision` or `at`")),
     }
 }
 
-pub(super) async fn stamp_at(context: &RequestContext, unix_ms: u64) -> Result<Stamp, HttpError> {
-    let view = context.view();
+pub(super) async fn stamp_at(context: &RequestContext, view: View, unix_ms: u64) -> Result<Stamp, HttpError> {
     let oldest = view.compacted_revision();
     let found = context.read_history(move || Ok(timeline::stamp_at(&view, unix_ms)?)).await?;
     found.map_err(|coverage| HttpError::TimeNotCovered { coverage, oldest })

@@ -123,7 +123,9 @@ pub const RANGE_GET: &[Param] = &[
 pub const HISTORY: &[Param] =
     &[Param::Key, Param::Prefix, Param::Since, Param::Until, Param::Events, Param::Limit];
 /// The parameters of `GET /v1/revision`.
-pub const REVISION: &[Param] = &[Param::At];
+pub const REVISION: &[Param] = &[Param::At, Param::Key];
+/// The parameters of the requests that concern a prefix rule.
+pub const PREFIX: &[Param] = &[Param::Prefix];
 /// The parameters of `DELETE /v1/kv`.
 pub const RANGE_DELETE: &[Param] = &[Param::Prefix, Param::Start, Param::End, Param::All];
 /// The parameters of `GET /v1/leases/{id}`.

@@ -136,10 +136,10 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
     let at = match &cursor {
         Some(cursor) => Some(cursor.revision),
-        None => moment::revision_to_read(&context, &query).await?,
+        None => moment::revision_to_read(&context, &query, span.bounds()).await?,
     };
     let view = match at {
-        Some(revision) => context.view_at_least(revision, over).await?,
+        Some(revision) => context.view_at_least(revision, over).await?.reaching(revision, span.bounds()),
         None => context.view_for(Permission::Read, over)?,
     };
     let revision = at.unwrap_or_else(|| view.revision());

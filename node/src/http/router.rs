@@ -137,6 +137,9 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::Promote => post(cluster::promote),
         Route::TransferLeadership => post(cluster::transfer_leadership),
         Route::Whoami => get(access::whoami),
+        Route::Prefixes => {
+            get(super::prefixes::list).put(super::prefixes::put).delete(super::prefixes::delete)
+        }
         Route::Principals => get(super::principals::list),
         Route::Roles => get(access::list_roles),
         Route::Role => get(access::get_role).put(access::put_role).delete(access::delete_role),

@@ -52,10 +52,11 @@ pub(super) async fn post(
         let (mut batch, mut response) = plan(&context, &undo).await?;
         let has_room = check_space(&context, &undo, &batch);
         if undo.dry_run {
-            if let Some(operation) = &batch.write {
-                match context.check_write(operation).await {
+            if let Some(operation) = batch.write.take() {
+                match context.check_write(&operation).await {
                     Err(Error::Access(denied)) => response.denied = Some(denial(&denied)),
-                    checked => checked?,
+                    Err(error) => return Err(error.into()),
+                    Ok(()) => response.quotas = context.quota_effects(operation).await?,
                 }
             }
             has_room?;
@@ -165,7 +166,10 @@ impl Undo {
 /// Plans the batch on the current state. Also returns the parts of the response that the batch does not determine.
 async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch, RevertAnswer), Error> {
     context.prepare_read(Consistency::Linearizable, Permission::Read, undo.scope()).await?;
-    let (view, undo) = (context.view_for(Permission::Read, undo.scope())?, Arc::clone(undo));
+    let (view, undo) = (
+        context.view_for(Permission::Read, undo.scope())?.with_kept_history(undo.span.bounds()),
+        Arc::clone(undo),
+    );
     let (last, newest) = (undo.revisions.last().unwrap_or_default(), view.revision());
     if last > newest {
         return Err(Error::FutureRevision { wanted: last, newest });

@@ -24,7 +24,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Js
     let span = KeyInterval::from_prefix(&head.query(query::USAGE)?.prefix.unwrap_or_default());
     context.prepare_read(Consistency::Linearizable, Permission::Read, span.scope()).await?;
     let read = context.start_long_read().await?;
-    let view = context.view_for(Permission::Read, span.scope())?;
+    let view = context.view_for(Permission::Read, span.scope())?.with_kept_history(span.bounds());
     let mut survey = Survey {
         read,
         view,

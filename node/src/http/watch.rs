@@ -65,7 +65,8 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         (None, None) => newest,
         (from, last_id) => from.max(last_id).unwrap_or(newest),
     };
-    let oldest = view.compacted_revision();
+    let oldest =
+        if query.until.is_some() { view.with_kept_history(keys.bounds()) } else { view }.compacted_revision();
     if after < oldest {
         return Err(HttpError::EventsCompacted { oldest });
     }

@@ -1,15 +1,23 @@
-//! The RBAC roles that the StatefulSet declares, and the record of their names in the bootstrap marker's ConfigMap.
+//! The roles and prefix rules that the StatefulSet declares, and the record of the roles' names in the bootstrap marker's ConfigMap.
 //!
-//! The roles are an annotation of the StatefulSet itself, not of its Pod template, so a change restarts no Pod.
+//! Both are annotations of the StatefulSet itself, not of its Pod template, so a change restarts no Pod.
 
 use super::api::PatchOutcome;
 use super::{Api, ApiError};
 use serde_json::json;
 use std::collections::BTreeSet;
 
-const ANNOTATION: &str = "balsa.kv/roles";
 /// The ConfigMap's field with the comma-separated names.
 const RECORD: &str = "roles";
+
+/// The StatefulSet's annotations, as JSON.
+#[derive(Debug, Default)]
+pub struct Declarations {
+    /// The roles by name.
+    pub roles: Option<String>,
+    /// The rules by prefix.
+    pub prefixes: Option<String>,
+}
 
 /// The names of the roles that a leader may have created from the annotation.
 #[derive(Debug)]
@@ -21,10 +29,13 @@ pub struct RoleRecord {
 }
 
 impl Api {
-    /// Returns the roles that the StatefulSet declares, as JSON, or `None` if it has no such annotation.
-    pub async fn declared_roles(&self) -> Result<Option<String>, ApiError> {
-        let mut set = self.object(&self.stateful_set_path()?).await?;
-        Ok(set.metadata.annotations.remove(ANNOTATION))
+    /// Returns the roles and prefix rules that the StatefulSet declares.
+    pub async fn declarations(&self) -> Result<Declarations, ApiError> {
+        let mut annotations = self.object(&self.stateful_set_path()?).await?.metadata.annotations;
+        Ok(Declarations {
+            roles: annotations.remove("balsa.kv/roles"),
+            prefixes: annotations.remove("balsa.kv/prefixes"),
+        })
     }
 
     /// Reads the record of declared roles.

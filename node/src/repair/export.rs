@@ -45,6 +45,7 @@ pub fn export(
             backup.path,
             backup.origin.as_ref(),
             choice.covering,
+            prefix,
             ScratchDir::create(&config.data)?,
         )?;
         write_items(&past.view, past.revision, prefix, output)?;

@@ -7,6 +7,7 @@ use balsa_store::{DiskRows, SnapshotSink, Store, StoreConfig, StoreError, View};
 use balsa_wire::backup::Origin;
 use balsa_wire::time::{Moment, format_exactly};
 use serde::Serialize;
+use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,11 +38,12 @@ pub struct RewindReport {
 }
 
 impl Past {
-    /// Opens the backup in `file` at `moment`, or else at its last revision. `origin` has the time of a scheduled backup.
+    /// Opens the keys with `prefix` of the backup in `file` at `moment`, or else at its last revision. `origin` has the time of a scheduled backup.
     pub(super) fn open(
         file: &Path,
         origin: Option<&Origin>,
         moment: Option<Moment>,
+        prefix: &str,
         scratch: ScratchDir,
     ) -> Result<Past, RepairError> {
         let rows = DiskRows::open(&scratch.path().join("state")).map_err(StoreError::from)?;
@@ -50,7 +52,9 @@ impl Past {
         backup_file::read_into(file, &mut sink)?;
         store.install_snapshot(sink.stage()?)?;
 
-        let (view, position) = (store.reader().view(), store.position());
+        let start = Bound::Included(prefix.as_bytes());
+        let view = store.reader().view().with_kept_history((start, start));
+        let position = view.position();
         // A backup says nothing about the time after it was taken.
         let known_ms = origin.map(|origin| origin.time_ms).max(position.timeline.map(|times| times.last_ms));
         let moment = moment.unwrap_or(Moment::Revision(position.revision));
@@ -59,7 +63,7 @@ impl Past {
                 Ok(revision)
             }
             Moment::Time(ms) if Some(ms) <= known_ms => stamp_at(&view, ms)?.map(|stamp| stamp.revision),
-            _ => Err(coverage(&position)),
+            _ => Err(coverage(&view)?),
         };
         let revision = revision.map_err(|why| RepairError::NotCovered(format!("{moment}: {why}")))?;
         let time =

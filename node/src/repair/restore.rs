@@ -232,7 +232,7 @@ pub(super) fn restore_file(
     let past = match (options.rewind_to, &source) {
         (None, _) => None,
         (moment, Source::Backup(..)) => {
-            Some(Past::open(file, origin.as_ref(), moment, make_scratch(config)?)?)
+            Some(Past::open(file, origin.as_ref(), moment, "", make_scratch(config)?)?)
         }
         (_, Source::Etcd(_)) => {
             return Err(RepairError::Rejected("--rewind-to does not work with an etcd snapshot".into()));

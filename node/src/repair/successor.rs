@@ -52,6 +52,12 @@ impl JumpRecord {
 
     /// Durably advances the store to the new cluster's starting log index and revision.
     pub(super) fn apply(self, store: &mut Store) -> Result<(), RepairError> {
+        for (prefix, _) in store.reader().view().prefix_rules().kept() {
+            tracing::warn!(
+                ?prefix,
+                "the kept history starts again; `balsa export --from` reads the old one in a backup"
+            );
+        }
         Ok(store.jump_to(RevisionJump { applied_index: self.applied_index, revision: self.revision })?)
     }
 }

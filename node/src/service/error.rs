@@ -44,6 +44,12 @@ pub(crate) enum Error {
         "this role is declared in the nodes' settings (`roles`, or `security.roles` on Kubernetes), and the leader would undo any change; edit that setting instead"
     )]
     DeclaredRole,
+    /// A change to a prefix rule is not allowed.
+    #[error("{0}")]
+    PrefixRule(String),
+    /// The write would grow a prefix beyond its quota.
+    #[error("{}", describe_quota(.0))]
+    QuotaExceeded(command::QuotaExceeded),
     /// The requested revision has been compacted.
     #[error("this revision has been compacted; the oldest that can be read is {oldest}")]
     Compacted {
@@ -133,7 +139,7 @@ pub(crate) enum Error {
     #[error("this Idempotency-Key or session number was already used for a different request")]
     RequestMismatch,
     /// The table of stored replies to idempotent requests is full.
-    #[error("the table of recorded replies is full; try again when replies have expired")]
+    #[error("the table of recorded replies is full for this caller; try again when replies have expired")]
     ReplyTableFull,
     /// The node has reached its limit of writes in flight.
     #[error("too many writes are in flight on this node")]
@@ -210,9 +216,17 @@ impl Error {
                     command::Limit::Roles => "roles",
                     command::Limit::Tokens => "tokens",
                     command::Limit::Users => "users",
+                    command::Limit::PrefixRules => "prefix rules",
+                    command::Limit::Folders => "top-level folders under the rule `*/`",
                 },
             },
-            CommandResult::Txn(_)
+            CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded),
+            CommandResult::PrefixOverlap(overlap) => Error::PrefixRule(format!(
+                "the rule of `{}` already keeps the history of some of these keys, and such rules cannot overlap",
+                String::from_utf8_lossy(&overlap.other)
+            )),
+            CommandResult::PrefixRuleChanged(_)
+            | CommandResult::Txn(_)
             | CommandResult::RangeDeleted(_)
             | CommandResult::LeaseActive(_)
             | CommandResult::LeasesKept(_)
@@ -288,6 +302,14 @@ fn describe_current(current_revision: u64) -> String {
         0 => "the condition does not hold: the key does not exist".to_owned(),
         revision => format!("the condition does not hold: the key's revision is {revision}"),
     }
+}
+
+fn describe_quota(exceeded: &command::QuotaExceeded) -> String {
+    let (prefix, limit) = (String::from_utf8_lossy(&exceeded.prefix), exceeded.limit);
+    let unit = if exceeded.unit() == command::QuotaUnit::Keys { "keys" } else { "bytes" };
+    format!(
+        "`{prefix}` would exceed its quota of {limit} {unit}; delete keys, or have it raised with `balsa prefix put`"
+    )
 }
 
 fn describe_lost(replayed: bool) -> &'static str {

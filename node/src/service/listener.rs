@@ -124,7 +124,7 @@ impl<H: ConnectionHandler> Listener<H> {
                 }
             };
             let holder = Holder::new("", Some(address.ip()), ConnectionId::of(&stream));
-            if let Some(permit) = self.service.connections.claim(holder, 1) {
+            if let Some(permit) = self.service.connections.claim_unattributed(holder) {
                 spawn(Box::pin(Arc::clone(self).serve(stream, state.subscribe(), permit)));
                 continue;
             }

@@ -6,8 +6,8 @@
 //! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords, and
 //!    `challenge` requests them.
 //! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for old feature levels
-//!    and `renewals`), `watch`, `locks`, `long_reads`, `backup` and `key_hash`.
-//! 4. `limits` bounds the resources that they use.
+//!    and `renewals`), `watch`, `locks`, `long_reads`, `backup`, `prefixes` and `key_hash`.
+//! 4. `limits` bounds the resources that they use, and `pressure` reports who is near a limit.
 //! 5. `state` holds the shared state, and records each finished request in the metrics and in `telemetry`. `stream_meter` does
 //!    that for streams.
 //!
@@ -30,6 +30,8 @@ mod listener;
 mod locks;
 mod login;
 mod long_reads;
+mod prefixes;
+mod pressure;
 mod renewals;
 mod state;
 mod store_size;

@@ -164,6 +164,8 @@ pub struct Service {
     pub(crate) client_certificates: Option<ClientCertificates>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
     pub(crate) declared_roles: ArcSwap<Vec<String>>,
+    /// The prefixes whose rules the StatefulSet declares.
+    pub(crate) declared_prefixes: ArcSwap<Vec<String>>,
     pub(crate) locations: Locations,
     pub(crate) recent: Recent,
     pub(crate) place: Place,
@@ -247,6 +249,7 @@ impl Service {
             client_certificates: parts.client_certificates,
             service_accounts: parts.service_accounts,
             declared_roles: ArcSwap::from_pointee(parts.declared_roles),
+            declared_prefixes: ArcSwap::default(),
             locations: parts.locations,
             recent: parts.recent,
             place: parts.place,

@@ -1,5 +1,6 @@
 //! The size of this node's store, and the size to which it may grow.
 
+use super::pressure::used_percent;
 use super::state::Service;
 use crate::metrics::Metrics;
 use prometheus::IntGauge;
@@ -30,13 +31,20 @@ impl Service {
         }
     }
 
-    /// Returns the metrics for a scrape, after updating the gauges that mirror [`Service::store_size`].
+    /// Returns the metrics for a scrape, after updating the gauges of the store's size, the quotas and the limits.
     pub(crate) fn current_metrics(&self) -> &Metrics {
         let gauge = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let size = self.store_size();
         self.metrics.store_total_bytes.set(gauge(size.total_bytes));
         self.metrics.store_in_use_bytes.set(gauge(size.in_use_bytes));
         self.metrics.store_quota_bytes.set(gauge(size.quota_bytes));
+        let view = self.view();
+        self.metrics
+            .quota_used_percent
+            .set(gauge(view.quotas().iter().map(used_percent).max().unwrap_or_default()));
+        self.metrics
+            .limits_near
+            .set(gauge((view.crowded_tables().len() + self.crowded_budgets().count()) as u64));
         &self.metrics
     }
 }

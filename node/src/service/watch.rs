@@ -21,7 +21,7 @@ pub(crate) struct WatchOptions {
     pub(crate) without_quorum: WithoutQuorum,
     /// Whether the events go to a client, which is disconnected if it leaves them unread while memory is short.
     pub(crate) sends_events: bool,
-    /// The last revision of the watch, or `None` if it has no end.
+    /// The last revision of the watch, or `None` if it has no end. Only a watch with an end reaches kept history.
     pub(crate) until: Option<u64>,
     /// Runs on the blocking pool for each revision from history, so that encoding large values holds up no other connection.
     pub(crate) prepare: fn(&Revision, &Filter),
@@ -154,9 +154,12 @@ impl Watch {
     async fn read_history(&mut self) -> Result<Result<(), HistoryError>, Error> {
         self.unread = None; // The client is not to blame for the wait.
         let mut cursor = std::mem::replace(&mut self.cursor, self.registration.cursor(0));
-        let prepare = self.options.prepare;
+        let WatchOptions { prepare, until, .. } = self.options;
         let reading = self.watcher.read_history(move |_, view| {
-            let read = cursor.read_history(view);
+            let (start, end) = cursor.filter().keys.bounds();
+            let keys = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
+            let kept = until.map(|_| view.clone().with_kept_history(keys));
+            let read = cursor.read_history(kept.as_ref().unwrap_or(view));
             cursor.page().for_each(|revision| prepare(revision, cursor.filter()));
             (read, cursor)
         });

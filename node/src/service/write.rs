@@ -62,6 +62,7 @@ write_results! {
     LockQueued(LockQueued),
     LockReleased(LockReleased),
     Put(PutDone),
+    PrefixRuleChanged(PrefixRuleChanged),
     RangeDeleted(RangeDeleted),
     SessionOpened(SessionOpened),
     Txn(TxnDone),
@@ -253,6 +254,7 @@ fn is_idempotent(operation: &Operation) -> bool {
         Operation::KeepLease(_)
         | Operation::RevokeLease(_)
         | Operation::ReleaseLock(_)
+        | Operation::CompactKept(_)
         | Operation::Compact(_) => true,
         Operation::RevokeTokens(revoke) => !revoke.id.is_empty(),
         _ => false,

@@ -177,8 +177,8 @@ impl Writer {
             }
             self.metrics.snapshot_received_bytes.inc_by(outcome.taken_bytes as u64);
             // A backup that is still waiting needs entries that the finished flush did not include, so flush again.
-            let flushes_again = || (ends_flush && self.backups.are_waiting()).then_some(ApplyJob::FlushAll);
-            next = outcome.next.or_else(flushes_again);
+            let flushes_again = (ends_flush && self.backups.are_waiting()).then_some(ApplyJob::FlushAll);
+            next = flushes_again.or(outcome.next);
         }
         Ok(())
     }

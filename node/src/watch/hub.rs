@@ -156,6 +156,11 @@ impl Hub {
         self.0.events.bytes()
     }
 
+    /// Returns the limit on watchers, and its use.
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.0.budget
+    }
+
     /// Registers a watcher.
     pub(crate) fn register(&self, holder: Holder, filter: Filter) -> Result<Registration, RegisterError> {
         let shared = Arc::clone(&self.0);

@@ -3,7 +3,8 @@
 /// Settings of the store.
 ///
 /// Settings marked *replicated* influence the result of applying an entry. They must be equal on all nodes of a cluster
-/// and never change. The node uses the defaults; tests use smaller values.
+/// and never change. The node uses the defaults; tests use smaller values. From [`SHARES_LEVEL`](crate::SHARES_LEVEL), the limits
+/// on replies, sessions, leases and locks are those of one principal, and all together can hold less than twice as much.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreConfig {
     /// The size in bytes at which the active overlay (memtable) is frozen and flushed. The overlay being flushed may
@@ -47,6 +48,12 @@ pub struct StoreConfig {
     pub lock_limit: usize,
     /// *Replicated.* Maximum total size of the names, keys and values of lock requests, in bytes. Default 64 MiB.
     pub lock_bytes_limit: usize,
+    /// *Replicated.* Maximum number of prefix rules. Default 1,000.
+    pub prefix_rule_limit: usize,
+    /// *Replicated.* Maximum number of top-level folders while each has a quota. Default 10,000.
+    pub folder_limit: usize,
+    /// *Replicated.* The number of existing keys that one command counts for a new quota. Default 2,000.
+    pub quota_count_keys: usize,
 }
 
 impl Default for StoreConfig {
@@ -69,6 +76,9 @@ impl Default for StoreConfig {
             leased_key_limit: 1_000_000,
             lock_limit: 100_000,
             lock_bytes_limit: 64 << 20,
+            prefix_rule_limit: 1_000,
+            folder_limit: 10_000,
+            quota_count_keys: 2_000,
         }
     }
 }

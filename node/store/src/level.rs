@@ -6,8 +6,8 @@ pub const FIRST_LEVEL: u32 = 1;
 
 /// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
 /// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`]. 5: [`ROLE_CONDITIONS_LEVEL`], [`STAMPS_LEVEL`] and
-/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`].
-pub const FEATURE_LEVEL: u32 = 6;
+/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`]. 7: [`SHARES_LEVEL`] and [`PREFIXES_LEVEL`].
+pub const FEATURE_LEVEL: u32 = 7;
 
 /// The feature level from which the store authorizes a command's indirect effects through leases, locks and sessions,
 /// such as the deletion of a revoked lease's keys.
@@ -27,3 +27,12 @@ pub const BULK_LEVEL: u32 = 6;
 
 /// The feature level from which there are users with passwords, and rules for a single key.
 pub const USERS_LEVEL: u32 = 6;
+
+/// The feature level from which each principal has a share of every table, and of expiry.
+pub const SHARES_LEVEL: u32 = 7;
+
+/// The feature level from which a prefix can have a quota and keep its history.
+pub const PREFIXES_LEVEL: u32 = 7;
+
+/// The feature level from which an administrator does not become the owner of a lease by renewing it.
+pub(crate) const ADMIN_RENEWALS_LEVEL: u32 = 7;

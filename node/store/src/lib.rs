@@ -21,6 +21,7 @@
 //! - A *clear* deletes all keys with one marker, which hides every older change.
 //! - *Compaction* makes old revisions unreadable, and the *sweep* later removes their rows. The row store also compacts its
 //!   files, which is unrelated.
+//! - A *kept* prefix stays readable below the compacted revision, down to its own *floor*.
 //! - *Cluster time* is the timestamp that the leader puts on each entry. All expiry is based on it.
 //! - A *stamp* is the wall-clock time and the author of a revision. No result of a command depends on it.
 //!
@@ -35,7 +36,7 @@
 //! | `error` | error types |
 //! | [`row_store`] | the storage interface, with an LSM tree on disk and a simulated disk in memory |
 //! | `format` | the schema of the rows |
-//! | `tables` | the system tables: recorded replies, sessions, leases and locks |
+//! | `tables` | the system tables: recorded replies, sessions, leases, locks, prefix rules and quotas |
 //! | [`access`] | roles, tokens and authorization |
 //! | `mvcc` | the overlays, and lookups and scans through all layers |
 //! | `flush` | writing a frozen overlay to the row store, and the sweep |
@@ -84,8 +85,8 @@ pub use flush::FlushJob;
 pub use format::rows::{ALL_KEYS, KeyRange};
 pub use format::stamps::{EXPIRY_AUTHOR, Stamp};
 pub use level::{
-    BULK_LEVEL, EFFECTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, RENEWAL_BATCHES_LEVEL, ROLE_CONDITIONS_LEVEL,
-    STAMPS_LEVEL, USERS_LEVEL,
+    BULK_LEVEL, EFFECTS_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, PREFIXES_LEVEL, RENEWAL_BATCHES_LEVEL,
+    ROLE_CONDITIONS_LEVEL, SHARES_LEVEL, STAMPS_LEVEL, USERS_LEVEL,
 };
 pub use mvcc::layers::Values;
 pub use position::{Position, Timeline};
@@ -105,3 +106,6 @@ pub use store::Store;
 pub use store::leader_hints::LeaderHints;
 pub use store::revision_jump::{REVISION_JUMP_MIN, RevisionJump};
 pub use tables::lease_table::LeaseKind;
+pub use tables::prefixes::{KeptHistory, PrefixRules, PrefixState};
+pub use tables::quotas::{Footprint, QuotaUse};
+pub use tables::shares::CrowdedTable;

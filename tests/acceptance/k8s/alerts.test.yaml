@@ -443,3 +443,33 @@ tests:
               summary: single would lose its quorum with one host or zone
               description: Run `kubectl balsa status` or `balsa status`, which names the members that share it.
               runbook: docs/runbook.md#balsaquorumnotspread
+
+  - name: BalsaQuotaFilling fires from its threshold on
+    interval: 10s
+    input_series:
+      - {series: 'balsa_prefix_quota_used_percent{namespace="n", job="busy", instance="a"}', values: 80x60}
+      - {series: 'balsa_prefix_quota_used_percent{namespace="n", job="calm", instance="a"}', values: 79x60}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: BalsaQuotaFilling
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: n, job: busy}
+            exp_annotations:
+              summary: A prefix of busy uses at least 80% of its quota
+              description: At the limit, writes that grow the prefix are rejected. `balsa prefix list` names it.
+              runbook: docs/runbook.md#balsaquotafilling
+
+  - name: BalsaLimitNear fires from its threshold on
+    interval: 10s
+    input_series:
+      - {series: 'balsa_limits_near{namespace="n", job="busy", instance="a"}', values: 1x60}
+      - {series: 'balsa_limits_near{namespace="n", job="calm", instance="a"}', values: 0x60}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: BalsaLimitNear
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: n, job: busy}
+            exp_annotations:
+              summary: A principal of busy is near a limit
+              description: It may leak locks, leases, watchers or idempotency keys. `balsa status` names it.
+              runbook: docs/runbook.md#balsalimitnear

@@ -16,7 +16,7 @@ pub(in crate::cli) const GROUPS: [(&str, &[&str]); 8] = [
     ("Connection and access", &["context", "whoami", "principals", "role", "token"]),
     (
         "Operating a cluster",
-        &["status", "top", "du", "members", "transfer", "feature-level", "backup", "restore"],
+        &["status", "top", "du", "prefix", "members", "transfer", "feature-level", "backup", "restore"],
     ),
     ("Testing a cluster", &["failover-test", "load", "bench", "check"]),
     ("Help", &["completion", "man"]),

@@ -10,6 +10,7 @@ mod kv;
 mod leases;
 mod load;
 pub(super) mod prefix;
+mod prefix_rules;
 mod read;
 mod tree;
 
@@ -22,6 +23,7 @@ pub(super) use groups::GROUPS;
 pub(super) use kv::{Condition, DeleteArgs, Events, GetArgs, PutArgs, RangeArgs, WatchArgs};
 pub(super) use leases::{ElectArgs, HolderArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
+pub(super) use prefix_rules::PrefixCommand;
 pub(super) use read::WARNINGS;
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
@@ -325,6 +327,9 @@ it needs were compacted. A line `progress N` means that every change up to revis
     Compact {
         /// The oldest revision or time to keep readable
         revision: TypedMoment,
+        /// Besides the history of all other keys, discard the history that this prefix keeps, for example to purge a secret
+        #[arg(long)]
+        prefix: Option<String>,
     },
     /// Set the value of a key
     #[command(
@@ -481,6 +486,17 @@ The file is $BALSA_CONTEXTS_FILE, or else balsa/contexts.json in $XDG_CONFIG_HOM
 The columns are name, kinds of credentials, roles, number of leases, and permissions. In a pipe, they are separated by tabs.
 All credentials with one name are one principal. Every caller also has the permissions of `anonymous`.")]
     Principals,
+    /// Manage the quotas and the kept history of prefixes
+    #[command(after_help = "\
+Examples:
+  balsa prefix put shop/config/ --keep-history 10MiB          its changes outlive compaction
+  balsa prefix put '*/' --max-bytes 100MiB --max-keys 50000   a quota for each top-level folder
+  balsa prefix list")]
+    Prefix {
+        /// The prefix subcommand
+        #[command(subcommand)]
+        command: PrefixCommand,
+    },
     /// Manage roles for role-based access control (RBAC)
     Role {
         /// The role subcommand

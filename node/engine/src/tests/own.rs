@@ -12,6 +12,9 @@ const RAISED: LeaderHints = LeaderHints {
     wants_compaction: None,
     extra_history: None,
     half_of_history: None,
+    churn_bytes: 0,
+    half_of_churn: None,
+    trim: None,
 };
 
 /// Returns the leader of three voters, whose store has reported `hints`: the state summary that tells a leader when to

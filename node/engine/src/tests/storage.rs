@@ -3,7 +3,7 @@
 use super::membership::Node;
 use super::*;
 use crate::storage::Space;
-use balsa_store::command::{Command, Delete, IdempotencyKey, Put, RequestId};
+use balsa_store::command::{Caller, Command, Delete, IdempotencyKey, Put, RequestId};
 
 const HEADROOM: u64 = 1_000;
 const QUOTA: u64 = 5_000;
@@ -229,4 +229,44 @@ fn history_is_compacted_until_space_is_available() {
     node.now_ms += 60_000;
     node.give(Event::Space(ROOM));
     assert_eq!(last(&node), before + 3, "there is room");
+}
+
+fn leading_with_churn(churn_percent: u64) -> Node {
+    let mut node = leading();
+    node.hints = LeaderHints {
+        churn_bytes: QUOTA * churn_percent / 100,
+        half_of_churn: Some(50),
+        feature_level: FEATURE_LEVEL,
+        ..node.hints
+    };
+    node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints });
+    node
+}
+
+#[test]
+fn overwritten_values_are_compacted_before_the_store_is_full() {
+    for (used_percent, churn_percent, compacts) in
+        [(79, 70, false), (81, 70, true), (81, 10, false), (92, 5, true), (99, 2, false)]
+    {
+        let mut node = leading_with_churn(churn_percent);
+        node.give(Event::Space(Space { store_bytes: QUOTA * used_percent / 100, ..ROOM }));
+        assert_eq!(appended(&node), compacts, "{used_percent}% used, {churn_percent}% churn");
+    }
+}
+
+#[test]
+fn only_a_heavy_writer_waits_while_space_is_reclaimed() {
+    let is_accepted = |node: &mut Node, name: &str| {
+        let put = Operation::Put(Put { key: "key".into(), value: vec![0; 50].into(), ..Put::default() });
+        let caller = Some(Caller { name: name.into(), ..Caller::default() });
+        writes(node, command::encode(&Command { caller, ..Command::of(put) }));
+        node.writes.pop().is_none()
+    };
+    let mut node = leading_with_churn(70);
+    node.give(Event::Space(Space { store_bytes: QUOTA, ..ROOM }));
+    assert_eq!(["a", "a", "b"].map(|name| is_accepted(&mut node, name)), [true, false, true]);
+    node.now_ms += 10_000;
+    assert_eq!(["a", "b"].map(|name| is_accepted(&mut node, name)), [false, true]);
+    node.give(Event::Space(ROOM));
+    assert!(is_accepted(&mut node, "a"));
 }

@@ -3,7 +3,7 @@
 //! Only closing its connection frees such data, because it sits in the buffers of the HTTP library. That also ends the
 //! connection's other streams, so an overdue connection stays open until another one needs the memory.
 
-use crate::fair::ConnectionId;
+use crate::fair::{Attribution, ConnectionId};
 use crate::service::connection::may_warn;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -17,14 +17,33 @@ const SLOWEST_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 
 /// The open client connections, each of which can be told to close. Clones share the set.
 #[derive(Clone, Debug, Default)]
-pub(in crate::service) struct OpenConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<()>>>>);
+pub(in crate::service) struct OpenConnections(Arc<Mutex<HashMap<ConnectionId, OpenConnection>>>);
+
+#[derive(Debug)]
+struct OpenConnection {
+    /// Dropping this closes the connection.
+    _open: oneshot::Sender<()>,
+    principal: Option<Attribution>,
+}
 
 impl OpenConnections {
     /// Registers a connection, and returns a receiver that resolves when it must close.
     pub(in crate::service) fn open(&self, connection: ConnectionId) -> oneshot::Receiver<()> {
         let (open, closed) = oneshot::channel();
-        self.0.lock().insert(connection, open);
+        self.0.lock().insert(connection, OpenConnection { _open: open, principal: None });
         closed
+    }
+
+    /// Charges a connection to its first principal, and returns whether `charge` has allowed that.
+    pub(in crate::service) fn attribute(
+        &self,
+        connection: ConnectionId,
+        charge: impl FnOnce() -> Option<Attribution>,
+    ) -> bool {
+        self.0.lock().get_mut(&connection).is_none_or(|open| {
+            open.principal = open.principal.take().or_else(charge);
+            open.principal.is_some()
+        })
     }
 
     pub(in crate::service) fn close(&self, connection: ConnectionId) {

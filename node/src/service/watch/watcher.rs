@@ -64,6 +64,7 @@ impl Watcher {
 
     /// Registers a watch, which counts against the node's limit until it is dropped.
     pub(crate) fn register(&self, filter: Filter) -> Result<Registration, RegisterError> {
+        self.service.hub.budget().note_name(self.holder, self.caller.name());
         self.service.hub.register(self.holder, filter)
     }
 

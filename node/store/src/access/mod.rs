@@ -549,6 +549,8 @@ impl Rights {
             | Operation::PutRole(_)
             | Operation::AddToken(_)
             | Operation::PutUser(_)
+            | Operation::PutPrefixRule(_)
+            | Operation::CompactKept(_)
             | Operation::RevokeTokens(_) => self.check(Permission::Admin, ALL),
         }
     }

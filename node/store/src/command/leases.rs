@@ -213,4 +213,8 @@ pub enum Limit {
     Tokens = 4,
     /// The limit on the number of users.
     Users = 5,
+    /// The limit on the number of prefix rules.
+    PrefixRules = 6,
+    /// The limit on the number of top-level folders while each has a quota.
+    Folders = 7,
 }

@@ -15,6 +15,7 @@ mod access;
 mod bulk;
 mod etcd_txn;
 mod leases;
+mod prefixes;
 mod priority;
 mod txn;
 
@@ -22,6 +23,7 @@ pub use access::*;
 pub use bulk::*;
 pub use etcd_txn::*;
 pub use leases::*;
+pub use prefixes::*;
 pub use priority::*;
 pub use txn::*;
 
@@ -86,6 +88,11 @@ pub fn needs_space(encoded: &[u8]) -> bool {
     operation.needs_space() || (request.is_some() && operation.returns_values())
 }
 
+/// Returns the name of an encoded command's caller, which is empty if it has none.
+pub fn caller_of(encoded: &Bytes) -> String {
+    decode(encoded).ok().and_then(|(_, command)| command.caller).map(|caller| caller.name).unwrap_or_default()
+}
+
 /// Decodes the output of [`encode`] and [`stamp`] into the timestamp and the command. Values share the memory of
 /// `encoded`.
 pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
@@ -139,7 +146,7 @@ pub struct Command {
     /// The operation to apply. After decoding, `None` means that this build does not know the operation.
     #[prost(
         oneof = "Operation",
-        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
+        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
     )]
     pub operation: Option<Operation>,
     /// The authenticated caller, if any.
@@ -253,7 +260,7 @@ pub enum Operation {
     /// Revokes a lease.
     #[prost(message, tag = "24")]
     RevokeLease(RevokeLease),
-    /// Expires the leases and waiting lock requests that are due.
+    /// Expires the leases and waiting lock requests that are due, and counts some existing keys for a new quota.
     #[prost(message, tag = "25")]
     Expire(Expire),
     /// Requests a lock.
@@ -283,6 +290,12 @@ pub enum Operation {
     /// Sets or removes a user.
     #[prost(message, tag = "34")]
     PutUser(PutUser),
+    /// Sets or removes a prefix rule.
+    #[prost(message, tag = "35")]
+    PutPrefixRule(PutPrefixRule),
+    /// Discards history below a revision, including that which a prefix keeps.
+    #[prost(message, tag = "36")]
+    CompactKept(CompactKept),
 }
 
 impl Operation {
@@ -320,13 +333,21 @@ impl Operation {
             | Operation::KeepLeases(_)
             | Operation::RevokeLease(_)
             | Operation::Expire(_)
+            | Operation::PutPrefixRule(_)
+            | Operation::CompactKept(_)
             | Operation::ReleaseLock(_) => false,
         }
     }
 
     /// Returns whether the cluster proposes this operation itself, rather than on behalf of a client.
     pub(crate) fn is_internal(&self) -> bool {
-        matches!(self, Operation::Compact(_) | Operation::SetFeatureLevel(_) | Operation::Expire(_))
+        matches!(
+            self,
+            Operation::Compact(_)
+                | Operation::CompactKept(_)
+                | Operation::SetFeatureLevel(_)
+                | Operation::Expire(_)
+        )
     }
 
     /// Returns the lowest feature level at which this operation may enter the log. A new field of an old operation
@@ -334,6 +355,7 @@ impl Operation {
     /// depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
+            Operation::PutPrefixRule(_) | Operation::CompactKept(_) => crate::level::PREFIXES_LEVEL,
             Operation::PutUser(_) => crate::level::USERS_LEVEL,
             Operation::PutRole(PutRole { role: Some(role), .. })
                 if role.allow.iter().any(|rule| rule.exact) =>
@@ -479,7 +501,7 @@ pub struct Reply {
     /// The command's outcome. After decoding, `None` means that this build does not know the outcome.
     #[prost(
         oneof = "CommandResult",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
     )]
     pub result: Option<CommandResult>,
     /// Whether this is the recorded reply to an earlier, identical request. Always `false` on disk.
@@ -568,6 +590,15 @@ pub enum CommandResult {
     /// The results of renewing several leases.
     #[prost(message, tag = "35")]
     LeasesKept(LeasesKept),
+    /// A prefix rule was set or removed.
+    #[prost(message, tag = "36")]
+    PrefixRuleChanged(PrefixRuleChanged),
+    /// Rejected: another rule keeps a part of the same history.
+    #[prost(message, tag = "37")]
+    PrefixOverlap(PrefixOverlap),
+    /// Rejected: a prefix would exceed its quota.
+    #[prost(message, tag = "38")]
+    QuotaExceeded(QuotaExceeded),
 }
 
 impl CommandResult {
@@ -582,6 +613,8 @@ impl CommandResult {
             | CommandResult::TxnRejected(_)
             | CommandResult::LimitReached(_)
             | CommandResult::Forbidden(_)
+            | CommandResult::PrefixOverlap(_)
+            | CommandResult::QuotaExceeded(_)
             | CommandResult::Rejection(_) => true,
             CommandResult::Put(_)
             | CommandResult::Delete(_)
@@ -599,6 +632,7 @@ impl CommandResult {
             | CommandResult::LockQueued(_)
             | CommandResult::LockReleased(_)
             | CommandResult::AccessChanged(_)
+            | CommandResult::PrefixRuleChanged(_)
             | CommandResult::EtcdTxn(_) => false,
         }
     }

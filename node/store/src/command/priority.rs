@@ -42,6 +42,8 @@ impl Operation {
             | Operation::AddToken(_)
             | Operation::RevokeTokens(_)
             | Operation::PutUser(_)
+            | Operation::PutPrefixRule(_)
+            | Operation::CompactKept(_)
             | Operation::Compact(_)
             | Operation::SetFeatureLevel(_)
             | Operation::Expire(_) => Some(Priority::Administration),

@@ -14,6 +14,7 @@ use crate::mvcc::layers;
 use crate::mvcc::overlay::{ClearChange, Overlay};
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
+use crate::tables::prefixes::PrefixRules;
 use crate::tables::system_rows::SystemRows;
 
 /// An immutable overlay (memtable) that is being flushed, with the writer's bookkeeping for it.
@@ -30,6 +31,8 @@ pub(crate) struct Frozen {
     pub(crate) bytes: usize,
     /// The number of changes in the memtable.
     pub(crate) changes: usize,
+    /// The prefix rules at `position`.
+    pub(crate) prefixes: Arc<PrefixRules>,
     /// The progress of the memtable's flush.
     pub(crate) progress: Progress,
 }

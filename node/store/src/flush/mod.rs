@@ -31,7 +31,6 @@ use crate::format::rows::{
     TABLE_KEYS, TABLE_STAMPS,
 };
 use crate::format::stamps::{BLOCK_REVISIONS, StampBlock};
-use crate::level::STAMPS_LEVEL;
 use crate::mvcc::history_index::{HistoryIndex, Segment};
 use crate::mvcc::key_index::KeyIndex;
 use crate::mvcc::layers;
@@ -115,17 +114,15 @@ impl FlushJob {
             rows: self.sweep_rows.max(2 * self.frozen.changes),
             bytes: SWEEP_BYTES.max(2 * self.frozen.bytes),
         };
-        let sweep = sweep::plan(beneath, &self.durable, self.frozen.position.compacted, budget)?;
+        let sweep = sweep::plan(beneath, &self.durable, &self.frozen, budget)?;
 
         let (position, mut periods) = (self.frozen.position, self.durable.periods.clone());
-        if position.level() >= STAMPS_LEVEL {
-            periods::record(&mut periods, &position, changes.history.iter().map(HistoryChange::bytes).sum());
-        }
+        let history_bytes = changes.history.iter().map(HistoryChange::bytes).sum();
+        periods::record(&mut periods, &position, history_bytes, changes.replaced_bytes);
         let durable = Durable { position, live_keys: changes.live_keys, sweep: sweep.done, periods };
-        let mut system: BTreeMap<Bytes, Option<Bytes>> =
-            sweep.removed.into_iter().map(|key| (key, None)).collect();
+        let mut system: BTreeMap<Bytes, Option<Bytes>> = sweep.rows.into_iter().collect();
         system.extend(self.frozen.system.iter());
-        system.extend(self.stamp_rows(beneath)?);
+        system.extend(self.stamp_rows(beneath, durable.sweep.swept)?);
         system.insert(Bytes::from_static(META_KEY), Some(Bytes::from(durable.to_row().encode_to_vec())));
 
         let revisions = self.durable.position.revision + 1..=durable.position.revision;
@@ -140,7 +137,10 @@ impl FlushJob {
         self.row_store.ingest(&mut rows)?;
         // The flushed rows are already in the row store, so the flush must not be retried if a later step fails.
         self.row_store.persist().map_err(|error| RowStoreError { kind: FailureKind::Other, ..error })?;
-        if let Some((clear, _)) = &durable.sweep.clear {
+        // While any journal has entries, rows below the clear may still be read.
+        if let Some((clear, _)) = &durable.sweep.clear
+            && durable.sweep.journals.is_empty()
+        {
             self.row_store
                 .abandon(rows::number_key(TABLE_HISTORY, 0)..rows::number_key(TABLE_HISTORY, *clear));
         }
@@ -157,19 +157,16 @@ impl FlushJob {
         Ok(durable)
     }
 
-    /// Returns the rows for the memtable's stamps, and the deletions of the blocks that were compacted since the last flush.
-    fn stamp_rows(&self, row_store: &dyn RowSnapshot) -> Result<Vec<Change>, StoreError> {
+    /// Returns the rows for the memtable's stamps, and the deletions of the blocks that this flush has swept.
+    fn stamp_rows(&self, row_store: &dyn RowSnapshot, swept: u64) -> Result<Vec<Change>, StoreError> {
         let key = |revision| rows::number_key(TABLE_STAMPS, revision);
-        let (was_compacted, compacted) = (self.durable.position.compacted, self.frozen.position.compacted);
-        let mut changes = Vec::new();
-        if was_compacted < compacted {
-            for row in row_store.scan(Bound::Included(&key(was_compacted)), Bound::Excluded(&key(compacted)))
-            {
+        let (was_swept, mut changes) = (self.durable.sweep.swept, Vec::new());
+        if was_swept < swept {
+            for row in row_store.scan(Bound::Included(&key(was_swept)), Bound::Excluded(&key(swept))) {
                 changes.push((row?.0, None));
             }
         }
-        let stamps: Vec<_> =
-            self.frozen.overlay.stamps().filter(|stamp| stamp.revision >= compacted).collect();
+        let stamps: Vec<_> = self.frozen.overlay.stamps().collect();
         let runs = stamps.chunk_by(|one, next| one.revision + 1 == next.revision);
         for block in runs.flat_map(|run| run.chunks(BLOCK_REVISIONS)) {
             changes.push((
@@ -187,8 +184,11 @@ impl FlushJob {
         for (key, rows) in self.frozen.overlay.iter() {
             let mut beneath: Option<Option<KeyRow>> = None;
             for (newer, (revision, row)) in rows.enumerate() {
-                let needs_lookup =
-                    row.previous.is_none() || matches!(row.counters, Counters::Deferred { .. });
+                let replaces_flushed =
+                    row.previous.is_none_or(|at| at.revision <= self.durable.position.revision);
+                let needs_lookup = row.previous.is_none()
+                    || row.deleted && replaces_flushed
+                    || matches!(row.counters, Counters::Deferred { .. });
                 if needs_lookup && beneath.is_none() {
                     beneath = Some(layers::newest_in_row_store(row_store, &key)?);
                 }
@@ -201,6 +201,13 @@ impl FlushJob {
                 let change = KeyChange { key: key.clone(), revision, create_revision, version, row };
                 if newer == 0 {
                     changes.keys.push(change.clone());
+                } else {
+                    changes.replaced_bytes += HISTORY_ROW_BYTES + (key.len() + row.value.len()) as u64;
+                }
+                if replaces_flushed && version > 1 {
+                    // Without a lookup, the old value is presumed to be as long as the new one.
+                    let old = base.and_then(KeyRow::value_len).unwrap_or(row.value.len() as u64);
+                    changes.replaced_bytes += HISTORY_ROW_BYTES + key.len() as u64 + old;
                 }
                 changes.history.push(HistoryChange::Key { change, previous });
             }
@@ -220,6 +227,8 @@ struct Changes<'a> {
     /// All changes, in order of revision.
     history: Vec<HistoryChange<'a>>,
     live_keys: u64,
+    /// The approximate size of the history rows that these changes have replaced.
+    replaced_bytes: u64,
 }
 
 #[derive(Clone)]

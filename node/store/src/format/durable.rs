@@ -2,10 +2,12 @@
 //!
 //! Invariants: `sweep.swept <= position.compacted`, and the durable state is never ahead of the applied state.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::periods::Period;
-use super::rows::{self, FORMAT, META_KEY, MetaRow};
+use super::rows::{self, FORMAT, JournalState, META_KEY, MetaRow};
 use crate::error::StoreError;
 use crate::level::FEATURE_LEVEL;
 use crate::position::Position;
@@ -20,6 +22,8 @@ pub(crate) struct Sweep {
     pub(crate) clear_swept: u64,
     /// The revision of the clear (delete-all) whose hidden rows are being removed, and the key at which to continue.
     pub(crate) clear: Option<(u64, Bytes)>,
+    /// The journals that are not empty, by ID.
+    pub(crate) journals: BTreeMap<u64, JournalState>,
 }
 
 /// A summary of the state in the row store.
@@ -36,7 +40,9 @@ pub(crate) struct Durable {
 impl Durable {
     /// Returns whether garbage rows remain to be removed after the last flush.
     pub(crate) fn sweep_is_behind(&self) -> bool {
-        self.sweep.clear.is_some() || self.sweep.swept < self.position.compacted
+        self.sweep.clear.is_some()
+            || self.sweep.swept < self.position.compacted
+            || self.sweep.journals.values().any(|journal| journal.is_behind)
     }
 
     pub(crate) fn to_row(&self) -> MetaRow {
@@ -60,6 +66,7 @@ impl Durable {
             clear_swept: self.sweep.clear_swept,
             clear_target,
             clear_cursor,
+            journals: self.sweep.journals.clone(),
         }
     }
 
@@ -96,6 +103,7 @@ impl Durable {
                 swept: row.swept,
                 clear_swept: row.clear_swept,
                 clear: (row.clear_target > 0).then_some((row.clear_target, row.clear_cursor)),
+                journals: row.journals,
             },
         })
     }
@@ -123,7 +131,12 @@ mod tests {
                 hold: None,
             },
             live_keys: 7,
-            sweep: Sweep { swept: 8, clear_swept: 9, clear: Some((10, Bytes::from("next"))) },
+            sweep: Sweep {
+                swept: 8,
+                clear_swept: 9,
+                clear: Some((10, Bytes::from("next"))),
+                journals: [(13, JournalState { bytes: 14, ..JournalState::default() })].into(),
+            },
             periods: Vec::new(),
         }
     }

@@ -17,18 +17,29 @@ pub(crate) struct Period {
     /// The size of the period's history rows.
     #[prost(uint64, tag = "3")]
     bytes: u64,
+    /// The *churn*: the part of `bytes` that has only replaced other values, and that compaction therefore reclaims.
+    #[prost(uint64, tag = "4")]
+    churn_bytes: u64,
 }
 
 /// Records a flush of `bytes` of history that ends at `position`, and drops the compacted periods.
-pub(crate) fn record(periods: &mut Vec<Period>, position: &Position, bytes: u64) {
+pub(crate) fn record(periods: &mut Vec<Period>, position: &Position, bytes: u64, replaced_bytes: u64) {
     if bytes > 0 {
-        periods.push(Period { last_revision: position.revision, end_ms: position.time_ms, bytes });
+        // A mass deletion does not grow the store, and its undo needs the history, so it hardly counts.
+        let churn_bytes = replaced_bytes.min(bytes);
+        periods.push(Period {
+            last_revision: position.revision,
+            end_ms: position.time_ms,
+            bytes,
+            churn_bytes,
+        });
     }
     periods.retain(|period| period.last_revision > position.compacted);
     if periods.len() > PERIODS_MAX
         && let Some(smallest) = (1..periods.len()).min_by_key(|at| periods[at - 1].bytes + periods[*at].bytes)
     {
         periods[smallest].bytes += periods[smallest - 1].bytes;
+        periods[smallest].churn_bytes += periods[smallest - 1].churn_bytes;
         periods.remove(smallest - 1);
     }
 }
@@ -43,4 +54,15 @@ pub(crate) fn releasable(periods: &[Period], now_ms: u64, config: &StoreConfig) 
         }
     }
     None
+}
+
+/// Returns the churn above the compacted revision, and the lowest revision whose compaction reclaims half of it.
+pub(crate) fn churn(periods: &[Period], compacted: u64) -> (u64, Option<u64>) {
+    let readable = &periods[periods.partition_point(|period| period.last_revision <= compacted)..];
+    let (total, mut older) = (readable.iter().map(|period| period.churn_bytes).sum(), 0);
+    let half = readable.iter().find(|period| {
+        older += period.churn_bytes;
+        older > 0 && 2 * older >= total
+    });
+    (total, half.map(|period| period.last_revision))
 }

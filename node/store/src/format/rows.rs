@@ -14,12 +14,16 @@
 //! | `l` lease | `Lease` | a lease |
 //! | `m` | [`MetaRow`] | the log position that all rows correspond to |
 //! | `o` token | `LockRequest` | a request in the queue of a lock |
+//! | `p` ID, revision, key | [`JournalRow`](super::journal::JournalRow) | a compacted change of a kept prefix |
+//! | `q` prefix | [`PrefixState`](crate::PrefixState) | a prefix rule |
 //! | `r` name | `Role` | a role |
 //! | `s` session | [`SessionRow`] | an open session |
 //! | `t` session, sequence | [`ReplyRow`] | a recorded reply of a session |
 //! | `u` session, sequence | `Reply` | the body of a large reply in table `t` |
 //! | `v` ID | [`Token`](crate::Token) | an access token |
 //! | `w` last revision | [`StampBlock`](super::stamps::StampBlock) | the times and authors of consecutive revisions |
+//! | `x` name | `User` | a user |
+//! | `y` prefix, `z` folder | [`Footprint`](crate::Footprint) | the use of a quota |
 //!
 //! The newest change is stored under the plain key instead of key and revision. Reads and flushes therefore need only
 //! point lookups, and a Bloom filter rules out absent keys. A key's history is a version chain: each change contains
@@ -27,6 +31,7 @@
 //!
 //! Numbers in keys are big endian, so that they sort correctly.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -74,6 +79,14 @@ pub(crate) const TABLE_TOKENS: u8 = b'v';
 pub(crate) const TABLE_STAMPS: u8 = b'w';
 /// The table of users, by name.
 pub(crate) const TABLE_USERS: u8 = b'x';
+/// The journals of the kept prefixes.
+pub(crate) const TABLE_JOURNALS: u8 = b'p';
+/// The table of prefix rules.
+pub(crate) const TABLE_PREFIXES: u8 = b'q';
+/// The use of each prefix's quota.
+pub(crate) const TABLE_PREFIX_USAGE: u8 = b'y';
+/// The use of each top-level folder's quota.
+pub(crate) const TABLE_FOLDER_USAGE: u8 = b'z';
 /// The key of the metadata row.
 pub(crate) const META_KEY: &[u8] = b"m";
 
@@ -242,6 +255,11 @@ pub(crate) struct HistoryRow {
 }
 
 impl KeyRow {
+    /// Returns the length of the value, if it is known.
+    pub(crate) fn value_len(&self) -> Option<u64> {
+        self.value.as_ref().map(|value| value.len() as u64).or(self.value_bytes)
+    }
+
     /// Returns the reference that locates this change in the history table.
     pub(crate) fn at(&self) -> ChangeAt {
         ChangeAt { revision: self.revision, shared: self.shared }
@@ -267,6 +285,9 @@ pub(crate) struct ReplyRow {
     /// The recorded reply; absent if it is large and stored in a separate row.
     #[prost(message, optional, tag = "3")]
     pub(crate) reply: Option<Reply>,
+    /// The size of that separate row, if it was recorded from [`PREFIXES_LEVEL`](crate::PREFIXES_LEVEL) on.
+    #[prost(uint32, tag = "4")]
+    pub(crate) body_bytes: u32,
 }
 
 /// An open session.
@@ -340,6 +361,29 @@ pub(crate) struct MetaRow {
     /// The ages and sizes of the parts of the history.
     #[prost(message, repeated, tag = "17")]
     pub(crate) periods: Vec<Period>,
+    /// The journals that are not empty, by ID.
+    #[prost(btree_map = "uint64, message", tag = "19")]
+    pub(crate) journals: BTreeMap<u64, JournalState>,
+}
+
+/// The size of a kept prefix's [journal](super::journal), and the progress of its sweep.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct JournalState {
+    /// The sum of the entries' sizes.
+    #[prost(uint64, tag = "1")]
+    pub(crate) bytes: u64,
+    /// The entries up to this revision have been removed.
+    #[prost(uint64, tag = "2")]
+    pub(crate) released: u64,
+    /// The floor that the leader should propose, because the journal exceeds its budget.
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) trim_to: Option<u64>,
+    /// The budget for which `trim_to` was computed.
+    #[prost(uint64, tag = "4")]
+    pub(crate) budget_bytes: u64,
+    /// Whether another sweep is needed, to remove entries or to compute `trim_to`.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_behind: bool,
 }
 
 /// Decodes a row. If that fails, the error contains the row's key.

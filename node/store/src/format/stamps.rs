@@ -1,9 +1,12 @@
 //! Stamps, which are the times and authors of revisions, and their encoding in blocks of two to four bytes per revision.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
+use super::rows::{self, TABLE_STAMPS};
 use crate::error::StoreError;
+use crate::row_store::RowSnapshot;
 
 /// The author of the revisions in which the cluster deletes the keys of ended leases.
 pub const EXPIRY_AUTHOR: &str = "(expiry)";
@@ -65,4 +68,23 @@ impl StampBlock {
         }
         Ok(stamps)
     }
+}
+
+/// Reads the stamp of a flushed revision. `block` caches the last block that was read.
+pub(crate) fn read(
+    row_store: &dyn RowSnapshot,
+    revision: u64,
+    block: &mut Vec<Stamp>,
+) -> Result<Option<Stamp>, StoreError> {
+    let position = |block: &[Stamp]| block.binary_search_by_key(&revision, |stamp| stamp.revision).ok();
+    if position(block).is_none() {
+        let start = rows::number_key(TABLE_STAMPS, revision);
+        if let Some(row) =
+            row_store.scan(Bound::Included(&start), Bound::Excluded(&[TABLE_STAMPS + 1])).next()
+        {
+            let (key, row) = row?;
+            *block = rows::decode::<StampBlock>(&key, row)?.into_stamps()?;
+        }
+    }
+    Ok(position(block).map(|at| block[at].clone()))
 }

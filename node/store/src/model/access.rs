@@ -47,7 +47,10 @@ impl Model {
             name = self.authenticated(caller);
         } else if matches!(
             operation,
-            Operation::Compact(_) | Operation::SetFeatureLevel(_) | Operation::Expire(_)
+            Operation::Compact(_)
+                | Operation::CompactKept(_)
+                | Operation::SetFeatureLevel(_)
+                | Operation::Expire(_)
         ) {
             return None;
         }

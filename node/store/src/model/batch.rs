@@ -109,23 +109,7 @@ impl Model {
                     revision: self.revision,
                 })
             }
-            Operation::Expire(expire) => {
-                let (mut writes, mut key_budget, mut ended) = (BTreeMap::new(), expire.limit as usize, 0);
-                while ended < u64::from(expire.limit) {
-                    match self.first_due() {
-                        None => break,
-                        Some((is_wait, number)) if is_wait => self.leave_queue(number, &mut writes),
-                        Some((_, lease)) => {
-                            if !self.end_lease(lease, &mut key_budget, &mut writes) {
-                                break;
-                            }
-                        }
-                    }
-                    ended += 1;
-                }
-                let deleted = self.write(writes).len() as u64;
-                CommandResult::Expired(Expired { ended, deleted, revision: self.revision })
-            }
+            Operation::Expire(expire) => self.expire(expire.limit as usize),
             Operation::AcquireLock(acquire) => self.acquire(index, acquire, caller_name),
             Operation::ReleaseLock(release) => {
                 let queue = self.locks.get(&release.name);
@@ -144,9 +128,10 @@ impl Model {
 
     fn renew(&mut self, number: u64, caller_name: &str) -> CommandResult {
         let (now_ms, is_owned) = (self.time_ms, self.may_use(number, caller_name));
+        let claims = self.feature_level < 7 || self.is_admin("") || !self.is_admin(caller_name);
         match self.leases.get_mut(&number).filter(|lease| is_owned && !lease.ended) {
             Some(lease) => {
-                if lease.owner.is_empty() {
+                if lease.owner.is_empty() && claims {
                     lease.owner = caller_name.to_owned();
                 }
                 lease.deadline_ms = now_ms + lease.ttl_ms;
@@ -156,13 +141,45 @@ impl Model {
         }
     }
 
-    /// Returns the first lease or lock request whose deadline has passed: whether it is a lock request, and its number.
-    fn first_due(&self) -> Option<(bool, u64)> {
-        let leases = self.leases.iter().map(|(number, lease)| (lease.deadline_ms, false, *number));
+    fn expire(&mut self, limit: usize) -> CommandResult {
+        let total = if self.feature_level >= 7 { 4 * limit } else { limit };
+        // The owner of each ended lease or wait, of each deleted key, and of each lease that still has keys.
+        let (mut ended, mut keys, mut unfinished) = (Vec::new(), Vec::new(), Vec::new());
+        let count = |all: &[String], owner: &String| all.iter().filter(|other| *other == owner).count();
+        let mut writes = BTreeMap::new();
+        while ended.len() < total {
+            let may_go_on = |owner: &String| count(&ended, owner) < limit && !unfinished.contains(owner);
+            let Some((is_wait, number, owner)) = self.first_due(may_go_on) else { break };
+            let keys_max = (limit - count(&keys, &owner)).min(total - keys.len());
+            let mut keys_left = keys_max;
+            if is_wait {
+                self.leave_queue(number, &mut writes);
+            }
+            let is_complete = is_wait || self.end_lease(number, &mut keys_left, &mut writes);
+            keys.extend(vec![owner.clone(); keys_max - keys_left]);
+            if is_complete {
+                ended.push(owner);
+            } else if keys.len() < total {
+                unfinished.push(owner);
+            } else {
+                break;
+            }
+        }
+        let deleted = self.write(writes).len() as u64;
+        self.count_for_quota();
+        CommandResult::Expired(Expired { ended: ended.len() as u64, deleted, revision: self.revision })
+    }
+
+    /// Returns the first lease or lock request of a `wanted` owner whose deadline has passed: whether it is a lock request, its
+    /// number and its owner.
+    fn first_due(&self, wanted: impl Fn(&String) -> bool) -> Option<(bool, u64, String)> {
+        let leases =
+            self.leases.iter().map(|(number, lease)| (lease.deadline_ms, false, *number, &lease.owner));
         let waits = self.locks.values().flat_map(|queue| queue.iter().skip(1));
-        let waits = waits.map(|(token, request)| (request.wait_until_ms, true, *token));
-        let first = leases.chain(waits).min().filter(|(due_ms, ..)| *due_ms <= self.time_ms);
-        first.map(|(_, is_wait, number)| (is_wait, number))
+        let waits = waits.map(|(token, request)| (request.wait_until_ms, true, *token, &request.owner));
+        let first =
+            leases.chain(waits).filter(|(due_ms, .., owner)| *due_ms <= self.time_ms && wanted(owner)).min();
+        first.map(|(_, is_wait, number, owner)| (is_wait, number, owner.clone()))
     }
 
     fn is_active(&self, lease: u64) -> bool {
@@ -186,9 +203,13 @@ impl Model {
             && self.may_use(lease, caller_name)
     }
 
-    pub(super) fn check_key_limit(&self, more: usize) -> Result<(), Limit> {
-        let keys: usize = self.leases.values().map(|lease| lease.keys.len()).sum();
-        if keys + more <= self.config.leased_key_limit { Ok(()) } else { Err(Limit::LeasedKeys) }
+    pub(super) fn check_key_limit(&self, more: usize, caller_name: &str) -> Result<(), Limit> {
+        let keys = self.leases.values().map(|lease| (&lease.owner[..], lease.keys.len()));
+        if self.has_share(keys, caller_name, more, self.config.leased_key_limit) {
+            Ok(())
+        } else {
+            Err(Limit::LeasedKeys)
+        }
     }
 
     pub(super) fn begin_lease(
@@ -198,7 +219,8 @@ impl Model {
         of_key: bool,
         caller_name: &str,
     ) -> Result<(), Limit> {
-        if self.leases.len() >= self.config.lease_limit {
+        let leases = self.leases.values().map(|lease| (&lease.owner[..], 1));
+        if !self.has_share(leases, caller_name, 1, self.config.lease_limit) {
             return Err(Limit::Leases);
         }
         self.start_lease(number, ttl_ms, of_key, caller_name);
@@ -223,7 +245,7 @@ impl Model {
         if lease == 0 && ttl_ms == 0 {
             return Ok(0);
         }
-        self.check_key_limit(1).map_err(limit_reached)?;
+        self.check_key_limit(1, caller_name).map_err(limit_reached)?;
         if ttl_ms != 0 {
             return self.begin_lease(index, ttl_ms, true, caller_name).map(|()| index).map_err(limit_reached);
         }
@@ -335,14 +357,19 @@ impl Model {
             return CommandResult::LockBusy(LockBusy { token });
         }
         let request_bytes = acquire.name.len() + acquire.key.len() + acquire.value.len();
-        let bytes = |(name, queue): (&Bytes, &BTreeMap<u64, ModelLockRequest>)| {
-            queue.values().map(|request| name.len() + request.key.len() + request.value.len()).sum::<usize>()
-        };
-        let bytes: usize = self.locks.iter().map(bytes).sum();
-        if self.requests().count() >= self.config.lock_limit
-            || bytes + request_bytes > self.config.lock_bytes_limit
+        let sizes = self.locks.iter().flat_map(|(name, queue)| {
+            queue
+                .values()
+                .map(|request| (&request.owner[..], name.len() + request.key.len() + request.value.len()))
+        });
+        if !self.has_share(sizes.clone().map(|(owner, _)| (owner, 1)), caller_name, 1, self.config.lock_limit)
+            || !self.has_share(sizes.clone(), caller_name, request_bytes, self.config.lock_bytes_limit)
         {
             return limit_reached(Limit::Locks);
+        }
+        let own_bytes: usize = sizes.filter(|(owner, _)| *owner == caller_name).map(|(_, bytes)| bytes).sum();
+        if let Err(rejected) = self.check_lock(&acquire.key, &acquire.value, own_bytes + request_bytes) {
+            return rejected;
         }
         let lease = if acquire.lease == 0 { index } else { acquire.lease };
         let wait_until_ms = self.time_ms + acquire.wait_ms;
@@ -491,8 +518,11 @@ impl Model {
             }
         }
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
-        if let Err(limit) = self.check_key_limit(leased) {
+        if let Err(limit) = self.check_key_limit(leased, caller_name) {
             return limit_reached(limit);
+        }
+        if let Err(rejected) = self.check_quotas(&writes) {
+            return rejected;
         }
         let deleted = self.write(writes);
         let results = results(ops, reads, |key| deleted.contains(key));

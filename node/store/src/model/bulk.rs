@@ -22,7 +22,11 @@ impl Model {
                 change.value.clone().map(|value| (value, change.content_type.clone(), lease)),
             )
         };
-        self.write(bulk.changes.iter().map(write).collect());
+        let writes = bulk.changes.iter().map(write).collect();
+        if let Err(rejected) = self.check_quotas(&writes) {
+            return rejected;
+        }
+        self.write(writes);
         CommandResult::Put(PutDone { revision: self.revision, previous: None })
     }
 

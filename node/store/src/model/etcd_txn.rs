@@ -38,8 +38,11 @@ impl Model {
         };
         let writes = executor.writes;
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
-        if let Err(limit) = self.check_key_limit(leased) {
+        if let Err(limit) = self.check_key_limit(leased, caller_name) {
             return limit_reached(limit);
+        }
+        if let Err(rejected) = self.check_quotas(&writes) {
+            return rejected;
         }
         self.write(writes);
         CommandResult::EtcdTxn(EtcdTxnDone { revision: self.revision, results })

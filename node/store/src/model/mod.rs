@@ -13,14 +13,17 @@ use crate::command::{
 };
 use crate::config::StoreConfig;
 use crate::format::stamps::Stamp;
+use crate::tables::replies::owner_of;
 
 mod access;
 mod batch;
 mod bulk;
 mod etcd_txn;
+mod prefixes;
 
 pub use access::ModelToken;
 pub use batch::{ModelLease, ModelLockRequest};
+pub use prefixes::ModelPrefix;
 
 /// The reference model of the store.
 #[derive(Debug, Clone)]
@@ -46,6 +49,8 @@ pub struct Model {
     pub time_ms: u64,
     /// The feature level.
     pub feature_level: u32,
+    /// Prefix rules by prefix.
+    pub prefixes: BTreeMap<Bytes, ModelPrefix>,
     /// Roles by name.
     pub roles: BTreeMap<String, Role>,
     /// Access tokens by ID.
@@ -69,6 +74,8 @@ pub struct Recorded {
     pub fingerprint: Bytes,
     /// The time at which the reply was recorded, in milliseconds of cluster time.
     pub recorded_ms: u64,
+    /// The feature level at which the reply was recorded.
+    pub feature_level: u32,
     /// The reply.
     pub reply: Reply,
 }
@@ -101,6 +108,7 @@ impl Model {
             compacted: 0,
             time_ms: 0,
             feature_level: 0,
+            prefixes: BTreeMap::new(),
             roles: access::built_in_roles(),
             tokens: BTreeMap::new(),
             users: BTreeMap::new(),
@@ -128,46 +136,13 @@ impl Model {
             return reply_with(CommandResult::Forbidden(missing));
         }
         let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
-        let rejected = match &command.request {
-            None => None,
-            Some(RequestId::Key(id)) => match self.replies.get(&id.key) {
-                Some(recorded) => Some(recorded.reply_to(&id.fingerprint)),
-                None if self.replies.len() >= self.config.reply_limit => {
-                    Some(reply_with(CommandResult::ReplyTableFull(Nothing {})))
-                }
-                None => None,
-            },
-            Some(RequestId::Session(id)) => {
-                let recorded: usize = self.sessions.values().map(|session| session.replies.len()).sum();
-                let is_usable =
-                    |session: &&mut ModelSession| session.owner.is_empty() || session.owner == caller_name;
-                match self.sessions.get_mut(&id.session).filter(is_usable) {
-                    None => Some(reply_with(CommandResult::SessionExpired(Nothing {}))),
-                    Some(session) => {
-                        let before = session.replies.len();
-                        session.used_ms = now_ms;
-                        session.lowest_unfinished = session.lowest_unfinished.max(id.lowest_unfinished);
-                        session.replies = session.replies.split_off(&session.lowest_unfinished);
-                        let recorded = recorded - (before - session.replies.len());
-                        match session.replies.get(&id.sequence) {
-                            _ if id.sequence < session.lowest_unfinished => {
-                                Some(reply_with(CommandResult::SessionExpired(Nothing {})))
-                            }
-                            Some(recorded) => Some(recorded.reply_to(&id.fingerprint)),
-                            None if recorded >= self.config.session_reply_limit => {
-                                Some(reply_with(CommandResult::ReplyTableFull(Nothing {})))
-                            }
-                            None => None,
-                        }
-                    }
-                }
-            }
-        };
+        let Some(operation) = &command.operation else { panic!("a command without an operation") };
+        let rejected =
+            command.request.as_ref().and_then(|request| self.admit(request, operation, caller_name));
         if let Some(reply) = rejected {
             return reply;
         }
 
-        let Some(operation) = &command.operation else { panic!("a command without an operation") };
         let revision_before = self.revision;
         let reply = reply_with(self.operate(index, operation, caller_name));
         if self.revision > revision_before {
@@ -186,12 +161,22 @@ impl Model {
             None => {}
             Some(RequestId::Key(id)) => {
                 let fingerprint = id.fingerprint.clone();
-                let recorded = Recorded { fingerprint, recorded_ms: now_ms, reply: reply.clone() };
+                let recorded = Recorded {
+                    fingerprint,
+                    recorded_ms: now_ms,
+                    feature_level: self.feature_level,
+                    reply: reply.clone(),
+                };
                 self.replies.insert(id.key.clone(), recorded);
             }
             Some(RequestId::Session(id)) => {
                 let fingerprint = id.fingerprint.clone();
-                let recorded = Recorded { fingerprint, recorded_ms: now_ms, reply: reply.clone() };
+                let recorded = Recorded {
+                    fingerprint,
+                    recorded_ms: now_ms,
+                    feature_level: self.feature_level,
+                    reply: reply.clone(),
+                };
                 if let Some(session) = self.sessions.get_mut(&id.session) {
                     session.replies.insert(id.sequence, recorded);
                 }
@@ -214,6 +199,57 @@ impl Model {
             changes.extend(above);
         }
         changes
+    }
+
+    /// Returns the reply to a request that is a retry or cannot be recorded.
+    fn admit(&mut self, request: &RequestId, operation: &Operation, caller_name: &str) -> Option<Reply> {
+        let may_record = match request {
+            RequestId::Key(id) => {
+                if let Some(recorded) = self.replies.get(&id.key) {
+                    return Some(recorded.reply_to(&id.fingerprint));
+                }
+                let replies = self.replies.iter().map(|(key, recorded)| (owner_of(key.as_bytes()), recorded));
+                self.may_record(replies, owner_of(id.key.as_bytes()), operation, self.config.reply_limit)
+            }
+            RequestId::Session(id) => {
+                let expired = Some(reply_with(CommandResult::SessionExpired(Nothing {})));
+                let is_usable =
+                    |session: &&mut ModelSession| session.owner.is_empty() || session.owner == caller_name;
+                let Some(session) = self.sessions.get_mut(&id.session).filter(is_usable) else {
+                    return expired;
+                };
+                session.used_ms = self.time_ms;
+                session.lowest_unfinished = session.lowest_unfinished.max(id.lowest_unfinished);
+                session.replies = session.replies.split_off(&session.lowest_unfinished);
+                if id.sequence < session.lowest_unfinished {
+                    return expired;
+                }
+                if let Some(recorded) = session.replies.get(&id.sequence) {
+                    return Some(recorded.reply_to(&id.fingerprint));
+                }
+                let replies = self.sessions.values().flat_map(|session| {
+                    session.replies.values().map(|recorded| (&session.owner[..], recorded))
+                });
+                self.may_record(
+                    replies,
+                    &self.sessions[&id.session].owner,
+                    operation,
+                    self.config.session_reply_limit,
+                )
+            }
+        };
+        (!may_record).then(|| reply_with(CommandResult::ReplyTableFull(Nothing {})))
+    }
+
+    fn compact(&mut self, revision: u64) -> CommandResult {
+        self.compacted = revision.min(self.revision).max(self.compacted);
+        let lowest = self.prefixes.keys().map(|prefix| self.floor_of(prefix)).fold(self.compacted, u64::min);
+        self.stamps = self.stamps.split_off(&lowest);
+        for (key, mut past) in std::mem::take(&mut self.past) {
+            let oldest = past.range(..=self.floor_of(&key)).next_back().map_or(0, |(revision, _)| *revision);
+            self.past.insert(key, past.split_off(&oldest));
+        }
+        CommandResult::Compacted(Compact::at(self.compacted))
     }
 
     fn stamp(&mut self, command: &Command) {
@@ -244,6 +280,9 @@ impl Model {
                 let current = self.keys.get(&put.key).cloned();
                 if let Some(failed) = failed_precondition(&put.condition, current.as_ref()) {
                     return failed;
+                }
+                if let Err(rejected) = self.check_put(&put.key, &put.value) {
+                    return rejected;
                 }
                 let kept = put.keep_lease.then(|| current.as_ref().map_or(0, |value| value.lease));
                 let granted =
@@ -286,13 +325,14 @@ impl Model {
                 CommandResult::Clear(ClearDone { deleted, revision: self.revision })
             }
             Operation::OpenSession(_) => {
-                let has_quota = self.checks_effects() && !self.is_admin(caller_name);
+                let has_quota = (4..7).contains(&self.feature_level) && !self.is_admin(caller_name);
                 let reserved = self
                     .sessions
                     .values()
                     .filter(|session| has_quota && session.owner == caller_name)
                     .count();
-                if self.sessions.len() + reserved >= self.config.session_limit {
+                let sessions = self.sessions.values().map(|session| (&session.owner[..], 1));
+                if !self.has_share(sessions, caller_name, 1 + reserved, self.config.session_limit) {
                     return CommandResult::ReplyTableFull(Nothing {});
                 }
                 let session = ModelSession {
@@ -303,16 +343,15 @@ impl Model {
                 self.sessions.insert(index, session);
                 CommandResult::SessionOpened(SessionOpened { session: index })
             }
-            Operation::Compact(compact) => {
-                self.compacted = compact.revision.min(self.revision).max(self.compacted);
-                self.stamps = self.stamps.split_off(&self.compacted);
-                for past in self.past.values_mut() {
-                    let oldest =
-                        past.range(..=self.compacted).next_back().map_or(0, |(revision, _)| *revision);
-                    *past = past.split_off(&oldest);
+            Operation::Compact(compact) => self.compact(compact.revision),
+            Operation::CompactKept(compact) => {
+                let all = self.prefixes.values_mut().filter_map(|state| state.kept.as_mut());
+                for (_, floor) in all.filter(|(id, _)| *id == compact.id) {
+                    *floor = compact.revision.clamp(*floor, self.revision);
                 }
-                CommandResult::Compacted(Compact::at(self.compacted))
+                self.compact(compact.revision)
             }
+            Operation::PutPrefixRule(put) => self.put_prefix_rule(index, put),
             Operation::SetFeatureLevel(set) => {
                 self.feature_level = self.feature_level.max(set.level);
                 CommandResult::FeatureLevel(SetFeatureLevel { level: self.feature_level })

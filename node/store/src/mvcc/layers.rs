@@ -13,7 +13,7 @@ use super::overlay::{ClearChange, Counters, Overlay, OverlayRow};
 use super::row_cache::CachedRows;
 use crate::command::Value;
 use crate::error::StoreError;
-use crate::format::durable::Durable;
+use crate::format::durable::{Durable, Sweep};
 use crate::format::rows::{
     self, ChangeAt, ChangeKind, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY,
     TABLE_KEYS,
@@ -29,6 +29,8 @@ pub(crate) struct Layers {
     pub(crate) row_store: Arc<CachedRows>,
     /// The revision of `row_store`.
     pub(crate) flushed_revision: u64,
+    /// The progress of the sweep in `row_store`. Its history table has gaps up to [`Sweep::swept`].
+    pub(crate) sweep: Arc<Sweep>,
     pub(crate) history: Arc<HistoryIndex>,
     pub(crate) keys: Arc<KeyIndex>,
 }
@@ -184,7 +186,8 @@ impl Layers {
                 Some(before) => before,
                 None => {
                     let change = retained_row(row_store, at, key)?;
-                    self.history.record_miss(row_store, revision + 1..=row.revision, change.value.len())?;
+                    let complete = revision.max(self.sweep.swept) + 1..=row.revision;
+                    self.history.record_miss(row_store, complete, change.value.len())?;
                     change.before()
                 }
             };
@@ -286,7 +289,7 @@ pub(crate) fn resolve_key_row(
     mut row: KeyRow,
     values: Values,
 ) -> Result<Resolved, StoreError> {
-    let value_bytes = row.value.as_ref().map(|value| value.len() as u64).or(row.value_bytes);
+    let value_bytes = row.value_len();
     let value = match (row.value.take(), value_bytes) {
         _ if row.deleted || values == Values::LeftOut => Bytes::new(),
         (Some(value), _) => value,

@@ -195,6 +195,7 @@ mod tests {
                 frozen,
                 row_store: CachedRows::of(row_store.clone()),
                 flushed_revision: 0,
+                sweep: Arc::default(),
                 history: Arc::default(),
                 keys: Arc::default(),
             };

@@ -12,6 +12,7 @@ use super::history::{Before, HistoryError};
 use super::view::View;
 use crate::command::Value;
 use crate::error::StoreError;
+use crate::format::journal::{self, EntryKind};
 use crate::format::rows::{self, ALL_KEYS, ChangeKind, HistoryRow, KeyRange, KeyRow, TABLE_HISTORY};
 use crate::mvcc::history_index::{Entry, Segment};
 use crate::mvcc::layers::{self, Layers, Values};
@@ -129,7 +130,11 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
     fn read(mut self, view: &View, newest: u64) -> Result<Changes, StoreError> {
         let layers = &view.state.layers;
         let flushed = |key: &[u8]| layers::newest_in_row_store(&*layers.row_store, key);
-        let is_complete = self.add_flushed(layers, layers.flushed_through(newest))?
+        let is_complete = view
+            .state
+            .kept
+            .map_or(Ok(true), |kept| self.add_journal(layers, kept.id, newest))?
+            && self.add_flushed(layers, layers.flushed_through(newest))?
             && layers.frozen.as_ref().map_or(Ok(true), |frozen| self.add_overlay(frozen, newest, flushed))?
             && self.add_overlay(&layers.active, newest, |key| layers.newest_beneath(key))?;
         Ok(Changes { items: self.items, through: if is_complete { newest } else { self.through } })
@@ -165,6 +170,26 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
     fn add_row(&mut self, revision: u64, row: HistoryRow) -> Result<(), StoreError> {
         let (key, before, nth) = (row.key.clone(), Before(row.before()), row.nth);
         self.add(revision, &key, Some(before), || Ok((changed(revision, row)?, nth)))
+    }
+
+    /// Adds a kept prefix's remaining changes among the swept revisions. Returns `false` if the page is full.
+    fn add_journal(&mut self, layers: &Layers, id: u64, newest: u64) -> Result<bool, StoreError> {
+        let (row_store, last) = (&*layers.row_store, layers.sweep.swept.min(newest));
+        for entry in journal::entries(row_store, id, self.through + 1..=last) {
+            let entry = entry?;
+            if self.is_full_before(entry.revision) {
+                return Ok(false);
+            }
+            if entry.row.kind() != EntryKind::ClearedKey {
+                self.add(entry.revision, &entry.key, Some(Before(entry.replaced())), || {
+                    let row = layers::retained_row(row_store, entry.at(), &entry.key)?;
+                    let nth = row.nth;
+                    Ok((changed(entry.revision, row)?, nth))
+                })?;
+            }
+        }
+        self.through = self.through.max(last);
+        Ok(true)
     }
 
     /// Adds the remaining changes up to `flushed`, the row store's revision. Returns `false` if the page is full.

@@ -20,7 +20,7 @@ const WASTE_MIN: usize = 32;
 /// Looking up a value by its key costs as much as scanning this many rows.
 const LOOKUP_ROWS: usize = 4;
 
-pub(super) struct LiveScan<'a> {
+pub(crate) struct LiveScan<'a> {
     layers: &'a Layers,
     point: ReadPoint,
     scan: Scan<'a>,

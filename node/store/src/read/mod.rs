@@ -9,6 +9,7 @@ pub(crate) mod history;
 pub(crate) mod leases;
 mod live_scan;
 pub(crate) mod page_size;
+mod prefixes;
 pub(crate) mod range_cursor;
 mod related;
 pub(crate) mod revert;

@@ -1,7 +1,7 @@
 //! Point-in-time recovery: a copy of a state whose keys are as they were at an earlier revision.
 //!
 //! The keys keep their revisions and versions. Everything else stays as it is, including the store's revision, so that no
-//! revision or fencing token is used twice. The copy has no history.
+//! revision or fencing token is used twice. The copy has no history, and counts the use of its quotas again.
 //!
 //! A key with a lease may stand for a lock, which must not return to an earlier holder. So a leased key that was created after the
 //! revision stays, unless it has replaced a permanent one. A deleted one comes back only after a clear or a deletion of
@@ -19,13 +19,14 @@ use super::view::View;
 use crate::error::StoreError;
 use crate::format::durable::{Durable, Sweep};
 use crate::format::rows::{
-    self, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY, TABLE_KEYS, TABLE_LEASE_KEYS,
-    TABLE_STAMPS,
+    self, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_FOLDER_USAGE, TABLE_HISTORY,
+    TABLE_JOURNALS, TABLE_KEYS, TABLE_LEASE_KEYS, TABLE_PREFIX_USAGE, TABLE_PREFIXES, TABLE_STAMPS,
 };
 use crate::mvcc::layers::{Resolved, Values};
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
 use crate::snapshot::{SnapshotSink, StagedSnapshot};
+use crate::tables::prefixes::PrefixState;
 
 /// The number of omitted keys that a report names.
 const NAMED_KEYS: usize = 10;
@@ -114,8 +115,17 @@ impl View {
         let sweep = Sweep { swept: self.revision(), ..Sweep::default() };
         let meta = Durable { position, live_keys: report.keys, sweep, periods: Vec::new() }.to_row();
         sink.add_row(Bytes::from_static(META_KEY), meta.encode_to_vec().into())?;
-        self.copy_tables(META_KEY[0] + 1, TABLE_STAMPS, &mut sink)?;
-        self.copy_tables(TABLE_STAMPS + 1, u8::MAX, &mut sink)?;
+        self.copy_tables(META_KEY[0] + 1, TABLE_JOURNALS, &mut sink)?;
+        for (prefix, state) in self.prefix_rules().all() {
+            let state = PrefixState {
+                uncounted: state.rule.has_quota().then(Bytes::new),
+                ..state.without_history(&position)
+            };
+            sink.add_row(rows::row_key(TABLE_PREFIXES, prefix), state.encode_to_vec().into())?;
+        }
+        self.copy_tables(TABLE_PREFIXES + 1, TABLE_STAMPS, &mut sink)?;
+        self.copy_tables(TABLE_STAMPS + 1, TABLE_PREFIX_USAGE, &mut sink)?;
+        self.copy_tables(TABLE_FOLDER_USAGE + 1, u8::MAX, &mut sink)?;
         Ok((sink.stage_at(position.applied_index)?, report))
     }
 

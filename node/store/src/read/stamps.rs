@@ -1,13 +1,10 @@
 //! Reading the times and authors of revisions, and finding the revision for a time.
 
-use std::ops::Bound;
-
 use super::view::View;
 use crate::error::StoreError;
-use crate::format::rows::{self, TABLE_STAMPS};
-use crate::format::stamps::{Stamp, StampBlock};
+use crate::format::journal;
+use crate::format::stamps::{self, Stamp};
 use crate::position::SKEW_MS;
-use crate::row_store::RowSnapshot;
 
 impl View {
     /// Returns the stamp of a revision, or `None` if it has none or is not readable.
@@ -18,6 +15,9 @@ impl View {
     /// Returns the newest revision with a time up to `unix_ms`, or `None` if the [`Timeline`](crate::Timeline) starts later.
     pub fn revision_at(&self, unix_ms: u64) -> Result<Option<Stamp>, StoreError> {
         let Some(timeline) = self.position().timeline else { return Ok(None) };
+        if let Some(kept) = self.state.kept.filter(|_| unix_ms < timeline.first_ms) {
+            return self.kept_revision_at(kept, unix_ms);
+        }
         let (mut low, mut high) = (timeline.first_revision, self.revision());
         let (mut found, mut block) = (None, Vec::new());
         while low <= high {
@@ -58,16 +58,11 @@ impl View {
         if let Some(stamp) = layers.overlays().find_map(|overlay| overlay.stamp(revision)) {
             return Ok(Some(stamp.clone()));
         }
-        let position = |block: &[Stamp]| block.binary_search_by_key(&revision, |stamp| stamp.revision).ok();
-        if position(block).is_none() {
-            let start = rows::number_key(TABLE_STAMPS, revision);
-            if let Some(row) =
-                layers.row_store.scan(Bound::Included(&start), Bound::Excluded(&[TABLE_STAMPS + 1])).next()
-            {
-                let (key, row) = row?;
-                *block = rows::decode::<StampBlock>(&key, row)?.into_stamps()?;
-            }
+        if let Some(kept) = self.state.kept.filter(|_| revision < layers.sweep.swept) {
+            let first =
+                journal::entries(&*layers.row_store, kept.id, revision..=revision).next().transpose()?;
+            return Ok(first.and_then(|entry| entry.stamp()));
         }
-        Ok(position(block).map(|at| block[at].clone()))
+        stamps::read(&*layers.row_store, revision, block)
     }
 }

@@ -81,7 +81,10 @@ impl View {
                     break 'page;
                 }
             }
-            (last, width) = (from, (2 * width).min(WINDOW_CHANGES as u64));
+            // Millions of revisions may lie between two changes of a kept prefix, and skipping them costs nothing.
+            let width_max =
+                if from < self.state.layers.sweep.swept { u64::MAX } else { WINDOW_CHANGES as u64 };
+            (last, width) = (from, (2 * width).min(width_max));
         }
         Ok(Summaries { items, next: (last > after).then_some(last) })
     }

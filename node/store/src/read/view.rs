@@ -21,7 +21,9 @@ use crate::mvcc::scan::ScanItem;
 use crate::position::Position;
 use crate::row_store::RowSnapshot;
 use crate::tables::lease_table::LeaseTable;
-use crate::tables::leases::Leases;
+use crate::tables::prefixes::{KeptHistory, PrefixRules};
+use crate::tables::quotas::Accounts;
+use crate::tables::shares::CrowdedTable;
 
 /// Statistics of the store, exported as metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -52,6 +54,7 @@ pub struct Stats {
 }
 
 /// A state of the store that has been made visible to readers.
+#[derive(Clone)]
 pub(crate) struct Published {
     pub(crate) layers: Layers,
     pub(crate) position: Position,
@@ -59,6 +62,11 @@ pub(crate) struct Published {
     pub(crate) table: Arc<LeaseTable>,
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Arc<CountCache>,
+    pub(crate) prefixes: Arc<PrefixRules>,
+    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) crowded: Vec<CrowdedTable>,
+    /// Set in the result of [`View::with_kept_history`].
+    pub(crate) kept: Option<KeptHistory>,
 }
 
 /// A handle from which readers get views of the store. Cheap to clone.
@@ -87,20 +95,6 @@ pub struct View {
 }
 
 impl View {
-    /// Creates a view of the store's applied state, including changes that are not yet visible to readers.
-    pub(crate) fn of(
-        layers: Layers,
-        position: Position,
-        leases: &Leases,
-        access: &Arc<Access>,
-        counts: &Arc<CountCache>,
-    ) -> View {
-        let (table, access, counts) = (Arc::clone(&leases.table), Arc::clone(access), Arc::clone(counts));
-        View {
-            state: Arc::new(Published { layers, position, stats: Stats::default(), table, access, counts }),
-        }
-    }
-
     /// Returns the store's revision.
     pub fn revision(&self) -> u64 {
         self.state.position.revision
@@ -147,6 +141,11 @@ impl View {
         self.state.stats
     }
 
+    /// Returns the tables that are near or above their limits.
+    pub fn crowded_tables(&self) -> &[CrowdedTable] {
+        &self.state.crowded
+    }
+
     /// Returns the value of a key, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Result<Option<Value>, StoreError> {
         self.find(key, Values::Wanted)
@@ -182,7 +181,7 @@ impl View {
         Page::collect(self.scan(start, end, Values::LeftOut)?, limit, bytes_max)
     }
 
-    fn scan<'a>(
+    pub(crate) fn scan<'a>(
         &'a self,
         start: Bound<&'a [u8]>,
         end: Bound<&'a [u8]>,

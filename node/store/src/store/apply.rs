@@ -17,10 +17,12 @@ use crate::command::{
 use crate::error::{ApplyError, StoreError};
 use crate::flush::frozen::wrong_guesses;
 use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
-use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL};
+use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL, SHARES_LEVEL};
 use crate::mvcc::layers::{Resolved, Values};
 use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow, ROW_BYTES};
 use crate::tables::lease_table::LeaseKind;
+use crate::tables::quotas::{Footprint, Growth};
+use crate::tables::shares::Claimant;
 use crate::tables::system_rows::SystemTables;
 
 impl Reply {
@@ -61,6 +63,10 @@ impl Store {
         self.position.level() >= EFFECTS_LEVEL
     }
 
+    pub(super) fn claimant<'a>(&self, name: &'a str) -> Claimant<'a> {
+        Claimant { name, level: self.position.level() }
+    }
+
     /// Applies an operation on behalf of `caller`.
     pub(crate) fn apply_operation(
         &mut self,
@@ -92,6 +98,8 @@ impl Store {
             Operation::Clear(_) => self.clear(),
             Operation::OpenSession(_) => self.open_session(index, caller_name),
             Operation::Compact(compact) => self.compact(compact),
+            Operation::CompactKept(compact) => self.compact_kept(compact),
+            Operation::PutPrefixRule(put) => self.put_prefix_rule(index, put),
             Operation::SetFeatureLevel(set) => Ok(self.set_feature_level(set)),
             Operation::Txn(txn) => self.run_txn(txn, caller_name),
             Operation::Bulk(bulk) => self.write_bulk(bulk),
@@ -118,8 +126,26 @@ impl Store {
         self.layers.newest(key, u64::MAX, values)
     }
 
+    /// Returns the newest change of a key that is about to get a value of length `after`, and adds the difference to `growth`.
+    pub(super) fn read_to_change(
+        &self,
+        key: &[u8],
+        values: Values,
+        after: Option<usize>,
+        growth: &mut Growth,
+    ) -> Result<Option<Resolved>, StoreError> {
+        if !self.prefixes.is_counted(key) {
+            return self.current(key, values);
+        }
+        let current = self.current(key, if values == Values::LeftOut { Values::Lengths } else { values })?;
+        let before =
+            current.as_ref().filter(|row| row.is_live(self.position.last_clear)).map(|row| row.value.len());
+        growth.add(&self.prefixes, key, Footprint::of_change(key, before, after));
+        Ok(current)
+    }
+
     fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<CommandResult, StoreError> {
-        if put.is_blind() {
+        if put.is_blind() && !self.prefixes.is_counted(&put.key) {
             return Ok(match self.lease_for_put(index, put, caller_name) {
                 Ok(lease) => {
                     CommandResult::Put(PutDone { revision: self.put_blind(put, lease), previous: None })
@@ -127,11 +153,15 @@ impl Store {
                 Err(rejected) => rejected,
             });
         }
-        let current = self.current(&put.key, Values::if_wanted(put.want_previous))?;
+        let (values, mut growth) = (Values::if_wanted(put.want_previous), Growth::default());
+        let current = self.read_to_change(&put.key, values, Some(put.value.len()), &mut growth)?;
         let last_change = current.as_ref().map(Resolved::at).unwrap_or_default();
         let current = current.filter(|row| row.is_live(self.position.last_clear));
         if let Some(failed) = failed_precondition(put.condition.as_ref(), current.as_ref()) {
             return Ok(failed);
+        }
+        if let Err(rejected) = self.check_growth(&growth) {
+            return Ok(rejected);
         }
         let kept = put.keep_lease.then(|| current.as_ref().map_or(0, |row| row.lease));
         let lease = match kept.map_or_else(|| self.lease_for_put(index, put, caller_name), Ok) {
@@ -144,6 +174,7 @@ impl Store {
             None => Counters::Known { create_revision: revision, version: 1 },
         };
         self.active.key_count.delta += i64::from(current.is_none());
+        self.accounts.apply(&mut self.active.system, growth);
         self.insert_put(put, lease, counters, Some(last_change));
         let previous = current.filter(|_| put.want_previous).map(Resolved::into_value);
         Ok(CommandResult::Put(PutDone { revision, previous }))
@@ -154,7 +185,7 @@ impl Store {
         if put.lease == 0 && put.ttl_ms == 0 {
             return Ok(0);
         }
-        self.leases.check_key_limit(1).map_err(limit_reached)?;
+        self.leases.check_key_limit(self.claimant(caller_name), 1).map_err(limit_reached)?;
         if put.ttl_ms == 0 {
             return if self.usable_lease(put.lease, caller_name).is_some() {
                 Ok(put.lease)
@@ -162,7 +193,7 @@ impl Store {
                 Err(no_lease(put.lease))
             };
         }
-        self.leases.check_lease_limit().map_err(limit_reached)?;
+        self.leases.check_lease_limit(self.claimant(caller_name)).map_err(limit_reached)?;
         let now_ms = self.position.time_ms;
         let (mut system, leases) = system_tables_and_leases!(self);
         leases.grant(&mut system, now_ms, index, put.ttl_ms, LeaseKind::OfKey, caller_name);
@@ -266,7 +297,8 @@ impl Store {
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<CommandResult, StoreError> {
-        let current = self.current(&delete.key, Values::if_wanted(delete.want_previous))?;
+        let (values, mut growth) = (Values::if_wanted(delete.want_previous), Growth::default());
+        let current = self.read_to_change(&delete.key, values, None, &mut growth)?;
         let current = current.filter(|row| row.is_live(self.position.last_clear));
         if let Some(failed) = failed_precondition(delete.condition.as_ref(), current.as_ref()) {
             return Ok(failed);
@@ -276,6 +308,7 @@ impl Store {
             return Ok(CommandResult::Delete(DeleteDone { deleted: false, revision, previous: None }));
         };
         self.active.key_count.delta -= 1;
+        self.accounts.apply(&mut self.active.system, growth);
         self.insert(
             &delete.key,
             OverlayRow {
@@ -309,6 +342,9 @@ impl Store {
             self.active.changes += 1;
             self.active.row_bytes += ROW_BYTES;
             self.active.key_count.record_clear();
+            for prefix in self.prefixes.all().keys() {
+                self.accounts.reset(&mut self.active.system, prefix);
+            }
         }
         Ok(CommandResult::Clear(ClearDone { deleted, revision: self.position.revision }))
     }
@@ -337,7 +373,9 @@ impl Store {
     }
 
     fn open_session(&mut self, index: u64, caller_name: &str) -> Result<CommandResult, StoreError> {
-        let has_quota = self.checks_effects() && !self.access.rights_of(caller_name).is_admin();
+        let claimant = self.claimant(caller_name);
+        let has_quota = (EFFECTS_LEVEL..SHARES_LEVEL).contains(&claimant.level)
+            && !self.access.rights_of(caller_name).is_admin();
         let mut system = SystemTables {
             active: &mut self.active.system,
             frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
@@ -345,7 +383,7 @@ impl Store {
         };
         // The log entry's index becomes the session's number, because it is unique and the same on every node.
         let opened =
-            self.sessions.open_session(&mut system, self.position.time_ms, index, caller_name, has_quota)?;
+            self.sessions.open_session(&mut system, self.position.time_ms, index, claimant, has_quota)?;
         Ok(if opened {
             CommandResult::SessionOpened(SessionOpened { session: index })
         } else {
@@ -353,7 +391,7 @@ impl Store {
         })
     }
 
-    fn compact(&mut self, compact: &Compact) -> Result<CommandResult, StoreError> {
+    pub(super) fn compact(&mut self, compact: &Compact) -> Result<CommandResult, StoreError> {
         let revision = compact.revision.min(self.position.revision).max(self.position.compacted);
         self.position.compacted = revision;
         if compact.is_regular {

@@ -12,6 +12,7 @@ use crate::command::{CommandResult, DeleteRange, Limit, LimitReached, NoLease, R
 use crate::error::StoreError;
 use crate::mvcc::layers::{Resolved, Values};
 use crate::mvcc::overlay::{Counters, OverlayRow};
+use crate::tables::quotas::Growth;
 
 /// A staged change to a key.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,6 +24,14 @@ pub(crate) enum Staged {
 }
 
 impl Staged {
+    /// Returns the length of the new value, or `None` for a deletion.
+    pub(super) fn value_len(&self) -> Option<usize> {
+        match self {
+            Staged::Put { value, .. } => Some(value.len()),
+            Staged::Delete => None,
+        }
+    }
+
     /// Returns the lease that the key will be attached to, or 0 for none.
     fn lease(&self) -> u64 {
         match self {
@@ -76,14 +85,15 @@ impl Store {
         staged: Vec<(Bytes, Staged, u32)>,
     ) -> Result<BTreeSet<Bytes>, StoreError> {
         let last_clear = self.position.last_clear;
-        let mut changes = Vec::with_capacity(staged.len());
+        let (mut changes, mut growth) = (Vec::with_capacity(staged.len()), Growth::default());
         for (key, change, nth) in staged {
-            let current = self.current(&key, Values::LeftOut)?;
+            let current = self.read_to_change(&key, Values::LeftOut, change.value_len(), &mut growth)?;
             let is_live = current.as_ref().is_some_and(|row| row.is_live(last_clear));
             if is_live || change != Staged::Delete {
                 changes.push(Effective { key, staged: change, nth, current, is_live });
             }
         }
+        self.accounts.apply(&mut self.active.system, growth);
         let shared = changes.len() > 1;
         let mut deleted = BTreeSet::new();
         let revision = self.position.revision + u64::from(!changes.is_empty());

@@ -27,6 +27,11 @@ impl Store {
             let put = |value| Staged::Put { value, content_type: content_type.clone(), lease };
             staged.insert(key.clone(), value.clone().map_or(Staged::Delete, put));
         }
+        if let Some(rejected) =
+            self.quota_rejection(staged.iter().map(|(key, change)| (key, change.value_len())))?
+        {
+            return Ok(rejected);
+        }
         self.write_staged(staged)?;
         Ok(CommandResult::Put(PutDone { revision: self.position.revision, previous: None }))
     }

@@ -87,6 +87,8 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::KeepLeases(keep) => message(out, 32, keep),
         Operation::Bulk(bulk) => message(out, 33, bulk),
         Operation::PutUser(put) => message(out, 34, put),
+        Operation::PutPrefixRule(put) => message(out, 35, put),
+        Operation::CompactKept(compact) => message(out, 36, compact),
     }
 }
 
@@ -145,6 +147,9 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
         Some(CommandResult::EtcdTxn(done)) => message(out, 33, done),
         Some(CommandResult::Rejection(rejected)) => message(out, 34, rejected),
         Some(CommandResult::LeasesKept(kept)) => message(out, 35, kept),
+        Some(CommandResult::PrefixRuleChanged(changed)) => message(out, 36, changed),
+        Some(CommandResult::PrefixOverlap(overlap)) => message(out, 37, overlap),
+        Some(CommandResult::QuotaExceeded(exceeded)) => message(out, 38, exceeded),
     }
 }
 

@@ -31,11 +31,13 @@ impl Store {
 
     /// Returns whether the active overlay (memtable) can serve every read of this transaction.
     pub(crate) fn has_in_memory(&self, steps: &EtcdTxn) -> bool {
-        let is_known = |key: &Bytes| {
-            let newest = self.layers.active.newest(key, u64::MAX);
-            newest.is_some_and(|(_, row)| matches!(row.counters, Counters::Known { .. }))
-        };
-        steps.few_keys().is_some_and(|keys| keys.into_iter().all(is_known))
+        steps.few_keys().is_some_and(|keys| keys.into_iter().all(|key| self.is_in_memory(key)))
+    }
+
+    /// Returns whether a key can be read from the active overlay (memtable) alone.
+    pub(super) fn is_in_memory(&self, key: &Bytes) -> bool {
+        let newest = self.layers.active.newest(key, u64::MAX);
+        newest.is_some_and(|(_, row)| matches!(row.counters, Counters::Known { .. }))
     }
 
     fn run_on(
@@ -48,8 +50,13 @@ impl Store {
             before.run_logged(steps, &|lease| self.usable_lease(lease, caller_name).is_some())?;
         let leased =
             written.values().filter_map(|write| write.value.as_ref()).filter(|value| value.lease != 0);
-        if let Err(limit) = self.leases.check_key_limit(leased.count()) {
+        if let Err(limit) = self.leases.check_key_limit(self.claimant(caller_name), leased.count()) {
             return Ok(limit_reached(limit));
+        }
+        let lengths =
+            written.iter().map(|(key, write)| (key, write.value.as_ref().map(|new| new.value.len())));
+        if let Some(rejected) = self.quota_rejection(lengths)? {
+            return Ok(rejected);
         }
         let staged = written.into_iter().map(|(key, Write { step, value })| {
             let change = match value {

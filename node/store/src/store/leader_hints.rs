@@ -1,6 +1,7 @@
 //! The facts about the applied state that a leader needs in order to propose maintenance commands.
 
 use super::Store;
+use crate::command::CompactKept;
 use crate::format::periods;
 use crate::level::{FIRST_LEVEL, STAMPS_LEVEL};
 use crate::position::{Hold, Position};
@@ -14,7 +15,7 @@ pub struct LeaderHints {
     /// an expiry at that time.
     pub due_ms: Option<u64>,
     /// The cluster time at which a recorded reply, a session or a hold on the history ends. Only a log entry ends them, so an
-    /// idle leader should propose an expiry then.
+    /// idle leader should propose an expiry then. It is 0 while expiries are needed to count the keys of a new quota.
     pub cleanup_ms: Option<u64>,
     /// History has exceeded its limit: the leader should propose to compact up to this revision.
     pub wants_compaction: Option<u64>,
@@ -22,6 +23,12 @@ pub struct LeaderHints {
     pub extra_history: Option<u64>,
     /// If the disk is full, the leader should propose to compact up to this revision, which keeps half of the history.
     pub half_of_history: Option<u64>,
+    /// The size of the flushed history that has only replaced other values, and that compaction therefore reclaims.
+    pub churn_bytes: u64,
+    /// The revision whose compaction reclaims half of `churn_bytes`.
+    pub half_of_churn: Option<u64>,
+    /// A kept prefix has exceeded its budget: the leader should propose this command.
+    pub trim: Option<CompactKept>,
 }
 
 impl Default for LeaderHints {
@@ -34,6 +41,9 @@ impl Default for LeaderHints {
             wants_compaction: None,
             extra_history: None,
             half_of_history: None,
+            churn_bytes: 0,
+            half_of_churn: None,
+            trim: None,
         }
     }
 }
@@ -68,16 +78,23 @@ impl Store {
     pub fn leader_hints(&self) -> LeaderHints {
         let Position { revision, compacted, .. } = self.position;
         let hold_ms = self.active_hold().map(|hold| hold.until_ms);
+        let count_ms = self.next_to_count().map(|_| 0);
+        let (churn_bytes, half_of_churn) = periods::churn(&self.durable.periods, compacted);
         LeaderHints {
             feature_level: self.position.level(),
             due_ms: self.leases.next_due_ms(),
-            cleanup_ms: [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms]
+            cleanup_ms: [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms, count_ms]
                 .into_iter()
                 .flatten()
                 .min(),
             wants_compaction: self.wants_compaction(),
             extra_history: self.allowed(self.extra_history()),
             half_of_history: self.allowed(Some(compacted + (revision - compacted).div_ceil(2))),
+            churn_bytes,
+            half_of_churn: self.allowed(half_of_churn),
+            trim: self
+                .trim
+                .filter(|trim| self.active_hold().is_none_or(|hold| trim.revision < hold.revision)),
         }
     }
 

@@ -1,5 +1,8 @@
 //! Operations on leases and locks, including their effects on keys.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use super::Store;
 use super::batch::{Staged, Staging, limit_reached, no_lease, system_tables_and_leases};
 use crate::access::Scope;
@@ -9,8 +12,20 @@ use crate::command::{
     Reply, RevokeLease,
 };
 use crate::error::StoreError;
+use crate::level::{ADMIN_RENEWALS_LEVEL, SHARES_LEVEL};
+use crate::tables::deadlines::Due;
 use crate::tables::lease_table::{Lease, LeaseKind, LockRequest};
-use crate::tables::leases::Due;
+
+/// From [`SHARES_LEVEL`], an expiry's limit applies to each owner, and all owners together get this multiple of it.
+const EXPIRY_SHARES: usize = 4;
+
+/// The work that an expiry may still do.
+#[derive(Clone, Copy)]
+struct ExpiryBudget {
+    /// The number of leases and lock waits to end.
+    ends: usize,
+    keys: usize,
+}
 
 impl Store {
     pub(crate) fn grant_lease(&mut self, index: u64, grant: &GrantLease, caller_name: &str) -> CommandResult {
@@ -18,7 +33,7 @@ impl Store {
         if self.leases.table.lease(lease).is_some() {
             return CommandResult::Rejection(RejectReason::LeaseExists.into());
         }
-        if let Err(limit) = self.leases.check_lease_limit() {
+        if let Err(limit) = self.leases.check_lease_limit(self.claimant(caller_name)) {
             return limit_reached(limit);
         }
         let now_ms = self.position.time_ms;
@@ -54,8 +69,13 @@ impl Store {
             return no_lease(lease);
         };
         let lasts = LeaseActive { lease, ttl_ms: found.ttl_ms };
+        // An administrator needs no ownership, and may be renewing an imported lease for its holder.
+        let leaves_unowned = found.owner.is_empty()
+            && self.position.level() >= ADMIN_RENEWALS_LEVEL
+            && !self.access.anonymous().is_admin()
+            && self.access.rights_of(caller_name).is_admin();
         let (mut system, leases) = system_tables_and_leases!(self);
-        leases.keep(&mut system, now_ms, lease, found, caller_name);
+        leases.keep(&mut system, now_ms, lease, found, if leaves_unowned { "" } else { caller_name });
         CommandResult::LeaseActive(lasts)
     }
 
@@ -80,25 +100,42 @@ impl Store {
         Ok(CommandResult::LeaseRevoked(LeaseRevoked { lease, deleted, revision: self.position.revision }))
     }
 
-    /// Expires the leases and waiting lock requests that are due at the entry's timestamp, in deadline order.
+    /// Expires the leases and waiting lock requests that are due at the entry's timestamp, in deadline order. It passes over
+    /// an owner that has had its share, so a backlog delays no other owner.
     pub(crate) fn expire_due(&mut self, expire: &Expire) -> Result<CommandResult, StoreError> {
         let now_ms = self.position.time_ms;
         let limit = expire.limit as usize;
-        let (mut staged, mut key_budget, mut ended) = (Staging::new(), limit, 0);
-        while ended < limit {
-            match self.leases.first_due(now_ms) {
-                None => break,
-                Some(Due::Wait(token)) => self.remove_lock_request(token, &mut staged),
-                Some(Due::Lease(lease)) => {
-                    if !self.end_lease(lease, &mut key_budget, &mut staged) {
-                        break;
-                    }
+        let total = if self.position.level() >= SHARES_LEVEL { EXPIRY_SHARES * limit } else { limit };
+        let mut all = ExpiryBudget { ends: total, keys: total };
+        let (mut staged, mut owners) = (Staging::new(), BTreeMap::<Arc<str>, ExpiryBudget>::new());
+        while all.ends > 0 {
+            let next =
+                self.leases.due(now_ms).find(|(owner, _)| owners.get(owner).is_none_or(|own| own.ends > 0));
+            let Some((owner, due)) = next else { break };
+            let own = owners.entry(owner).or_insert(ExpiryBudget { ends: limit, keys: limit });
+            let keys_max = own.keys.min(all.keys);
+            let mut keys_left = keys_max;
+            let is_complete = match due {
+                Due::Lease(lease) => self.end_lease(lease, &mut keys_left, &mut staged),
+                Due::Wait(token) => {
+                    self.remove_lock_request(token, &mut staged);
+                    true
+                }
+            };
+            for budget in [&mut *own, &mut all] {
+                budget.keys -= keys_max - keys_left;
+                budget.ends -= usize::from(is_complete);
+            }
+            if !is_complete {
+                own.ends = 0;
+                if all.keys == 0 {
+                    break;
                 }
             }
-            ended += 1;
         }
         let deleted = self.write_staged(staged)?.len() as u64;
-        let (ended, revision) = (ended as u64, self.position.revision);
+        self.count_for_quota()?;
+        let (ended, revision) = ((total - all.ends) as u64, self.position.revision);
         Ok(CommandResult::Expired(Expired { ended, deleted, revision }))
     }
 
@@ -168,8 +205,11 @@ impl Store {
             token_id,
             ..LockRequest::new(acquire, index, self.position.time_ms, caller_name)
         };
-        if let Err(limit) = self.leases.check_lock_limit(&request) {
+        if let Err(limit) = self.leases.check_lock_limit(self.claimant(caller_name), &request) {
             return Ok(limit_reached(limit));
+        }
+        if let Some(rejected) = self.lock_quota_rejection(&request)? {
+            return Ok(rejected);
         }
         let lease = request.lease;
         let (mut system, leases) = system_tables_and_leases!(self);

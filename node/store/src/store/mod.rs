@@ -18,6 +18,7 @@ mod batch;
 mod bulk;
 mod etcd_txn;
 mod leases;
+mod prefixes;
 pub(crate) mod txn;
 
 mod ages;
@@ -34,7 +35,9 @@ use bytes::Bytes;
 
 use self::ages::RevisionAges;
 use crate::access::Access;
-use crate::command::{self, Caller, Command, CommandResult, Nothing, Operation, Reply, RequestId};
+use crate::command::{
+    self, Caller, Command, CommandResult, CompactKept, Nothing, Operation, Reply, RequestId,
+};
 use crate::config::StoreConfig;
 use crate::error::{ApplyError, StoreError};
 use crate::flush::frozen::{Frozen, KeyCountDelta};
@@ -52,6 +55,8 @@ use crate::row_store::memory::MemoryRows;
 use crate::row_store::{RowSnapshot, RowStore};
 use crate::snapshot::{SnapshotSink, SnapshotSource, StagedSnapshot};
 use crate::tables::leases::{LeaseLimits, Leases};
+use crate::tables::prefixes::PrefixRules;
+use crate::tables::quotas::Accounts;
 use crate::tables::replies::{Admission, Replies};
 use crate::tables::sessions::{SessionLimits, Sessions};
 use crate::tables::system_rows::{SystemRows, SystemTables};
@@ -75,8 +80,12 @@ pub struct Store {
     sessions: Sessions,
     leases: Leases,
     access: Arc<Access>,
+    prefixes: Arc<PrefixRules>,
+    accounts: Arc<Accounts>,
     counts: Arc<CountCache>,
     ages: RevisionAges,
+    /// The next step in trimming the kept prefixes to their budgets.
+    trim: Option<CompactKept>,
     published: Arc<ArcSwap<Published>>,
     flushes: u64,
     scratch: Vec<u8>,
@@ -103,6 +112,8 @@ struct Active {
     entry_bytes: usize,
     /// The number of batches published since the memtable was started.
     batches: u64,
+    /// Whether a prefix rule or a floor has changed, which the journals reflect only after a flush.
+    has_changed_prefixes: bool,
 }
 
 impl Store {
@@ -145,11 +156,14 @@ impl Store {
         };
         let leases = Leases::open(snapshot, limits)?;
         let access = Arc::new(Access::open(snapshot)?);
+        let prefixes = Arc::new(PrefixRules::open(snapshot)?);
+        let accounts = Arc::new(Accounts::open(snapshot)?);
         let layers = Layers {
             active: Arc::default(),
             frozen: None,
             row_store: CachedRows::of(row_store.snapshot()),
             flushed_revision: durable.position.revision,
+            sweep: Arc::new(durable.sweep.clone()),
             history: Arc::default(),
             keys: Arc::default(),
         };
@@ -161,6 +175,10 @@ impl Store {
             table: Arc::clone(&leases.table),
             access: Arc::clone(&access),
             stats: Stats::default(),
+            prefixes: Arc::clone(&prefixes),
+            accounts: Arc::clone(&accounts),
+            crowded: Vec::new(),
+            kept: None,
         }));
         let mut store = Store {
             row_store,
@@ -175,12 +193,16 @@ impl Store {
             sessions,
             leases,
             access,
+            prefixes,
+            accounts,
             counts,
             ages: RevisionAges::default(),
+            trim: None,
             published,
             flushes: 0,
             scratch: Vec::new(),
         };
+        store.plan_trim();
         store.publish();
         Ok(store)
     }
@@ -239,7 +261,9 @@ impl Store {
         let now_ms = self.position.time_ms.max(time_ms);
         let is_blind = command.request.is_none()
             && match &command.operation {
-                Some(Operation::Put(put)) => put.is_blind(),
+                Some(Operation::Put(put)) => {
+                    put.is_blind() && (!self.prefixes.is_counted(&put.key) || self.is_in_memory(&put.key))
+                }
                 Some(Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::KeepLeases(_)) => true,
                 Some(Operation::EtcdTxn(steps)) => self.has_in_memory(steps),
                 _ => false,
@@ -323,6 +347,7 @@ impl Store {
         let Some(request) = request else { return self.apply_operation(index, operation, caller) };
         let caller_name = caller.map_or("", |caller| &caller.name);
         let now_ms = self.position.time_ms;
+        let (claimant, bytes_max) = (self.claimant(caller_name), self.reply_bytes_max(operation));
         let admission = {
             let mut system = SystemTables {
                 active: &mut self.active.system,
@@ -330,8 +355,10 @@ impl Store {
                 row_store: &*self.layers.row_store,
             };
             match &request {
-                RequestId::Key(id) => self.replies.admit(&mut system, now_ms, &id.key, &id.fingerprint),
-                RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, caller_name),
+                RequestId::Key(id) => {
+                    self.replies.admit(&mut system, &self.position, &id.key, &id.fingerprint, bytes_max)
+                }
+                RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, claimant, bytes_max),
             }
             .map_err(|source| ApplyError::Store { index, source })?
         };
@@ -351,9 +378,9 @@ impl Store {
             };
             match &request {
                 RequestId::Key(id) => {
-                    self.replies.record(&mut system, now_ms, &id.key, &id.fingerprint, &reply);
+                    self.replies.record(&mut system, &self.position, &id.key, &id.fingerprint, &reply);
                 }
-                RequestId::Session(id) => self.sessions.record(&mut system, now_ms, id, &reply),
+                RequestId::Session(id) => self.sessions.record(&mut system, &self.position, id, &reply),
             }
         }
         Ok(reply)
@@ -362,7 +389,7 @@ impl Store {
     /// Makes everything applied so far visible to readers. Call this once per batch of log entries.
     pub fn publish(&mut self) {
         self.active.batches += 1;
-        self.publish_state(self.position, Arc::clone(&self.access));
+        self.publish_state(self.applied_state());
     }
 
     /// Returns the tokens of the lock requests that were queued, granted or removed since the last call, possibly with
@@ -374,19 +401,29 @@ impl Store {
     /// Publishes the current memtables and row store snapshot to readers, without advancing the published log position.
     fn publish_again(&mut self) {
         let published = self.published.load_full();
-        self.publish_state(published.position, Arc::clone(&published.access));
+        self.publish_state(Published { layers: self.layers.clone(), ..(*published).clone() });
     }
 
-    fn publish_state(&mut self, position: Position, access: Arc<Access>) {
-        let stats = self.stats();
-        self.published.store(Arc::new(Published {
+    fn publish_state(&mut self, state: Published) {
+        let tables = self.leases.crowding().into_iter().chain(self.sessions.crowding());
+        let crowded = tables.flatten().chain(self.replies.crowding()).collect();
+        self.published.store(Arc::new(Published { stats: self.stats(), crowded, ..state }));
+    }
+
+    /// Returns the applied state, without statistics.
+    fn applied_state(&self) -> Published {
+        Published {
             layers: self.layers.clone(),
-            position,
-            stats,
+            position: self.position,
+            stats: Stats::default(),
+            crowded: Vec::new(),
             table: Arc::clone(&self.leases.table),
-            access,
+            access: Arc::clone(&self.access),
+            prefixes: Arc::clone(&self.prefixes),
+            accounts: Arc::clone(&self.accounts),
             counts: Arc::clone(&self.counts),
-        }));
+            kept: None,
+        }
     }
 
     /// Returns statistics for the metrics.
@@ -436,7 +473,9 @@ impl Store {
     /// unreadable. With few writes, [`Store::maybe_rotate`] alone could delay their removal for a long time.
     pub fn rotate_to_sweep(&mut self) -> Option<FlushJob> {
         let (applied, durable) = (&self.position, &self.durable.position);
-        let more = applied.compacted > durable.compacted || applied.last_clear > durable.last_clear;
+        let more = applied.compacted > durable.compacted
+            || applied.last_clear > durable.last_clear
+            || self.active.has_changed_prefixes;
         if more { self.force_rotate() } else { None }
     }
 
@@ -480,6 +519,7 @@ impl Store {
             position: self.position,
             bytes,
             changes: active.changes,
+            prefixes: Arc::clone(&self.prefixes),
             progress: Progress::default(),
         });
         self.layers.frozen = Some(Arc::clone(&frozen.overlay));
@@ -521,7 +561,9 @@ impl Store {
         let Some(durable) = outcome else {
             panic!("the flush up to {index} is said to have ended, and has not")
         };
+        self.layers.sweep = Arc::new(durable.sweep.clone());
         self.durable = durable;
+        self.plan_trim();
         self.flushes += 1;
         self.retired = frozen.map(|frozen| (frozen, self.layers.row_store.cache()));
         self.layers.frozen = None;

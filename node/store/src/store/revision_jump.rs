@@ -5,8 +5,8 @@
 //! starts at a number that depends only on the wall clock, and that grows faster than any cluster writes. Adding a margin to the
 //! state's own numbers would put a cluster ahead of the clock, where the next restore could not get past it.
 //!
-//! Keys keep their revisions, replies and sessions are kept, and leases restart with their full TTL. All history is
-//! compacted, so that watchers of the old cluster are told to read again.
+//! Keys keep their revisions, replies and sessions are kept, and leases restart with their full TTL. All history, even
+//! that of kept prefixes, is compacted, so that watchers of the old cluster are told to read again.
 
 use super::Store;
 use super::batch::system_tables_and_leases;
@@ -90,6 +90,9 @@ impl Store {
         self.position.revision = to.revision;
         self.position.compacted = to.revision;
         (self.position.timeline, self.position.hold) = (None, None);
+        for (prefix, state) in self.prefixes.all().clone() {
+            self.set_prefix(&prefix, Some(state.without_history(&self.position)));
+        }
         let now_ms = self.position.time_ms;
         let (mut system, leases) = system_tables_and_leases!(self);
         leases.renew_all(&mut system, now_ms);

@@ -65,7 +65,9 @@ impl Store {
         let first_revision = self.position.compacted;
         if let Some(old) = self.position.timeline.filter(|old| old.first_revision < first_revision) {
             let first = self.applied_view().stamp(first_revision)?;
-            let doubt = old.doubt.filter(|doubt| doubt.last_revision >= first_revision);
+            let doubt = old
+                .doubt
+                .filter(|doubt| doubt.last_revision >= first_revision.min(self.prefixes.lowest_floor()));
             self.position.timeline =
                 first.map(|first| Timeline { first_revision, first_ms: first.unix_ms, doubt, ..old });
         }

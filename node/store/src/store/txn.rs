@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -20,7 +21,7 @@ use crate::read::view::{Page, View};
 impl Store {
     /// Returns a view of the applied state, including changes that have not been published.
     pub(crate) fn applied_view(&self) -> View {
-        View::of(self.layers.clone(), self.position, &self.leases, &self.access, &self.counts)
+        View { state: Arc::new(self.applied_state()) }
     }
 
     /// Returns up to `limit` keys of a range, and the next key after them.
@@ -86,8 +87,13 @@ impl Store {
                 _ => {}
             }
         }
-        if let Err(limit) = self.leases.check_key_limit(leased) {
+        if let Err(limit) = self.leases.check_key_limit(self.claimant(caller_name), leased) {
             return Ok(limit_reached(limit));
+        }
+        if let Some(rejected) =
+            self.quota_rejection(staged.iter().map(|(key, change)| (key, change.value_len())))?
+        {
+            return Ok(rejected);
         }
         let deleted = self.write_staged(staged)?;
         let results = results(ops, reads, |key| deleted.contains(key));

@@ -174,12 +174,14 @@ impl LeaseTable {
         std::iter::successors(next(number), move |(number, _)| next(*number))
     }
 
-    /// Adds or replaces a lease.
-    pub(crate) fn set_lease(&self, number: u64, lease: Lease) {
+    /// Adds or replaces a lease, and returns the replaced one.
+    pub(crate) fn set_lease(&self, number: u64, lease: Lease) -> Option<Lease> {
         let mut leases = self.leases.write();
-        if leases.by_number.insert(number, lease).is_none() {
+        let replaced = leases.by_number.insert(number, lease);
+        if replaced.is_none() {
             leases.numbers.insert(number);
         }
+        replaced
     }
 
     /// Removes a lease, and returns it. Frees memory after a mass expiry.

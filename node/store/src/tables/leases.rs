@@ -9,14 +9,16 @@
 //! - Only the first request in a queue holds the lock.
 //! - An attachment at or below the last clear is *stale*, because a clear deletes keys without detaching them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 
+use super::deadlines::{Deadlines, Due};
 use super::lease_table::{Lease, LeaseKind, LeaseTable, LockRequest};
+use super::shares::{Claimant, CrowdedTable, Tally};
 use super::system_rows::SystemTables;
 use crate::command::Limit;
 use crate::error::StoreError;
@@ -32,24 +34,19 @@ pub(crate) struct LeaseLimits {
     pub(crate) request_bytes: usize,
 }
 
-/// A lease or lock request with a deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Due {
-    /// A lease, by its number.
-    Lease(u64),
-    /// A waiting lock request, by its fencing token.
-    Wait(u64),
-}
-
 /// The writer's state for leases and locks.
 pub(crate) struct Leases {
     limits: LeaseLimits,
     pub(crate) table: Arc<LeaseTable>,
     lease_of: HashMap<Bytes, u64>,
-    order: BTreeSet<(u64, Due)>,
+    order: Deadlines,
     lock_of: HashMap<u64, Bytes>,
-    /// The total size of all lock requests, in bytes.
-    request_bytes: usize,
+    leases: Tally,
+    /// The attached keys, by the owner of their lease.
+    keys: Tally,
+    requests: Tally,
+    /// The size of the lock requests, in bytes.
+    request_bytes: Tally,
     /// The tokens of lock requests that were queued, granted or removed since the last call of
     /// `take_changed_lock_requests`.
     moved_places: Vec<u64>,
@@ -62,23 +59,27 @@ impl Leases {
             limits,
             table: Arc::default(),
             lease_of: HashMap::new(),
-            order: BTreeSet::new(),
+            order: Deadlines::default(),
             lock_of: HashMap::new(),
-            request_bytes: 0,
+            leases: Tally::default(),
+            keys: Tally::default(),
+            requests: Tally::default(),
+            request_bytes: Tally::default(),
             moved_places: Vec::new(),
         };
         for row in rows_of(row_store, TABLE_LEASES) {
             let (row_key, row) = row?;
             let number = rows::read_number(&row_key[1..])?;
             let lease: Lease = rows::decode(&row_key, row)?;
-            open.order.insert((lease.deadline_ms, Due::Lease(number)));
+            open.order.insert(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
+            open.leases.add(&lease.owner, 1);
             open.table.set_lease(number, lease);
         }
         for row in rows_of(row_store, TABLE_LEASE_KEYS) {
             let (row_key, row) = row?;
             let (lease, key) = (rows::read_number(&row_key[1..])?, row_key.slice(9..));
             open.table.attach(lease, key.clone(), rows::read_number(&row)?);
-            open.lease_of.insert(key, lease);
+            open.index_key(key, lease);
         }
         for row in rows_of(row_store, TABLE_LOCKS) {
             let (row_key, row) = row?;
@@ -91,10 +92,28 @@ impl Leases {
     fn index_request(&mut self, token: u64, request: LockRequest) {
         self.lock_of.insert(token, request.name.clone());
         if !request.held {
-            self.order.insert((request.wait_until_ms, Due::Wait(token)));
+            self.order.insert(&request.owner, (request.wait_until_ms, Due::Wait(token)));
         }
-        self.request_bytes += request.bytes();
+        self.requests.add(&request.owner, 1);
+        self.request_bytes.add(&request.owner, request.bytes());
         self.table.add_request(token, request);
+    }
+
+    fn index_key(&mut self, key: Bytes, lease: u64) {
+        if self.lease_of.insert(key, lease).is_none()
+            && let Some(lease) = self.table.lease(lease)
+        {
+            self.keys.add(&lease.owner, 1);
+        }
+    }
+
+    pub(crate) fn crowding(&self) -> [Option<CrowdedTable>; 4] {
+        [
+            self.leases.crowding("leases", self.limits.leases),
+            self.keys.crowding("keys with leases", self.limits.keys),
+            self.requests.crowding("lock requests", self.limits.requests),
+            self.request_bytes.crowding("bytes of lock requests", self.limits.request_bytes),
+        ]
     }
 
     /// Returns the numbers of leases, leased keys and lock requests.
@@ -104,12 +123,12 @@ impl Leases {
 
     /// Returns the earliest deadline of any lease or waiting lock request, in milliseconds of cluster time.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
-        self.order.first().map(|(due_ms, _)| *due_ms)
+        self.order.next_ms()
     }
 
-    /// Returns the lease or lock request with the earliest deadline, if that deadline has passed.
-    pub(crate) fn first_due(&self, now_ms: u64) -> Option<Due> {
-        self.order.first().filter(|(due_ms, _)| *due_ms <= now_ms).map(|(_, due)| *due)
+    /// Returns the first lease or lock request of each owner whose deadline has passed, earliest first.
+    pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = (Arc<str>, Due)> {
+        self.order.due(now_ms)
     }
 
     /// Returns a lease, unless it has expired or been revoked.
@@ -123,20 +142,33 @@ impl Leases {
         self.active(number).filter(|lease| lease.kind != LeaseKind::OfKey as i32)
     }
 
-    /// Checks that one more lease would not exceed the limit on leases.
-    pub(crate) fn check_lease_limit(&self) -> Result<(), Limit> {
-        if self.table.lease_count() < self.limits.leases { Ok(()) } else { Err(Limit::Leases) }
+    /// Checks that one more lease is within the claimant's share.
+    pub(crate) fn check_lease_limit(&self, claimant: Claimant<'_>) -> Result<(), Limit> {
+        if self.leases.admits(claimant, 1, self.limits.leases) { Ok(()) } else { Err(Limit::Leases) }
     }
 
-    /// Checks that `keys` more leased keys are within the limit.
-    pub(crate) fn check_key_limit(&self, keys: usize) -> Result<(), Limit> {
-        if self.lease_of.len() + keys <= self.limits.keys { Ok(()) } else { Err(Limit::LeasedKeys) }
+    /// Checks that `keys` more leased keys are within the claimant's share.
+    pub(crate) fn check_key_limit(&self, claimant: Claimant<'_>, keys: usize) -> Result<(), Limit> {
+        if self.keys.admits(claimant, keys, self.limits.keys) { Ok(()) } else { Err(Limit::LeasedKeys) }
     }
 
-    /// Checks that one more lock request would not exceed the limits on the number and total size of lock requests.
-    pub(crate) fn check_lock_limit(&self, request: &LockRequest) -> Result<(), Limit> {
-        let fits = self.request_bytes + request.bytes() <= self.limits.request_bytes;
-        if fits && self.lock_of.len() < self.limits.requests { Ok(()) } else { Err(Limit::Locks) }
+    /// Checks that one more lock request is within the claimant's shares of their number and their total size.
+    pub(crate) fn check_lock_limit(
+        &self,
+        claimant: Claimant<'_>,
+        request: &LockRequest,
+    ) -> Result<(), Limit> {
+        let fits = self.request_bytes.admits(claimant, request.bytes(), self.limits.request_bytes);
+        if fits && self.requests.admits(claimant, 1, self.limits.requests) {
+            Ok(())
+        } else {
+            Err(Limit::Locks)
+        }
+    }
+
+    /// Returns the total size of an owner's lock requests.
+    pub(crate) fn request_bytes_of(&self, owner: &str) -> usize {
+        self.request_bytes.of(owner)
     }
 
     /// Creates a lease. The number must be unused.
@@ -163,7 +195,7 @@ impl Leases {
         lease: Lease,
         caller_name: &str,
     ) {
-        self.order.remove(&(lease.deadline_ms, Due::Lease(number)));
+        self.order.remove(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
         let owner = if lease.owner.is_empty() { caller_name.to_owned() } else { lease.owner };
         let deadline_ms = now_ms.saturating_add(lease.ttl_ms);
         self.put_lease(system, number, Lease { deadline_ms, owner, ..lease }, false);
@@ -183,20 +215,38 @@ impl Leases {
     /// continues to delete its keys.
     pub(crate) fn mark_ended(&mut self, system: &mut SystemTables<'_>, number: u64) {
         let Some(lease) = self.table.lease(number) else { return };
-        self.order.remove(&(lease.deadline_ms, Due::Lease(number)));
+        self.order.remove(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
         self.put_lease(system, number, Lease { deadline_ms: 0, ended: true, ..lease }, false);
     }
 
     fn put_lease(&mut self, system: &mut SystemTables<'_>, number: u64, lease: Lease, is_new: bool) {
         system.put(rows::number_key(TABLE_LEASES, number), lease.encode_to_vec(), is_new);
-        self.order.insert((lease.deadline_ms, Due::Lease(number)));
-        self.table.set_lease(number, lease);
+        self.order.insert(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
+        let owner = lease.owner.clone();
+        match self.table.set_lease(number, lease) {
+            None => self.leases.add(&owner, 1),
+            Some(old) if old.owner == owner => {}
+            Some(old) => {
+                let keys = self.disown(number, &old.owner);
+                self.leases.add(&owner, 1);
+                self.keys.add(&owner, keys);
+            }
+        }
     }
 
-    /// Removes a lease that has no keys left.
+    /// Removes a lease and its keys from their owner's shares, and returns the number of those keys.
+    fn disown(&mut self, number: u64, owner: &str) -> usize {
+        let keys = self.table.attachments(number).count();
+        self.leases.remove(owner, 1);
+        self.keys.remove(owner, keys);
+        keys
+    }
+
+    /// Removes a lease. The same command must detach any keys that it has left.
     pub(crate) fn drop_lease(&mut self, system: &mut SystemTables<'_>, number: u64) {
         if let Some(lease) = self.table.remove_lease(number) {
-            self.order.remove(&(lease.deadline_ms, Due::Lease(number)));
+            self.disown(number, &lease.owner);
+            self.order.remove(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
             system.delete(rows::number_key(TABLE_LEASES, number));
         }
     }
@@ -243,7 +293,7 @@ impl Leases {
         // Copy the key: the memtable's copy would keep its whole arena chunk in memory.
         let key = Bytes::copy_from_slice(key);
         self.table.attach(lease, key.clone(), revision);
-        self.lease_of.insert(key, lease);
+        self.index_key(key, lease);
     }
 
     /// Detaches a key that was set or deleted, or no longer belongs to its lease. If the lease existed only for this key,
@@ -252,7 +302,9 @@ impl Leases {
         let Some(lease) = self.lease_of.remove(key) else { return };
         system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key)));
         let was_valid = self.table.detach(lease, key).is_some_and(|attached| attached > last_clear);
-        let of_key = self.active(lease).is_some_and(|lease| lease.kind == LeaseKind::OfKey as i32);
+        let Some(Lease { owner, kind, ended, .. }) = self.table.lease(lease) else { return };
+        self.keys.remove(&owner, 1);
+        let of_key = !ended && kind == LeaseKind::OfKey as i32;
         // Return early unless the lease exists only for this key. Other leases may have many stale attachments (of
         // cleared keys), which checking for remaining keys would scan.
         if !was_valid || !of_key {
@@ -262,6 +314,7 @@ impl Leases {
             // Along with the lease, remove its attachments to keys that a clear (delete-all) has deleted.
             for (stale, _) in self.attached(lease, usize::MAX) {
                 self.lease_of.remove(&stale);
+                self.keys.remove(&owner, 1);
                 self.table.detach(lease, &stale);
                 system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, &stale)));
             }
@@ -300,7 +353,7 @@ impl Leases {
         token: u64,
         request: LockRequest,
     ) {
-        self.order.remove(&(request.wait_until_ms, Due::Wait(token)));
+        self.order.remove(&request.owner, (request.wait_until_ms, Due::Wait(token)));
         let request = LockRequest { held: true, held_since_ms: now_ms, ..request };
         system.put(rows::number_key(TABLE_LOCKS, token), request.encode_to_vec(), false);
         self.table.hold(&request.name, token, now_ms);
@@ -315,9 +368,10 @@ impl Leases {
     ) -> Option<LockRequest> {
         let name = self.lock_of.remove(&token)?;
         let request = self.table.remove_request(name, token)?;
-        self.request_bytes -= request.bytes();
+        self.requests.remove(&request.owner, 1);
+        self.request_bytes.remove(&request.owner, request.bytes());
         if !request.held {
-            self.order.remove(&(request.wait_until_ms, Due::Wait(token)));
+            self.order.remove(&request.owner, (request.wait_until_ms, Due::Wait(token)));
         }
         system.delete(rows::number_key(TABLE_LOCKS, token));
         self.moved_places.push(token);

@@ -13,10 +13,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::shares::{Claimant, CrowdedTable, Tally};
 use super::system_rows::SystemTables;
 use crate::command::Reply;
 use crate::error::StoreError;
 use crate::format::rows::{self, ReplyRow, TABLE_REPLIES};
+use crate::position::Position;
 use crate::row_store::RowSnapshot;
 
 /// The maximum number of expired replies that are removed while applying one log entry.
@@ -45,10 +47,41 @@ impl Admission {
     }
 }
 
+/// The number of recorded replies, and the size of the large ones, by owner.
+#[derive(Default)]
+pub(super) struct ReplyTally {
+    pub(super) count: Tally,
+    body_bytes: Tally,
+}
+
+impl ReplyTally {
+    pub(super) fn add(&mut self, owner: &str, body_bytes: usize) {
+        self.count.add(owner, 1);
+        self.body_bytes.add(owner, body_bytes);
+    }
+
+    pub(super) fn remove(&mut self, owner: &str, body_bytes: usize) {
+        self.count.remove(owner, 1);
+        self.body_bytes.remove(owner, body_bytes);
+    }
+
+    /// Returns whether the claimant may record another reply, given that its large ones may take `bytes_max`.
+    pub(super) fn admits(&self, claimant: Claimant<'_>, limit: usize, bytes_max: u64) -> bool {
+        self.count.admits(claimant, 1, limit) && self.body_bytes.of(claimant.name) as u64 <= bytes_max
+    }
+}
+
+/// Returns the caller that an idempotency key belongs to. Nodes put the name in front, between two zero bytes.
+pub(crate) fn owner_of(key: &[u8]) -> &str {
+    let name = key.strip_prefix(b"\0").and_then(|rest| rest.split(|byte| *byte == 0).next());
+    name.and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
+}
+
 /// The idempotency keys in the reply table, and when they were recorded.
 pub(crate) struct Replies {
     ttl_ms: u64,
     limit: usize,
+    tally: ReplyTally,
     recorded_ms: HashMap<Arc<[u8]>, u64>,
     /// The idempotency keys, ordered by the time of recording, which never runs backwards in the log.
     order: VecDeque<(u64, Arc<[u8]>)>,
@@ -57,21 +90,26 @@ pub(crate) struct Replies {
 impl Replies {
     /// Reads the reply table's idempotency keys from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, ttl_ms: u64, limit: usize) -> Result<Self, StoreError> {
-        let mut order = Vec::new();
+        let (mut order, mut tally) = (Vec::new(), ReplyTally::default());
         let end = [TABLE_REPLIES + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_REPLIES]), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let row: ReplyRow = rows::decode(&row_key, row)?;
+            tally.add(owner_of(&row_key[1..]), row.body_bytes as usize);
             order.push((row.recorded_ms, Arc::from(&row_key[1..])));
         }
         order.sort_by_key(|(recorded_ms, _)| *recorded_ms);
         let recorded_ms = order.iter().map(|(ms, key)| (Arc::clone(key), *ms)).collect();
-        Ok(Self { ttl_ms, limit, recorded_ms, order: order.into() })
+        Ok(Self { ttl_ms, limit, tally, recorded_ms, order: order.into() })
     }
 
     /// Returns the number of idempotency keys in memory, including expired ones that were not yet removed.
     pub(crate) fn len(&self) -> usize {
         self.order.len()
+    }
+
+    pub(crate) fn crowding(&self) -> Option<CrowdedTable> {
+        self.tally.count.crowding("idempotency keys", self.limit)
     }
 
     /// Removes a limited number of expired replies from the table that deduplicates retries.
@@ -106,7 +144,8 @@ impl Replies {
 
     fn drop_key(&mut self, system: &mut SystemTables<'_>, key: &[u8]) -> Result<(), StoreError> {
         self.recorded_ms.remove(key);
-        system.forget(TABLE_REPLIES, key)
+        self.tally.remove(owner_of(key), system.forget(TABLE_REPLIES, key)?);
+        Ok(())
     }
 
     fn is_expired(&self, recorded_ms: u64, now_ms: u64) -> bool {
@@ -117,10 +156,12 @@ impl Replies {
     pub(crate) fn admit(
         &mut self,
         system: &mut SystemTables<'_>,
-        now_ms: u64,
+        position: &Position,
         key: &str,
         fingerprint: &Bytes,
+        bytes_max: u64,
     ) -> Result<Admission, StoreError> {
+        let now_ms = position.time_ms;
         if let Some(recorded_ms) = self.recorded_ms.get(key.as_bytes()) {
             if !self.is_expired(*recorded_ms, now_ms) {
                 return Ok(Admission::of(system.recorded(TABLE_REPLIES, key.as_bytes())?, fingerprint));
@@ -131,7 +172,8 @@ impl Replies {
                 assert!(dropped, "an expired reply is not in the order of expiry at {now_ms} ms");
             }
         }
-        while self.order.len() >= self.limit {
+        let claimant = Claimant { name: owner_of(key.as_bytes()), level: position.level() };
+        while !self.tally.admits(claimant, self.limit, bytes_max) {
             if !self.expire_one(system, now_ms)? {
                 return Ok(Admission::Full);
             }
@@ -143,12 +185,14 @@ impl Replies {
     pub(crate) fn record(
         &mut self,
         system: &mut SystemTables<'_>,
-        now_ms: u64,
+        position: &Position,
         key: &str,
         fingerprint: &Bytes,
         reply: &Reply,
     ) {
-        system.record(TABLE_REPLIES, key.as_bytes(), fingerprint, now_ms, reply);
+        let body_bytes = system.record(TABLE_REPLIES, key.as_bytes(), fingerprint, position, reply);
+        self.tally.add(owner_of(key.as_bytes()), body_bytes);
+        let now_ms = position.time_ms;
         let key: Arc<[u8]> = Arc::from(key.as_bytes());
         self.recorded_ms.insert(Arc::clone(&key), now_ms);
         self.order.push_back((now_ms, key));

@@ -13,11 +13,13 @@ use std::ops::Bound;
 use bytes::Bytes;
 use prost::Message;
 
-use super::replies::{Admission, EXPIRED_PER_ENTRY};
+use super::replies::{Admission, EXPIRED_PER_ENTRY, ReplyTally};
+use super::shares::{Claimant, CrowdedTable, Tally};
 use super::system_rows::SystemTables;
 use crate::command::{Reply, SessionRequest};
 use crate::error::StoreError;
-use crate::format::rows::{self, SessionRow, TABLE_SESSION_REPLIES, TABLE_SESSIONS};
+use crate::format::rows::{self, ReplyRow, SessionRow, TABLE_SESSION_REPLIES, TABLE_SESSIONS};
+use crate::position::Position;
 use crate::row_store::RowSnapshot;
 
 /// The limits on sessions, from `StoreConfig`.
@@ -34,11 +36,9 @@ pub(crate) struct Sessions {
     sessions: BTreeMap<u64, Session>,
     /// All sessions in expiry order, as pairs of the time of last use and the session's number.
     order: BTreeSet<(u64, u64)>,
-    /// The number of recorded replies in all sessions.
-    replies: usize,
-    /// The numbers of the open sessions, by the name of the caller that opened them. Callers without sessions are
-    /// omitted.
-    by_owner: BTreeMap<Box<str>, BTreeSet<u64>>,
+    replies: ReplyTally,
+    /// The number of open sessions, by the name of the caller that opened them.
+    by_owner: Tally,
 }
 
 struct Session {
@@ -53,15 +53,15 @@ struct Session {
 impl Sessions {
     /// Reads the sessions from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, limits: SessionLimits) -> Result<Self, StoreError> {
-        let (sessions, order, by_owner) = Default::default();
-        let mut open = Self { limits, sessions, order, replies: 0, by_owner };
+        let (sessions, order, replies, by_owner) = Default::default();
+        let mut open = Self { limits, sessions, order, replies, by_owner };
         let end = [TABLE_SESSIONS + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_SESSIONS]), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let number = rows::read_number(&row_key[1..])?;
             let row: SessionRow = rows::decode(&row_key, row)?;
             open.order.insert((row.used_ms, number));
-            open.by_owner.entry(row.owner.as_str().into()).or_default().insert(number);
+            open.by_owner.add(&row.owner, 1);
             open.sessions.insert(
                 number,
                 Session {
@@ -74,7 +74,8 @@ impl Sessions {
         }
         let end = [TABLE_SESSION_REPLIES + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_SESSION_REPLIES]), Bound::Excluded(&end)) {
-            let (row_key, _) = row?;
+            let (row_key, row) = row?;
+            let row: ReplyRow = rows::decode(&row_key, row)?;
             let number = rows::read_number(&row_key[1..])?;
             let sequence = rows::read_number(&row_key[9..])?;
             let session = open
@@ -82,7 +83,7 @@ impl Sessions {
                 .get_mut(&number)
                 .ok_or_else(|| StoreError::corrupt(format!("a reply belongs to missing session {number}")))?;
             session.recorded.insert(sequence);
-            open.replies += 1;
+            open.replies.add(&session.owner, row.body_bytes as usize);
         }
         Ok(open)
     }
@@ -94,14 +95,21 @@ impl Sessions {
 
     /// Returns the number of recorded replies in all sessions.
     pub(crate) fn replies(&self) -> usize {
-        self.replies
+        self.replies.count.total()
+    }
+
+    pub(crate) fn crowding(&self) -> [Option<CrowdedTable>; 2] {
+        [
+            self.by_owner.crowding("sessions", self.limits.sessions),
+            self.replies.count.crowding("unacknowledged replies in sessions", self.limits.replies),
+        ]
     }
 
     /// Removes some expired sessions.
     pub(crate) fn expire(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<(), StoreError> {
-        let enough = self.replies.saturating_sub(EXPIRED_PER_ENTRY);
+        let enough = self.replies().saturating_sub(EXPIRED_PER_ENTRY);
         for _ in 0..EXPIRED_PER_ENTRY {
-            if !self.expire_one(system, now_ms)? || self.replies <= enough {
+            if !self.expire_one(system, now_ms)? || self.replies() <= enough {
                 break;
             }
         }
@@ -135,15 +143,10 @@ impl Sessions {
     fn drop_session(&mut self, system: &mut SystemTables<'_>, number: u64) -> Result<(), StoreError> {
         let Some(session) = self.sessions.remove(&number) else { return Ok(()) };
         self.order.remove(&(session.used_ms, number));
-        if let Some(owned) = self.by_owner.get_mut(&session.owner) {
-            owned.remove(&number);
-            if owned.is_empty() {
-                self.by_owner.remove(&session.owner);
-            }
-        }
-        self.replies -= session.recorded.len();
+        self.by_owner.remove(&session.owner, 1);
         for sequence in session.recorded {
-            system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
+            let body_bytes = system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
+            self.replies.remove(&session.owner, body_bytes);
         }
         system.delete(rows::number_key(TABLE_SESSIONS, number));
         Ok(())
@@ -155,22 +158,24 @@ impl Sessions {
         system: &mut SystemTables<'_>,
         owner: &str,
     ) -> Result<(), StoreError> {
-        let owned = self.by_owner.remove(owner).unwrap_or_default();
+        let owned = self.sessions.iter().filter(|(_, session)| *session.owner == *owner);
+        let owned: Vec<u64> = owned.map(|(number, _)| *number).collect();
         owned.into_iter().try_for_each(|number| self.drop_session(system, number))
     }
 
     /// Opens a session with a number that was never used. Returns `false` if there are too many sessions. With
-    /// `has_quota`, the caller must hold fewer sessions than are still free, so that one caller cannot take them all.
+    /// `has_quota`, the caller must hold fewer sessions than are still free, as feature levels 4 to 6 require.
     pub(crate) fn open_session(
         &mut self,
         system: &mut SystemTables<'_>,
         now_ms: u64,
         number: u64,
-        owner: &str,
+        claimant: Claimant<'_>,
         has_quota: bool,
     ) -> Result<bool, StoreError> {
-        let reserved = |this: &Self| this.by_owner.get(owner).filter(|_| has_quota).map_or(0, BTreeSet::len);
-        while self.sessions.len() + reserved(self) >= self.limits.sessions {
+        let owner = claimant.name;
+        let needed = |this: &Self| 1 + if has_quota { this.by_owner.of(owner) } else { 0 };
+        while !self.by_owner.admits(claimant, needed(self), self.limits.sessions) {
             if !self.expire_one(system, now_ms)? {
                 return Ok(false);
             }
@@ -179,7 +184,7 @@ impl Sessions {
             Session { owner: owner.into(), used_ms: now_ms, lowest_unfinished: 0, recorded: BTreeSet::new() };
         put_session(system, number, &session, true);
         self.sessions.insert(number, session);
-        self.by_owner.entry(owner.into()).or_default().insert(number);
+        self.by_owner.add(owner, 1);
         self.order.insert((now_ms, number));
         Ok(true)
     }
@@ -190,10 +195,11 @@ impl Sessions {
         system: &mut SystemTables<'_>,
         now_ms: u64,
         request: &SessionRequest,
-        caller_name: &str,
+        claimant: Claimant<'_>,
+        bytes_max: u64,
     ) -> Result<Admission, StoreError> {
         let number = request.session;
-        let is_usable = |session: &&Session| session.owner.is_empty() || *session.owner == *caller_name;
+        let is_usable = |session: &&Session| session.owner.is_empty() || *session.owner == *claimant.name;
         let Some(used_ms) = self.sessions.get(&number).filter(is_usable).map(|session| session.used_ms)
         else {
             return Ok(Admission::Expired);
@@ -211,7 +217,8 @@ impl Sessions {
             let key = rows::session_key(number, request.sequence);
             return Ok(Admission::of(system.recorded(TABLE_SESSION_REPLIES, &key)?, &request.fingerprint));
         }
-        while self.replies >= self.limits.replies {
+        let owner = if session.owner.is_empty() { Claimant { name: "", ..claimant } } else { claimant };
+        while !self.replies.admits(owner, self.limits.replies, bytes_max) {
             if !self.expire_one(system, now_ms)? {
                 return Ok(Admission::Full);
             }
@@ -235,8 +242,9 @@ impl Sessions {
             session.lowest_unfinished = lowest_unfinished;
             let kept = session.recorded.split_off(&lowest_unfinished);
             for sequence in std::mem::replace(&mut session.recorded, kept) {
-                self.replies -= 1;
-                system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
+                let body_bytes =
+                    system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
+                self.replies.remove(&session.owner, body_bytes);
             }
         }
         put_session(system, number, session, false);
@@ -247,16 +255,16 @@ impl Sessions {
     pub(crate) fn record(
         &mut self,
         system: &mut SystemTables<'_>,
-        now_ms: u64,
+        position: &Position,
         request: &SessionRequest,
         reply: &Reply,
     ) {
         let Some(session) = self.sessions.get_mut(&request.session) else { return };
         session.recorded.insert(request.sequence);
-        self.replies += 1;
         let key = rows::session_key(request.session, request.sequence);
         let fingerprint: &Bytes = &request.fingerprint;
-        system.record(TABLE_SESSION_REPLIES, &key, fingerprint, now_ms, reply);
+        self.replies
+            .add(&session.owner, system.record(TABLE_SESSION_REPLIES, &key, fingerprint, position, reply));
     }
 }
 

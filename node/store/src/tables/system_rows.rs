@@ -13,6 +13,8 @@ use smallvec::SmallVec;
 use crate::command::Reply;
 use crate::error::StoreError;
 use crate::format::rows::{self, INLINE_REPLY_BYTES_MAX, ReplyRow};
+use crate::level::PREFIXES_LEVEL;
+use crate::position::Position;
 use crate::row_store::RowSnapshot;
 
 /// The memory overhead of a changed row.
@@ -106,17 +108,32 @@ impl SystemTables<'_> {
         Ok(self.row_store.get(key)?)
     }
 
-    /// Records a reply for retries. The reply must not be in `table` yet.
-    pub(crate) fn record(&mut self, table: u8, key: &[u8], fingerprint: &Bytes, now_ms: u64, reply: &Reply) {
+    /// Records a reply for retries at `position`, and returns its [`ReplyRow::body_bytes`]. The reply must not be in `table` yet.
+    pub(crate) fn record(
+        &mut self,
+        table: u8,
+        key: &[u8],
+        fingerprint: &Bytes,
+        position: &Position,
+        reply: &Reply,
+    ) -> usize {
         let row_key = rows::row_key(table, key);
-        let mut row =
-            ReplyRow { fingerprint: fingerprint.clone(), recorded_ms: now_ms, reply: Some(reply.clone()) };
+        let mut row = ReplyRow {
+            fingerprint: fingerprint.clone(),
+            recorded_ms: position.time_ms,
+            reply: Some(reply.clone()),
+            body_bytes: 0,
+        };
         if reply.encoded_len() > INLINE_REPLY_BYTES_MAX {
             row.reply = None;
+            if position.level() >= PREFIXES_LEVEL {
+                row.body_bytes = reply.encoded_len() as u32;
+            }
             let body_key = rows::row_key(rows::body_table(table), key);
             self.active.put(body_key, Bytes::from(reply.encode_to_vec()), true);
         }
         self.active.put(row_key, Bytes::from(row.encode_to_vec()), true);
+        row.body_bytes as usize
     }
 
     /// Reads a recorded reply, which must exist, and the fingerprint of its request.
@@ -134,21 +151,21 @@ impl SystemTables<'_> {
         Ok((row.fingerprint, reply))
     }
 
-    /// Removes a recorded reply, which must exist.
-    pub(crate) fn forget(&mut self, table: u8, key: &[u8]) -> Result<(), StoreError> {
+    /// Removes a recorded reply, which must exist, and returns its [`ReplyRow::body_bytes`].
+    pub(crate) fn forget(&mut self, table: u8, key: &[u8]) -> Result<usize, StoreError> {
         let row_key = rows::row_key(table, key);
         let row = self.get(&row_key)?;
-        let has_body = match row {
-            Some(row) => rows::decode::<ReplyRow>(&row_key, row)?.reply.is_none(),
+        let row = match row {
+            Some(row) => rows::decode::<ReplyRow>(&row_key, row)?,
             None => {
                 return Err(StoreError::corrupt(format!("the reply to {} is missing", key.escape_ascii())));
             }
         };
         self.active.delete(row_key);
-        if has_body {
+        if row.reply.is_none() {
             self.active.delete(rows::row_key(rows::body_table(table), key));
         }
-        Ok(())
+        Ok(row.body_bytes as usize)
     }
 
     /// Sets a row.

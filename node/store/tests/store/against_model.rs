@@ -3,31 +3,46 @@
 
 use std::cell::Cell;
 
-use balsa_store::MemoryRows;
+use balsa_store::command::{Operation, SetFeatureLevel};
+use balsa_store::{FEATURE_LEVEL, MemoryRows};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::common::histories::{Step, any_step};
+use crate::common::histories::{Step, any_step, any_step_with_rules};
 use crate::common::real_disk::RealDisk;
 use crate::common::rig::{MemoryDisk, Rig};
-use crate::common::small_config;
+use crate::common::{command, small_config};
 
-/// `BALSA_MODEL_CASES` sets how many random histories this test tries. The test prints how many log entries they
-/// contained.
 #[test]
 fn a_store_in_memory_matches_the_model() {
-    let cases = std::env::var("BALSA_MODEL_CASES")
-        .map_or(1000, |cases| cases.parse().expect("BALSA_MODEL_CASES is a number"));
+    check_histories(any_step(), 0, cases());
+}
+
+#[test]
+fn a_store_with_prefix_rules_matches_the_model() {
+    check_histories(any_step_with_rules(), FEATURE_LEVEL, cases() / 4);
+}
+
+/// Returns the number of random histories, which `BALSA_MODEL_CASES` sets.
+fn cases() -> u32 {
+    std::env::var("BALSA_MODEL_CASES")
+        .map_or(1000, |cases| cases.parse().expect("BALSA_MODEL_CASES is a number"))
+}
+
+/// Runs random histories from a feature level, and prints how many log entries they had.
+fn check_histories(step: impl Strategy<Value = Step>, level: u32, cases: u32) {
     let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     let operations = Cell::new(0u64);
-    let tried = TestRunner::new(config).run(&prop::collection::vec(any_step(), 1..160), |steps| {
+    let tried = TestRunner::new(config).run(&prop::collection::vec(step, 1..160), |steps| {
         balsa_store::shrink_pages([1, 2, 3, usize::MAX][steps.len() % 4]);
         let mut rig = Rig::new(small_config(), MemoryDisk(MemoryRows::new()));
+        rig.apply(0, &command(Operation::SetFeatureLevel(SetFeatureLevel { level })));
         for step in steps {
             operations.set(operations.get() + u64::from(matches!(step, Step::Apply { .. })));
             rig.step(step);
         }
         rig.restart();
+        rig.settle();
         Ok(())
     });
     println!("operations: {}", operations.get());

@@ -578,3 +578,16 @@ fn the_end_of_a_prefix_skips_bytes_that_cannot_be_incremented() {
     assert_eq!(end_of_prefix(b"a\xff"), Some(text("b")));
     assert_eq!(end_of_prefix(b"\xff"), None);
 }
+
+#[test]
+fn from_level_7_an_administrator_renews_an_unowned_lease_without_taking_it() {
+    for (level, is_taken) in [(6, true), (7, false)] {
+        let mut fixture = Fixture::at_level(level);
+        let renew = Operation::KeepLease(KeepLease {
+            lease: fixture.while_open(|fixture| fixture.run("anonymous", grant())),
+        });
+        let denied = ["root", "web", "other"]
+            .map(|name| matches!(fixture.apply(name, renew.clone()), CommandResult::NoLease(_)));
+        assert_eq!(denied, [false, is_taken, true]);
+    }
+}

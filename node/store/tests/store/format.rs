@@ -131,6 +131,9 @@ fn format() -> String {
         leased_key_limit,
         lock_limit,
         lock_bytes_limit,
+        prefix_rule_limit,
+        folder_limit,
+        quota_count_keys,
         ..
     } = StoreConfig::default();
     writeln!(lines, "replies: {reply_ttl_ms} ms, {reply_limit}").unwrap();
@@ -138,6 +141,11 @@ fn format() -> String {
         .unwrap();
     writeln!(lines, "leases: {lease_limit}, with {leased_key_limit} keys").unwrap();
     writeln!(lines, "places: {lock_limit}, with {lock_bytes_limit} bytes").unwrap();
+    writeln!(
+        lines,
+        "prefix rules: {prefix_rule_limit}, with {folder_limit} folders, counting {quota_count_keys} keys"
+    )
+    .unwrap();
     lines
 }
 

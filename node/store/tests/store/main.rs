@@ -13,6 +13,7 @@ mod key_index;
 mod kill;
 mod leases;
 mod life;
+mod prefixes;
 mod recovery;
 mod revision_jump;
 mod row_stores;

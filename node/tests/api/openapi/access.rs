@@ -19,6 +19,9 @@ pub(super) fn operations() -> Vec<Operation> {
         list_principals(),
         revoke_token(),
         revoke_tokens(),
+        put_prefix_rule(),
+        list_prefixes(),
+        delete_prefix_rule(),
     ]
 }
 
@@ -129,4 +132,33 @@ fn revoke_tokens() -> Operation {
     let operation =
         Operation::new("DELETE", Route::Tokens, "Access", "revokeTokens", "Revoke all tokens of a name");
     revoke(operation.query(query::TOKENS_REVOKE).with_param_schema(Param::Name, name))
+}
+
+fn put_prefix_rule() -> Operation {
+    Operation::new("PUT", Route::Prefixes, "Access", "putPrefixRule", "Set a prefix's quota and kept history")
+        .description("Replaces the rule of `prefix`, which ends with a slash, or is `*/` for each top-level folder. Without `keep_history`, a kept history stays; 0 discards it. Raises the feature level to 7.")
+        .query(query::PREFIX).rule_prefix(true, "The prefix of the rule")
+        .body("PrefixRule", true, &[("both", json!({ "max_keys": 50_000, "keep_history": 10_485_760 }))])
+        .writes()
+        .fails(&[Code::ChangeRefused, Code::TableFull, Code::FeatureLevel])
+        .response("The rule is set", "PrefixChanged", json!({ "prefix": "shop/", "existed": false }))
+        .with_headers(&["Idempotency-Replayed"])
+}
+
+fn list_prefixes() -> Operation {
+    let shop = json!({ "prefix": "shop/", "max_keys": 50_000, "inherited": false, "counting": false, "bytes": 90, "keys": 3 });
+    Operation::new("GET", Route::Prefixes, "Access", "listPrefixes", "List the prefix rules and their use")
+        .reads()
+        .response("The prefixes that the caller may read", "Prefixes", json!({ "prefixes": [shop] }))
+}
+
+fn delete_prefix_rule() -> Operation {
+    Operation::new("DELETE", Route::Prefixes, "Access", "deletePrefixRule", "Delete a prefix rule")
+        .description("Discards the history that the rule of `prefix` has kept. The keys stay.")
+        .query(query::PREFIX)
+        .rule_prefix(true, "The prefix of the rule")
+        .writes()
+        .fails(&[Code::ChangeRefused])
+        .response("The rule no longer exists", "PrefixChanged", json!({ "prefix": "shop/", "existed": true }))
+        .with_headers(&["Idempotency-Replayed"])
 }

@@ -263,6 +263,7 @@ fn revision() -> Operation {
         "getRevision",
         "Get the revision at a time, or the time of a revision",
     )
+    .description("With `key`, also searches the history that a prefix rule keeps for that key.")
     .query(query::REVISION)
     .reads()
     .response(
@@ -317,6 +318,9 @@ fn undo() -> Operation {
 
 fn compact() -> Operation {
     Operation::new("POST", Route::Compact, "History", "compact", "Compact the history below a revision")
+        .description("Prefixes that keep their history are spared, except the one that `prefix` names.")
+        .query(query::PREFIX)
+        .rule_prefix(false, "Also discard the history that the rule of this prefix keeps")
         .body("CompactRequest", true, &[("all but one", json!({ "revision": 1 }))])
         .writes()
         .response(

@@ -140,6 +140,19 @@ impl Operation {
         self
     }
 
+    /// Describes the `prefix` parameter as the name of a prefix rule.
+    pub(super) fn rule_prefix(mut self, required: bool, description: &str) -> Operation {
+        for parameter in
+            self.parameters.iter_mut().filter(|parameter| parameter["name"] == Param::Prefix.name())
+        {
+            *parameter = json!({ "name": "prefix", "in": "query", "required": required, "description": description, "schema": { "type": "string" } });
+            if required {
+                parameter["example"] = "shop/".into();
+            }
+        }
+        self
+    }
+
     /// Adds a request header that is defined in the OpenAPI document's shared components.
     pub(super) fn header(mut self, name: &str) -> Operation {
         self.parameters.push(reference("parameters", name));

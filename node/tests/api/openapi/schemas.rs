@@ -90,6 +90,11 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<access::NewToken>(&mut all);
     derive::<access::TokenMade>(&mut all);
     derive::<access::Tokens>(&mut all);
+    derive::<balsa_wire::prefixes::PrefixChanged>(&mut all);
+    derive::<balsa_wire::prefixes::PrefixRule>(&mut all);
+    derive::<balsa_wire::prefixes::PrefixStatus>(&mut all);
+    derive::<balsa_wire::prefixes::Prefixes>(&mut all);
+    derive::<balsa_wire::prefixes::QuotaEffect>(&mut all);
     derive::<balsa_wire::principals::CredentialKind>(&mut all);
     derive::<balsa_wire::principals::Principal>(&mut all);
     derive::<balsa_wire::principals::Principals>(&mut all);

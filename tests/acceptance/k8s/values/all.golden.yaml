@@ -318,6 +318,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "5"
+    balsa.kv/prefixes: "{}"
     balsa.kv/roles: "{}"
 spec:
   replicas: 5

@@ -287,6 +287,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "3"
+    balsa.kv/prefixes: "{}"
     balsa.kv/roles: "{}"
 spec:
   replicas: 3

@@ -341,6 +341,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "5"
     balsa.kv/replica-count: "5"
+    balsa.kv/prefixes: "{}"
     balsa.kv/roles: "{\"anonymous\":{},\"failover-test\":{\"allow\":[{\"can\":[\"read\",\"write\"],\"prefix\":\"failover-test/\"}],\"members\":[\"kubernetes:golden/balsa-failover\"]},\"shop\":{\"allow\":[{\"can\":[\"read\"],\"prefix\":\"shop/\"}],\"members\":[\"kubernetes:shop/web\"]}}"
 spec:
   replicas: 5

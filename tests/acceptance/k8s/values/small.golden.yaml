@@ -218,6 +218,7 @@ metadata:
   annotations:
     balsa.kv/initial-size: "1"
     balsa.kv/replica-count: "1"
+    balsa.kv/prefixes: "{}"
     balsa.kv/roles: "{}"
 spec:
   replicas: 1

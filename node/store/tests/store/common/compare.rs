@@ -1,6 +1,6 @@
 //! Assertions that compare a view of the store with the model.
 
-use super::text;
+use super::{KEYS, text};
 use std::ops::Bound;
 
 use balsa_store::command::Value;
@@ -70,13 +70,14 @@ pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
 /// Checks that a view shows the keys of the model, by key and by range.
 pub(crate) fn check_view(view: &View, model: &Model) {
     check_stamps(view, model);
-    super::recovery::check_revert(view, model);
+    super::recovery::check_revert(view, model, ALL_KEYS);
+    super::prefixes::check_kept_history(view, model);
     assert_eq!(view.revision(), model.revision);
     assert_eq!(*view.access().roles(), model.roles);
     assert_eq!(*view.access().users(), model.users);
     assert!(view.access().tokens().keys().eq(model.tokens.keys()));
     assert!(model.keys.values().all(|value| value.lease == 0 || model.leases.contains_key(&value.lease)));
-    for key in ["a", "a\0", "ab", "b", "b/c", "\u{10ffff}", "never"] {
+    for key in KEYS.into_iter().chain(["never"]) {
         assert_eq!(view.get(key.as_bytes()).unwrap().as_ref(), model.keys.get(key.as_bytes()), "{key:?}");
     }
     let wanted: Vec<(Bytes, Value)> = model.keys.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
@@ -109,7 +110,7 @@ fn check_past(view: &View, model: &Model) {
     assert_eq!(view.compacted_revision(), oldest);
     for revision in [oldest, oldest.midpoint(newest), newest.saturating_sub(1).max(oldest), newest] {
         let mut wanted = Vec::new();
-        for key in ["a", "a\0", "ab", "b", "b/c", "\u{10ffff}", "never"] {
+        for key in KEYS.into_iter().chain(["never"]) {
             let value = model.value_at(key.as_bytes(), revision);
             assert_eq!(
                 view.get_at(key.as_bytes(), revision).unwrap().as_ref(),

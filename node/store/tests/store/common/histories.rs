@@ -1,15 +1,15 @@
 //! Proptest strategies for random sequences of entries, flushes, crashes and snapshots.
 
-use super::{command, text};
+use super::{KEYS, clear, command, compact, text};
 
 use balsa_store::FEATURE_LEVEL;
 use balsa_store::command::{
-    AcquireLock, AddToken, Bulk, BulkChange, Caller, Clear, Command, Compact, CompareTarget, Comparison,
-    Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind, EtcdPut,
-    EtcdTxn, Expire, GrantLease, IdempotencyKey, KeepLease, KeepLeases, Nothing, OpenSession, Operation,
-    Permission, Put, PutRole, PutUser, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select,
-    SessionRequest, SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest,
-    TxnValue, Unchanged, User,
+    AcquireLock, AddToken, Bulk, BulkChange, Caller, Clear, Command, Compact, CompactKept, CompareTarget,
+    Comparison, Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind,
+    EtcdPut, EtcdTxn, Expire, GrantLease, IdempotencyKey, KeepLease, KeepLeases, Nothing, OpenSession,
+    Operation, Permission, PrefixRule, Put, PutPrefixRule, PutRole, PutUser, ReleaseLock, RequestId,
+    RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest, SetFeatureLevel, Span, Txn, TxnCondition,
+    TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue, Unchanged, User,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -44,7 +44,7 @@ pub(crate) enum Step {
 }
 
 fn any_key() -> impl Strategy<Value = Bytes> {
-    prop::sample::select(vec!["a", "a\0", "ab", "b", "b/c", "\u{10ffff}"]).prop_map(text)
+    prop::sample::select(&KEYS[..]).prop_map(text)
 }
 
 fn any_value() -> impl Strategy<Value = Bytes> {
@@ -306,7 +306,20 @@ fn any_caller() -> impl Strategy<Value = Option<Caller>> {
 
 fn any_request() -> impl Strategy<Value = Option<RequestId>> {
     let fingerprint = || prop::sample::select(vec!["f", "f", "f", "g"]).prop_map(text);
-    let key = (prop::sample::select(vec!["k1", "k2", "k3", "k4", "k5", "k6"]), fingerprint())
+    let key = (
+        prop::sample::select(vec![
+            "k1",
+            "k2",
+            "k3",
+            "k4",
+            "k5",
+            "\0web\0k1",
+            "\0web\0k2",
+            "\0web\0k3",
+            "\0db\0k1",
+        ]),
+        fingerprint(),
+    )
         .prop_map(|(key, fingerprint)| RequestId::Key(IdempotencyKey { key: key.into(), fingerprint }));
     let session = (0u64..4, 1u64..8, 0u64..5, fingerprint()).prop_map(
         |(session, sequence, lowest_unfinished, fingerprint)| {
@@ -331,5 +344,36 @@ pub(crate) fn any_step() -> impl Strategy<Value = Step> {
         1 => Just(Step::FlushAndCrash),
         1 => Just(Step::Crash),
         1 => prop::sample::select(vec![1usize, 300, 100_000]).prop_map(|chunk_bytes| Step::Transfer { chunk_bytes }),
+    ]
+}
+
+fn any_prefix_rule() -> impl Strategy<Value = Operation> {
+    let max_bytes = prop::option::weighted(0.3, prop_oneof![5u64..30, 1000u64..30_000]);
+    let rule = (max_bytes, prop::option::weighted(0.3, 0u64..3), prop::option::weighted(0.8, 100u64..30_000))
+        .prop_map(|(max_bytes, max_keys, keep_history_bytes)| PrefixRule {
+            max_bytes,
+            max_keys,
+            keep_history_bytes,
+            is_declared: false,
+        });
+    (prop::sample::select(vec!["b/", "b/", "b/d/", "c/", "d/", "*/"]), prop::option::weighted(0.85, rule))
+        .prop_map(|(prefix, rule)| Operation::PutPrefixRule(PutPrefixRule { prefix: text(prefix), rule }))
+}
+
+/// Generates a step for a store at the newest feature level, where prefix rules change and compaction is frequent. A kept
+/// history is referred to by its position.
+pub(crate) fn any_step_with_rules() -> impl Strategy<Value = Step> {
+    let operation = prop_oneof![
+        12 => (any_key(), any_value()).prop_map(|(key, value)| Operation::Put(Put { key, value, ..Put::default() })),
+        3 => any_key().prop_map(|key| Operation::Delete(Delete { key, ..Delete::default() })),
+        1 => Just(clear()),
+        4 => any_prefix_rule(),
+        4 => (0u64..100).prop_map(compact),
+        1 => (0u64..3, 0u64..40).prop_map(|(id, revision)| Operation::CompactKept(CompactKept { id, revision })),
+    ];
+    prop_oneof![
+        5 => any_step(),
+        5 => (0u64..600, operation).prop_map(|(after_ms, operation)| Step::Apply { after_ms, command: command(operation) }),
+        2 => prop::sample::select(vec![Step::Publish, Step::Rotate, Step::Flush]),
     ]
 }

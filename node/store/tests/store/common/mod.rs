@@ -2,6 +2,7 @@
 
 pub(crate) mod compare;
 pub(crate) mod histories;
+mod prefixes;
 pub(crate) mod probe;
 pub(crate) mod real_disk;
 mod recovery;
@@ -14,6 +15,9 @@ use balsa_store::command::{
 use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
+
+/// The keys of random histories, in order.
+const KEYS: [&str; 9] = ["a", "a\0", "ab", "b", "b/c", "b/d/e", "c/x", "d/y", "\u{10ffff}"];
 
 /// Small limits that short histories can reach.
 pub(crate) fn small_config() -> StoreConfig {
@@ -35,6 +39,9 @@ pub(crate) fn small_config() -> StoreConfig {
         lock_bytes_limit: 40,
         history_budget_bytes: 0,
         history_min_age_ms: 0,
+        prefix_rule_limit: 4,
+        folder_limit: 2,
+        quota_count_keys: 1,
     }
 }
 

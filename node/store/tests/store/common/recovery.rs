@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use balsa_random::Random;
 use balsa_store::command::{Operation, TxnOpKind, Value};
 use balsa_store::model::Model;
-use balsa_store::{ALL_KEYS, LeaseKind, MemoryRows, Revert, RevertPosition, Store, StoreConfig, View};
+use balsa_store::{KeyRange, LeaseKind, MemoryRows, Revert, RevertPosition, Store, StoreConfig, View};
 use bytes::Bytes;
 
 /// A value with its content type and lease.
@@ -18,10 +19,11 @@ fn content(value: &Value) -> Content {
 }
 
 /// Plans the revert of a random set of revisions, and compares the keys that it would leave with the model's.
-pub(crate) fn check_revert(view: &View, model: &Model) {
+pub(crate) fn check_revert(view: &View, model: &Model, range: KeyRange<'_>) {
+    let is_in_range = |key: &[u8]| RangeBounds::<[u8]>::contains(&range, key);
     let mut random = Random::new(view.applied_index());
-    let recent =
-        model.compacted.max(model.revision.saturating_sub(random.between(1, 20))) + 1..=model.revision;
+    let recent = view.compacted_revision().max(model.revision.saturating_sub(random.between(1, 20))) + 1
+        ..=model.revision;
     let set: BTreeSet<u64> = recent.filter(|_| random.chance(700)).collect();
     let all = Vec::from_iter(set.iter().copied());
     let revisions: Vec<_> =
@@ -34,7 +36,7 @@ pub(crate) fn check_revert(view: &View, model: &Model) {
     let mut next = (!set.is_empty()).then(RevertPosition::default);
     while let Some(from) = next {
         let batch = view
-            .plan_revert(Revert { revisions: &revisions, only: None, keys: ALL_KEYS, include_leased }, &from)
+            .plan_revert(Revert { revisions: &revisions, only: None, keys: range, include_leased }, &from)
             .unwrap();
         match batch.write {
             Some(Operation::Put(put)) => {
@@ -69,11 +71,13 @@ pub(crate) fn check_revert(view: &View, model: &Model) {
         (changes, next) = (changes + batch.changes, batch.next);
     }
 
-    let changed =
-        model.changes_above(model.compacted).into_keys().filter(|(revision, _)| set.contains(revision));
+    let changed = model
+        .changes_above(view.compacted_revision())
+        .into_keys()
+        .filter(|(revision, key)| set.contains(revision) && is_in_range(key));
     let changed: Vec<Bytes> = changed.map(|(_, key)| key).collect();
     assert_eq!((changes, listed), (changed.len() as u64, BTreeSet::from_iter(changed)), "{set:?}");
-    for (key, past) in &model.past {
+    for (key, past) in model.past.iter().filter(|(key, _)| is_in_range(key)) {
         // Later changes that have cancelled each other are skipped.
         let now = model.keys.get(key);
         let last = past.iter().rev().find(|(revision, _)| set.contains(revision));
@@ -108,10 +112,10 @@ pub(crate) fn check_rewinds(view: &View, model: &Model) {
     let mut random = Random::new(view.applied_index());
     for _ in 0..4 {
         let revision = random.between(model.compacted, model.revision);
-        let mut copy = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
-        let (staged, report) = view.rewind(revision, copy.begin_install().unwrap()).unwrap();
-        copy.install_snapshot(staged).unwrap();
-        let copy = copy.reader().view();
+        let mut store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
+        let (staged, report) = view.rewind(revision, store.begin_install().unwrap()).unwrap();
+        store.install_snapshot(staged).unwrap();
+        let copy = store.reader().view();
         let (kept, access) = (copy.access(), view.access());
         assert_eq!(
             (kept.roles(), kept.tokens(), kept.users()),
@@ -144,5 +148,6 @@ pub(crate) fn check_rewinds(view: &View, model: &Model) {
         for (key, value) in expected.iter().filter(|(_, value)| value.lease != 0) {
             assert!(copy.keys_of_lease(value.lease, 100).contains(key), "{key:?} at {revision}");
         }
+        super::prefixes::check_rewound(&mut store, model);
     }
 }

@@ -4,6 +4,7 @@ mod snapshots;
 
 use super::compare::{check_leases, check_view};
 use super::histories::Step;
+use super::prefixes::check_quotas;
 use super::text;
 use std::sync::Arc;
 
@@ -118,6 +119,7 @@ impl<D: Disk> Rig<D> {
             Step::Publish => {
                 self.store().publish();
                 self.published = self.model.clone();
+                check_quotas(&self.store().reader().view(), &self.model);
             }
             Step::Hold => {
                 let view = self.store().reader().view();
@@ -244,6 +246,10 @@ impl<D: Disk> Rig<D> {
                     unchanged.since = self.model.revision.abs_diff(unchanged.since);
                 }
             }
+            Some(Operation::CompactKept(compact)) => {
+                let mut all = self.model.prefixes.values().filter_map(|state| state.kept);
+                compact.id = all.nth(compact.id as usize).map_or(0, |(id, _)| id);
+            }
             Some(Operation::PutUser(put)) => put.if_access = put.if_access.map(|off| self.model.access + off),
             Some(Operation::EtcdTxn(steps)) => each_put(&mut steps.steps, &|put| lease(&mut put.lease)),
             _ => {}
@@ -290,6 +296,27 @@ impl<D: Disk> Rig<D> {
         self.start(durable);
     }
 
+    /// Sweeps all garbage and trims the kept histories, as a leader would. Checks that they then fit their budgets.
+    pub(crate) fn settle(&mut self) {
+        self.step(Step::Flush);
+        loop {
+            self.step(Step::Publish);
+            self.step(Step::Rotate);
+            match self.store().leader_hints().trim {
+                _ if self.job.is_some() => self.step(Step::Flush),
+                Some(trim) => drop(self.apply(0, &Command::of(Operation::CompactKept(trim)))),
+                None => break,
+            }
+        }
+        let view = self.store().reader().view();
+        for (prefix, kept) in view.prefix_rules().kept() {
+            assert!(
+                Some(view.kept_bytes(kept)) <= self.model.prefixes[prefix].rule.keep_history_bytes,
+                "{prefix:?}"
+            );
+        }
+    }
+
     /// Closes the store, and returns its durable index.
     fn stop(&mut self) -> u64 {
         self.job = None;
@@ -310,6 +337,7 @@ impl<D: Disk> Rig<D> {
     fn replay(&mut self, mut store: Store) {
         catch_up(&mut store, &self.log);
         store.publish();
+        check_quotas(&store.reader().view(), &self.model);
         self.store = Some(store);
         self.published = self.model.clone();
         self.check_applied();

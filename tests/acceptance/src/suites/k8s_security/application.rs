@@ -39,15 +39,27 @@ pub(super) async fn run(release: &Release<'_>, shop: &Namespace) -> Outcome<Stri
     namespace.kubectl(&["exec", "balsa-0", "--", "/balsa", "put", "shop/web/db/host", "db2.local"]).await?;
     wait_for_log("web", "DB_HOST=db2.local").await?;
 
+    let wait_for_rule = async |exists: bool| {
+        eventually_at(Duration::from_secs(1), "the declared prefix rules", LIMIT, async || {
+            let rules = namespace.kubectl(&["exec", "balsa-0", "--", "/balsa", "prefix", "list"]).await?;
+            Ok((rules.contains("of 50000") == exists).then_some(()))
+        })
+        .await
+    };
+    release
+        .upgrade(&["security.prefixes.shop/.max_keys=50000", "security.prefixes.shop/.keep_history=1MiB"])
+        .await?;
+    wait_for_rule(true).await?;
+
     let invalid = release.upgrade(&["security.roles.web.members[0]=not a name"]).await;
     ensure(invalid.is_err(), || "an invalid role was accepted".into())?;
     let remove = format!(
-        "helm -n {0} get values balsa -o json | python3 -c 'import json, sys; v = json.load(sys.stdin); \
-         del v[\"security\"][\"roles\"][\"web\"]; print(json.dumps(v))' | helm -n {0} upgrade balsa charts/balsa -f -",
+        "helm -n {} upgrade balsa charts/balsa --reset-then-reuse-values --set security.roles.web=null,security.prefixes=null",
         namespace.name()
     );
     paste(namespace, &remove).await?;
     wait_for_log("sync", "the keys cannot be read").await?;
+    wait_for_rule(false).await?;
     ensure(release.pods().await? == before, || "a change of roles restarted a member".into())?;
     Ok("a sidecar reloaded its application, and lost its role without a restart of the members".to_owned())
 }

@@ -1,13 +1,15 @@
-//! Reconciles the cluster's RBAC roles with their declaration.
+//! Reconciles the cluster's RBAC roles and [prefix rules](prefixes) with their declaration.
 //!
-//! The declaration is the `roles` setting or, if the node's StatefulSet has one, an annotation that can change while the node
+//! For roles, the declaration is the `roles` setting or, if the node's StatefulSet has one, an annotation that can change while the node
 //! runs. The leader acts only on an annotation that it has just read, so an outdated one never restores a revoked permission.
 //! It also deletes the roles that the annotation used to declare.
+
+mod prefixes;
 
 use crate::config::Roles;
 use crate::kubernetes::{Api, ApiError};
 use crate::roles;
-use crate::service::Service;
+use crate::service::{Error, Service};
 use balsa_engine::status::{Phase, Role};
 use balsa_store::access::ADMIN;
 use balsa_store::command::{self, Caller, Command, Operation, PutRole};
@@ -29,9 +31,13 @@ enum SyncError {
     Invalid(String),
     #[error("cannot write the role `{0}`: {1}")]
     Write(String, String),
+    #[error("the StatefulSet's annotation balsa.kv/prefixes is invalid: {0}")]
+    InvalidPrefixes(String),
+    #[error("cannot write the rule of `{0}`: {1}")]
+    WritePrefix(String, String),
 }
 
-/// Runs forever. Writes only while this node is the leader and all members have the cluster key.
+/// Runs forever. Writes only while this node is the leader, and roles only if all members have the cluster key.
 pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>) {
     let (mut last_error, mut follower_due) = (None, Instant::now());
     let mut keeper = Keeper { setting, api, service, recorded: None };
@@ -43,10 +49,12 @@ pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>
             continue;
         }
         follower_due = Instant::now() + FOLLOWER_INTERVAL;
-        let error =
-            keeper.sync(leads && keeper.service.has_cluster_key()).await.err().map(|it| it.to_string());
+        let error = keeper.sync(leads).await.err().map(|it| it.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!(error, "the roles may differ from their declaration; will try again");
+            tracing::warn!(
+                error,
+                "the roles or prefix rules may differ from their declaration; will try again"
+            );
         }
         last_error = error;
     }
@@ -61,14 +69,27 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn sync(&mut self, may_write: bool) -> Result<(), SyncError> {
+    async fn sync(&mut self, leads: bool) -> Result<(), SyncError> {
         // The view is older than the declaration, so a deposed leader cannot undo what its successor did for a newer one.
         let view = self.service.view();
         let recorded = self.recorded.take();
-        let annotation = match &self.api {
-            Some(api) => api.declared_roles().await?,
-            None => None,
+        let declarations = match &self.api {
+            Some(api) => api.declarations().await?,
+            None => Default::default(),
         };
+        let roles = self
+            .sync_roles(&view, declarations.roles, recorded, leads && self.service.has_cluster_key())
+            .await;
+        roles.and(self.sync_prefixes(&view, declarations.prefixes.as_deref(), leads).await)
+    }
+
+    async fn sync_roles(
+        &mut self,
+        view: &View,
+        annotation: Option<String>,
+        recorded: Option<BTreeSet<String>>,
+        may_write: bool,
+    ) -> Result<(), SyncError> {
         let declared = match &annotation {
             Some(text) => text.parse().map_err(SyncError::Invalid)?,
             None => self.setting.clone(),
@@ -82,12 +103,12 @@ impl Keeper {
         let mut result = Ok(());
         if let Some(api) = self.api.as_ref().filter(|_| annotation.is_some()) {
             if recorded.as_ref() != Some(&names) {
-                result = self.delete_retired(api, &view, &names).await;
+                result = self.delete_retired(api, view, &names).await;
             }
             self.recorded = result.is_ok().then_some(names);
         }
         for (name, role) in declared.0.iter().filter(|(name, role)| !is_kept(view.access(), name, role)) {
-            result = result.and(self.write(&view, name, Some(role)).await);
+            result = result.and(self.write(view, name, Some(role)).await);
         }
         result
     }
@@ -111,15 +132,23 @@ impl Keeper {
 
     async fn write(&self, view: &View, name: &str, role: Option<&command::Role>) -> Result<(), SyncError> {
         let put = Operation::PutRole(PutRole { name: name.to_owned(), role: role.cloned(), if_access: None });
-        let caller =
-            Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
-        let command = Command { caller: Some(caller), ..Command::of(put) };
-        let written = self.service.handle.write(&command, Instant::now() + INTERVAL).await;
-        written.map_err(|error| SyncError::Write(name.to_owned(), error.to_string()))?;
+        self.propose(view, put)
+            .await
+            .map_err(|error| SyncError::Write(name.to_owned(), error.to_string()))?;
         let change = roles::describe_change(name, view.access().roles().get(name), role);
         tracing::info!(role = name, change, "the role is as declared in the settings");
         roles::warn_if_authentication_enabled(view.access(), name, role);
         Ok(())
+    }
+
+    async fn propose(&self, view: &View, operation: Operation) -> Result<(), Error> {
+        let caller =
+            Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
+        let command = Command { caller: Some(caller), ..Command::of(operation) };
+        match self.service.handle.write(&command, Instant::now() + INTERVAL).await?.result {
+            Some(rejected) if rejected.is_rejection() => Err(Error::from_reply(rejected, false)),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -1,0 +1,100 @@
+//! `balsa prefix`, and `balsa compact`, which spares the prefixes that keep their history.
+
+use super::args::PrefixCommand;
+use super::error::CliError;
+use super::output::Output;
+use super::revisions;
+use super::usage::{bytes, quota_use, render};
+use crate::Client;
+use balsa_wire::prefixes::{EACH_FOLDER, PrefixRule, PrefixStatus, Prefixes};
+use balsa_wire::problem::Code;
+use balsa_wire::time::format_exactly;
+use balsa_wire::zone::TypedMoment;
+
+pub(super) async fn run(client: &Client, output: &Output, command: PrefixCommand) -> Result<(), CliError> {
+    match command {
+        PrefixCommand::List => print_list(output, Prefixes { prefixes: client.prefixes().await? }),
+        PrefixCommand::Put { prefix, max_bytes, max_keys, keep_history } => {
+            let old =
+                client.prefixes().await?.into_iter().find(|old| old.prefix == prefix).unwrap_or_default();
+            let mut rule = PrefixRule::default();
+            // A folder's own quota replaces the inherited one, so copy the other limit.
+            if !old.inherited || max_bytes.or(max_keys).is_some() {
+                rule.max_bytes = max_bytes.map_or(old.max_bytes, |limit| limit.0);
+                rule.max_keys = max_keys.map_or(old.max_keys, |limit| limit.0);
+            }
+            rule.keep_history = keep_history.map_or(old.keep_history, |limit| limit.0);
+            if rule == PrefixRule::default() {
+                return delete(client, output, &prefix).await;
+            }
+            rule.keep_history = rule.keep_history.or(old.keep_history.and(Some(0)));
+            let changed = client.put_prefix_rule(&prefix, &rule).await?;
+            let verb = if changed.existed { "changed" } else { "created" };
+            output.print_response(&changed, || format!("{verb} the rule of {}", output.escaped(&prefix)));
+        }
+        PrefixCommand::Delete { prefix } => delete(client, output, &prefix).await?,
+    }
+    Ok(())
+}
+
+async fn delete(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
+    let changed = client.delete_prefix_rule(prefix).await?;
+    let verb = if changed.existed { "deleted the rule of" } else { "there is no rule for" };
+    output.print_response(&changed, || format!("{verb} {}", output.escaped(prefix)));
+    Ok(())
+}
+
+fn print_list(output: &Output, all: Prefixes) {
+    let row = |status: &PrefixStatus| {
+        let kept = status.kept_bytes.zip(status.keep_history);
+        let kept = kept.map(|(used, limit)| format!("{} of {}", bytes(output, used), bytes(output, limit)));
+        let oldest = status.oldest_revision.map(|revision| match status.oldest_time_ms {
+            Some(time_ms) => format!("revision {revision}, {}", format_exactly(time_ms)),
+            None => format!("revision {revision}"),
+        });
+        let [bytes, keys] = quota_use(output, status);
+        let source = status.inherited.then(|| EACH_FOLDER.to_owned());
+        let cells = [Some(output.escaped(&status.prefix).into_owned()), bytes, keys, source, kept, oldest];
+        Vec::from(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())))
+    };
+    let head = ["prefix", "bytes", "keys", "quota from", "kept history", "readable from"];
+    output.print_response(&all, || render(output, &head, all.prefixes.iter().map(row)));
+    output.warn_about(
+        all.prefixes.iter().filter(|status| status.counting && !status.inherited).map(|status| &status.prefix),
+        "the existing keys are still being counted; for `*/`, that pauses while there are 10,000 top-level folders",
+    );
+}
+
+pub(super) async fn compact(
+    client: &Client,
+    output: &Output,
+    moment: TypedMoment,
+    prefix: Option<&str>,
+) -> Result<(), CliError> {
+    let revision = revisions::resolve_typed(client, output, moment, prefix.unwrap_or_default()).await?;
+    output.compacted(&match prefix {
+        Some(prefix) => client.compact_including(prefix, revision).await?,
+        None => client.compact(revision).await?,
+    });
+    match client.prefixes().await {
+        Ok(all) => {
+            for status in all {
+                let (Some(oldest), name) = (status.oldest_revision, output.escaped(&status.prefix)) else {
+                    continue;
+                };
+                if prefix == Some(&status.prefix) {
+                    output.note(&format!("`{name}` is readable from revision {oldest}; the history of all other keys is compacted too"));
+                } else if oldest < revision {
+                    output.note(&format!(
+                        "`{name}` keeps its earlier history; to discard that too, name it with --prefix"
+                    ));
+                }
+            }
+        }
+        Err(error) if error.cause.code() == Some(Code::NoSuchRoute) => {}
+        Err(error) => {
+            output.note(&format!("warning: cannot list the prefixes that keep their history: {error}"))
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! Prefix rules: quotas and kept history.
+
+use crate::client::with_json;
+use crate::transport::{Retry, plain};
+use crate::{Client, ReadError, WriteError};
+use balsa_wire::history::{CompactAnswer, CompactRequest};
+use balsa_wire::percent::encode_segment;
+use balsa_wire::prefixes::{PrefixChanged, PrefixRule, PrefixStatus, Prefixes};
+use reqwest::Method;
+
+impl Client {
+    /// Lists the prefixes that have a quota or keep their history, as far as the caller may read their keys.
+    pub async fn prefixes(&self) -> Result<Vec<PrefixStatus>, ReadError> {
+        Ok(self.read::<Prefixes>("/v1/prefixes".to_owned()).await?.prefixes)
+    }
+
+    /// Creates or replaces the rule of a prefix. This raises the cluster to feature level 7.
+    pub async fn put_prefix_rule(
+        &self,
+        prefix: &str,
+        rule: &PrefixRule,
+    ) -> Result<PrefixChanged, WriteError> {
+        let target = format!("/v1/prefixes?prefix={}", encode_segment(prefix));
+        self.write(&with_json(Method::PUT, target, Retry::Deduplicated, rule)?).await
+    }
+
+    /// Deletes the rule of a prefix, and the history that it has kept.
+    pub async fn delete_prefix_rule(&self, prefix: &str) -> Result<PrefixChanged, WriteError> {
+        let target = format!("/v1/prefixes?prefix={}", encode_segment(prefix));
+        self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+    }
+
+    /// Compacts like [`Client::compact`], and also discards the history that the rule of `prefix` has kept before `revision`.
+    pub async fn compact_including(&self, prefix: &str, revision: u64) -> Result<CompactAnswer, WriteError> {
+        let target = format!("/v1/compact?prefix={}", encode_segment(prefix));
+        self.write(&with_json(Method::POST, target, Retry::Deduplicated, &CompactRequest { revision })?).await
+    }
+}

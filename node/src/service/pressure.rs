@@ -1,0 +1,101 @@
+//! The principals and prefixes that are near a limit, for status and the metrics, and the principals' shares of the connections.
+
+use super::context::RequestContext;
+use super::error::Error;
+use super::state::Service;
+use balsa_store::access::ANONYMOUS;
+use balsa_store::{CrowdedTable, QuotaUse, SHARES_LEVEL, View};
+use balsa_wire::verdict::{Finding, Step, Tone};
+
+/// The use of a quota from which status reports it. The alert `BalsaQuotaFilling` has the same threshold.
+const FILLING_PERCENT: u64 = 80;
+/// The number of prefixes that status names.
+const NAMED_PREFIXES: usize = 5;
+
+/// Returns the use of the tighter limit of a quota, in percent.
+pub(super) fn used_percent(QuotaUse { rule, used, .. }: &QuotaUse) -> u64 {
+    let percent =
+        |used: i64, limit: Option<u64>| limit.map_or(0, |limit| 100 * used.cast_unsigned() / limit.max(1));
+    percent(used.keys, rule.max_keys).max(percent(used.bytes, rule.max_bytes))
+}
+
+impl Service {
+    /// Returns this node's own limits that one principal has nearly reached.
+    pub(super) fn crowded_budgets(&self) -> impl Iterator<Item = CrowdedTable> {
+        let budgets = [("watchers", self.hub.budget()), ("connections", &self.connections)];
+        budgets.into_iter().filter_map(|(what, budget)| {
+            let (heaviest, held) = budget.dominant()?;
+            Some(CrowdedTable { what, limit: budget.limit(), heaviest, held })
+        })
+    }
+}
+
+impl RequestContext {
+    /// Charges the connection to the caller's principal, which was unknown when the connection was accepted. Fails if the rest of
+    /// the reserve must be left to other principals. The connection must then be closed.
+    pub(crate) fn claim_connection(&self) -> Result<(), Error> {
+        let (service, holder, name) = (&self.service, self.trace.holder(), self.caller.name());
+        if name == ANONYMOUS || !service.connections.is_charging() {
+            return Ok(());
+        }
+        let is_admitted =
+            service.open_connections.attribute(holder.connection, || service.connections.attribute(holder));
+        service.connections.note_name(holder, name);
+        if is_admitted { Ok(()) } else { Err(Error::TooManyConnections) }
+    }
+
+    /// Closes the request's connection at once.
+    pub(crate) fn disconnect(&self) {
+        self.service.open_connections.close(self.trace.connection.id);
+    }
+
+    /// Describes the limits and quotas that are nearly reached, as far as the caller may know.
+    pub(crate) fn pressure_findings(&self, view: &View) -> Vec<Finding> {
+        let caller = self.caller.reauthorized(view);
+        let finding = |code: &str, sentence, text: &str, run: &str| {
+            let steps = vec![Step { text: format!("{text}:"), run: format!("balsa {run}") }];
+            Finding {
+                code: code.to_owned(),
+                tone: Tone::Warning,
+                slots: Vec::new(),
+                for_ms: None,
+                sentence,
+                steps,
+            }
+        };
+        let describe = |CrowdedTable { what, limit, heaviest, held }: CrowdedTable, has_shares| {
+            let name = if heaviest.is_empty() { ANONYMOUS } else { &heaviest };
+            let may_know = caller.rights().is_admin() || caller.name() == name;
+            let who = if may_know { format!("`{name}`") } else { "another principal".to_owned() };
+            let sentence = format!(
+                "The limit of {limit} {what} is nearly or fully reached, and {who} holds {held} of them."
+            );
+            if has_shares {
+                return finding("BalsaLimitNear", sentence, "See what the callers do", "top");
+            }
+            let sentence = format!(
+                "{sentence} Below feature level {SHARES_LEVEL}, no share is reserved for the others."
+            );
+            let text = "Raise the level, which rules out a rollback to 0.4";
+            finding("BalsaLimitNear", sentence, text, &format!("feature-level {SHARES_LEVEL}"))
+        };
+        let has_shares = view.position().level() >= SHARES_LEVEL;
+        let mut findings =
+            Vec::from_iter(view.crowded_tables().iter().map(|table| describe(table.clone(), has_shares)));
+        findings.extend(self.service.crowded_budgets().map(|budget| {
+            let (finding, slot) = (describe(budget, true), self.status().slot);
+            Finding { slots: vec![slot], sentence: format!("Slot {slot}: {}", finding.sentence), ..finding }
+        }));
+
+        let mut filling = view.quotas();
+        filling
+            .retain(|quota| used_percent(quota) >= FILLING_PERCENT && caller.may_read_prefix(&quota.prefix));
+        filling.sort_by_key(used_percent);
+        findings.extend(filling.iter().rev().take(NAMED_PREFIXES).map(|quota| {
+            let prefix = String::from_utf8_lossy(&quota.prefix);
+            let sentence = format!("`{}` uses {}% of its quota.", prefix.escape_debug(), used_percent(quota));
+            finding("BalsaQuotaFilling", sentence, "See all limits and their use", "prefix list")
+        }));
+        findings
+    }
+}
