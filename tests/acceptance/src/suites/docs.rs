@@ -11,7 +11,7 @@ use balsa_harness::page;
 use std::time::Duration;
 
 /// The documentation pages with commands to run.
-const PAGES: [&str; 13] = [
+const PAGES: [&str; 15] = [
     "README.md",
     "docs/getting-started/tour.md",
     "docs/using/http-api.md",
@@ -23,6 +23,8 @@ const PAGES: [&str; 13] = [
     "docs/operating/backup.md",
     "docs/operating/scheduled-backups.md",
     "docs/operating/security.md",
+    "docs/operating/teams.md",
+    "docs/operating/outgrowing.md",
     "docs/getting-started/migrate-from-etcd.md",
     "docs/getting-started/migrate-from-consul.md",
 ];
