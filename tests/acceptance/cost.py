@@ -18,6 +18,9 @@ REQUESTS = 2000
 WATCHED_PUTS = 400
 WATCHERS = 20
 KEYS = 100
+RULES = 1000
+# The cost of a put under a quota and kept history, relative to one without rules.
+RULES_RATIO_MAX = 1.15
 TIMEOUT_SECONDS = 60
 
 
@@ -49,10 +52,12 @@ def connect(port: int) -> http.client.HTTPConnection:
             time.sleep(0.1)
 
 
-def load(port: int, puts: int, gets: int, watchers: int) -> None:
+def load(port: int, puts: int, gets: int, watchers: int, rules: int) -> None:
     """Sends one request at a time, and waits for all its events, so that timing cannot change how they are batched."""
     with contextlib.ExitStack() as connections:
         connection, *others = (connections.enter_context(contextlib.closing(connect(port))) for _ in range(1 + watchers))
+        for nth in range(rules):
+            send(connection, "PUT", f"/v1/prefixes?prefix=cost{nth or ''}/", '{"max_bytes":"1MiB","keep_history":"64KiB"}').read()
         watches = [send(other, "GET", "/v1/watch?prefix=cost/") for other in others]
         for nth in range(KEYS + puts):
             value = f"{nth:0256}"
@@ -63,7 +68,7 @@ def load(port: int, puts: int, gets: int, watchers: int) -> None:
             send(connection, "GET", f"/v1/kv/cost/{nth % KEYS}").read()
 
 
-def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0) -> int:
+def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int = 0) -> int:
     """Returns the instructions of a node from its start to its end."""
     with tempfile.TemporaryDirectory() as directory:
         port, peer_port = free_ports()
@@ -72,7 +77,7 @@ def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0) -> int:
         command += ["--data", f"{directory}/data", "--listen", f"127.0.0.1:{port}", "--peer-listen", peers, "--initial-peers", f"0={peers}"]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
             try:
-                load(port, puts, gets, watchers)
+                load(port, puts, gets, watchers, rules)
             finally:
                 process.terminate()
         return int(counts.read_text().rpartition("summary:")[2])
@@ -86,7 +91,10 @@ def main(node: str) -> int:
     measured = {"put": put, "get": get, "watch event": events // (WATCHERS * (KEYS + WATCHED_PUTS))}
     figures = ", ".join(f"{name} {figure:,} ({figure / EXPECTED[name]:.2f} of the expected)" for name, figure in measured.items())
     passed = all(figure <= EXPECTED[name] * TOLERANCE for name, figure in measured.items())
-    print(f"cost: {'PASS' if passed else 'FAIL'} instructions for each {figures}; the limit is {TOLERANCE}")
+    ratio = (count(node, puts=REQUESTS, rules=RULES) - count(node, rules=RULES)) / REQUESTS / put
+    passed = passed and ratio <= RULES_RATIO_MAX
+    with_rules = f"with {RULES:,} prefix rules, a put costs {ratio:.2f} times as much (limit {RULES_RATIO_MAX})"
+    print(f"cost: {'PASS' if passed else 'FAIL'} instructions for each {figures}; the limit is {TOLERANCE}; {with_rules}")
     return 0 if passed else EXIT_MISSED
 
 

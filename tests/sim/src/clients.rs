@@ -11,9 +11,9 @@ use balsa_client::endpoints::Endpoints;
 use balsa_client::retry::RetryState;
 use balsa_client::session::{Session, Ticket};
 use balsa_store::command::{
-    AcquireLock, Bulk, BulkChange, CommandResult, DeleteRange, GrantLease, KeepLease, Permission, PutRole,
-    PutUser, ReleaseLock, RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange,
-    TxnTest, TxnValue, Unchanged, User,
+    AcquireLock, Bulk, BulkChange, CommandResult, DeleteRange, GrantLease, KeepLease, Permission, PrefixRule,
+    PutPrefixRule, PutRole, PutUser, ReleaseLock, RevokeLease, Role, Rule, Txn, TxnCondition, TxnOp,
+    TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue, Unchanged, User,
 };
 use balsa_store::command::{
     Clear, Command, Condition, ConditionKind, Delete, IdempotencyKey, Nothing, OpenSession, Operation, Put,
@@ -139,7 +139,7 @@ impl Client {
         }
     }
 
-    /// Makes the client's workload include changes of RBAC roles from now on, if the client has the permission.
+    /// Makes the client's workload include changes of roles and prefix rules from now on, if the client has the permission.
     pub fn change_roles(&mut self) {
         self.changes_roles = self.name == NAMES[0] && self.style != Style::Plain;
     }
@@ -207,6 +207,9 @@ impl Client {
         if self.changes_roles && self.random.chance(60) {
             return Request::Write(self.role());
         }
+        if self.changes_roles && self.random.chance(30) {
+            return Request::Write(self.prefix_rule());
+        }
         match self.random.below(1000) {
             0..300 => Request::Read(key),
             300..360 => Request::StaleRead(key),
@@ -263,6 +266,20 @@ impl Client {
         let name = *self.random.pick(&["anonymous", "one", "two"]);
         let role = (name != "anonymous" && self.random.chance(900)).then_some(role);
         Operation::PutRole(PutRole { name: name.to_owned(), role, if_access: None })
+    }
+
+    /// Returns a change of the keys' quota or kept history. The quotas admit most requests.
+    fn prefix_rule(&mut self) -> Operation {
+        let rule = self.random.chance(850).then(|| PrefixRule {
+            max_bytes: self.random.chance(300).then_some(400 * self.keys),
+            max_keys: self.random.chance(300).then_some(self.keys * 3 / 4),
+            keep_history_bytes: *self.random.pick(&[None, Some(2 << 10), Some(8 << 10), Some(16 << 10)]),
+            is_declared: false,
+        });
+        Operation::PutPrefixRule(PutPrefixRule {
+            prefix: Bytes::from(*self.random.pick(&["key/", "key/", "*/"])),
+            rule,
+        })
     }
 
     /// Returns an operation that changes several keys, or that involves an expiry.

@@ -3,6 +3,7 @@
 //! For each [`Shape`], a single node is loaded with incompressible values, which are then overwritten five times in random order
 //! while history is compacted. After every round, the data directory must return to at most twice its size after the initial
 //! load, plus the log. Finally all keys are deleted, and the store must shrink. Anonymous memory is bounded throughout.
+//! One small prefix keeps its history, which must survive and must not hold back any space.
 
 use crate::support::servers::{Servers, with_peak};
 use crate::verdict::{mib, thousands};
@@ -133,6 +134,9 @@ struct Scenario<'a> {
 
 impl Scenario<'_> {
     async fn run(&self) -> Outcome<String> {
+        let rule = Request::put("/v1/prefixes?prefix=kept/", r#"{"keep_history":"1MiB"}"#);
+        self.send(rule).await?.ensure_success("keep a history")?;
+        self.change_kept_key().await?;
         let mut writes = self.put(0, Keys::Each(0..self.keys)).await?;
         self.compact().await?;
         let loaded = self.settled_bytes().await?;
@@ -157,6 +161,9 @@ impl Scenario<'_> {
         self.compact().await?;
         let limit = self.scale.emptied_bytes_max;
         let waited = self.wait_until_store_is_below(limit, "the limit after deleting all keys").await?;
+        self.send(Request::get("/v1/kv/kept/key?revision=1"))
+            .await?
+            .ensure_success("read the kept history")?;
         let emptied = format!("store below {} MB {} s after deletion", limit / 1_000_000, waited.as_secs());
         println!("  {emptied}: {}", mib(self.store_bytes()?));
         Ok(format!(
@@ -175,6 +182,7 @@ impl Scenario<'_> {
         let mut done = Stats::default();
         for part in order.chunks(order.len().div_ceil(COMPACTIONS_PER_ROUND)) {
             done += self.put(round, Keys::Listed(part.into())).await?;
+            self.change_kept_key().await?;
             self.compact().await?;
         }
         Ok(done)
@@ -183,6 +191,13 @@ impl Scenario<'_> {
     async fn put(&self, round: u64, keys: Keys) -> Outcome<Stats> {
         let operation = Operation::PutIncompressible { round, bytes: self.value_bytes };
         load::run(std::slice::from_ref(&self.address), self.connections, operation, keys).await
+    }
+
+    async fn change_kept_key(&self) -> Outcome<()> {
+        self.send(Request::put("/v1/kv/kept/key", r#"{"value":1}"#))
+            .await?
+            .ensure_success("change the kept key")
+            .map(drop)
     }
 
     /// Compacts all history.

@@ -1,5 +1,8 @@
 //! The `noisy-client` test: 20 callers share three members. `balsa top` must name the one that rewrites a large key and the one
 //! that lists a large prefix, although all send the same number of requests, and `balsa du` must account for the rewrites.
+//! Then one of two [teams] exhausts its limits.
+
+mod teams;
 
 use super::accident::shell;
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT};
@@ -21,7 +24,9 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
     let key = work.path().join("key").display().to_string();
     let mut cluster = Cluster::start(3, &["--cluster-key", &key]).await?;
     let outcome = scenario(&mut cluster, work.path(), if quick { 200 } else { 2_000 }).await;
-    cluster.explain(outcome)
+    let named = cluster.explain(outcome)?;
+    drop(cluster);
+    Ok(format!("{named}; {}", teams::run(work.path(), &key, quick).await?))
 }
 
 async fn scenario(cluster: &mut Cluster, work: &Path, rounds: usize) -> Outcome<String> {

@@ -490,6 +490,7 @@ impl Oracle {
     /// Checks a key's value at a random readable revision, and that reads of compacted revisions are rejected. Returns
     /// whether there was anything to read.
     pub fn check_history(&mut self, key: &Bytes, view: &View) -> Result<bool, Violation> {
+        let view = view.clone().with_kept_history((Bound::Included(key), Bound::Included(key)));
         let (oldest, newest) = (view.compacted_revision(), view.revision());
         if oldest > 0
             && !matches!(view.get_at(key, oldest - 1), Err(HistoryError::Compacted { oldest: told }) if told == oldest)

@@ -79,6 +79,7 @@ fn draw_settings(random: &mut Random) -> Settings {
             overlay_bytes: *random.pick(&[8 << 10, 32 << 10, 128 << 10]),
             history_revisions: *random.pick(&[50, 200, 1_000]),
             sweep_rows: 50,
+            quota_count_keys: 8,
             history_min_age_ms: *random.pick(&[0, 0, 20_000]),
             history_budget_bytes: 64 << 10,
             reply_ttl_ms: *random.pick(&[150_000, 150_000, 600_000]),
