@@ -15,6 +15,7 @@ same:
       clientCA: ca
       localAccess: false
       plainTokens: true
+      prefixes: {"*/": {max_keys: 5000000}, shop/: {max_bytes: 100MiB, keep_history: 10485760}}
       roles: {shop: {allow: [{prefix: shop/, can: [read]}], members: ["kubernetes:shop/web"]}}
     backup: {to: /backups/orders, existingClaim: backups, keySecret: backup-key}
   - backup: {to: "s3://b/", secret: s3, endpoint: "https://s3.example", region: lab, addressingStyle: path, caConfigMap: ca, interval: 1h30m, retention: daily=30}
@@ -23,7 +24,7 @@ same:
     serviceAccount: {annotations: {example.com/role: backup}}
     networkPolicy: {enabled: false}
   - image: {repository: "registry.example:5000/balsa", tag: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}
-    config: {election-timeout-ms: 2000, log_format: text, quota_bytes: 10000000000}
+  - config: {election-timeout-ms: 2000, log_format: text, quota_bytes: 10000000000}
     resources: {requests: {cpu: 0.5}, limits: {memory: 2048Mi, cpu: 2}}
   - image: {repository: "missing:2"}
     etcd: {enabled: true}

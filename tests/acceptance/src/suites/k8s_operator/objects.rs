@@ -72,7 +72,10 @@ async fn ensure_prometheus_crd(namespace: &Namespace, kind: &str) -> Outcome<()>
 
 async fn compare(namespace: &Namespace, name: &str, mut spec: Value) -> Outcome<()> {
     if spec["image"].is_null() {
-        spec["image"] = json!({"repository": "missing", "tag": "1"});
+        // The operator checks the settings of a new cluster, which needs the image.
+        let image = if spec["config"].is_null() { "missing:1" } else { namespace.lab().image() };
+        let (repository, tag) = image.rsplit_once(':').unwrap_or((image, "latest"));
+        spec["image"] = json!({"repository": repository, "tag": tag});
     }
     let mut values = spec.as_object().cloned().unwrap_or_default();
     if let Some(Value::Object(own)) = spec.as_object_mut().and_then(|spec| spec.remove("chart")) {
