@@ -356,11 +356,6 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         let restored =
             repair::restore_from(&config, &args.file, args.at, args.cluster, options, args.repair.yes)?;
         restored.clock_warning.iter().for_each(print_warning);
-        if restored.etcd.is_none() {
-            print_message(
-                "the new cluster has no history, even for kept prefixes; `balsa export --from` reads it in the backup",
-            );
-        }
         if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
             // The JSON report has no fields for what the import leaves out.
             etcd.to_string().lines().for_each(print_message);
