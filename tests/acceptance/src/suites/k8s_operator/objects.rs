@@ -30,6 +30,13 @@ pub(super) async fn run(namespace: &Namespace, quick: bool) -> Outcome<String> {
         ensure_prometheus_crd(namespace, kind).await?;
     }
     install_operator(namespace, namespace.lab().image(), 1).await?;
+    let operator = format!("{}-operator", chart().display());
+    helm(
+        namespace,
+        &["upgrade", "balsa-operator", &operator, "--reuse-values", "--set=allowCrashTest=true"],
+        "",
+    )
+    .await?;
     for (message, spec) in &cases.rejected {
         let error = apply(namespace, "rejected", spec.clone()).await.err();
         ensure_contains(&error.map_or_else(|| "accepted".to_owned(), |Failure(why)| why), message)?;
