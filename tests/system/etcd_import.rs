@@ -86,7 +86,7 @@ async fn without_tokens_an_import_leaves_out_the_passwords() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn with_authentication_an_imported_lease_goes_to_a_client_that_may_write_its_keys() -> Outcome<()> {
+async fn with_authentication_an_imported_lease_serves_every_client_that_may_write_its_keys() -> Outcome<()> {
     let files = KeyFiles::new()?;
     let key = files.key();
     let cluster =
@@ -99,8 +99,8 @@ async fn with_authentication_an_imported_lease_goes_to_a_client_that_may_write_i
         .await?
         .ensure_success("a list")?;
 
-    let token_for = async |name: &str| -> Outcome<String> {
-        let allow = [json!({"prefix": format!("{name}/"), "can": ["read", "write"]})];
+    let token_for = async |name: &str, prefix: &str| -> Outcome<String> {
+        let allow = [json!({"prefix": prefix, "can": ["read", "write"]})];
         let role = json!({"allow": allow, "members": [name]}).to_string();
         cluster.request_ok(0, Request::put(&format!("/v1/roles/{name}"), &role)).await?;
         let body = json!({"name": name}).to_string();
@@ -108,7 +108,7 @@ async fn with_authentication_an_imported_lease_goes_to_a_client_that_may_write_i
             cluster.request_ok(0, Request { method: "POST", ..Request::put("/v1/tokens", &body) }).await?;
         Ok(made.json::<Value>()?["token"].as_str().unwrap_or_default().to_owned())
     };
-    let (app, other) = (token_for("app").await?, token_for("other").await?);
+    let (app, other) = (token_for("app", "app/").await?, token_for("other", "other/").await?);
     let renew = async |token: &str| -> Outcome<Value> {
         let renewed: Value = call(&cluster, 0, token, "lease/keepalive", json!({"ID": 7})).await?.json()?;
         Ok(renewed["result"]["TTL"].clone())
@@ -116,6 +116,7 @@ async fn with_authentication_an_imported_lease_goes_to_a_client_that_may_write_i
     assert_eq!(renew(&other).await?, Value::Null);
     assert!(!call(&cluster, 0, &other, "lease/revoke", json!({"ID": 7})).await?.is_success());
 
+    assert_eq!(renew(&token_for("sidecar", "app/").await?).await?, "600");
     call(&cluster, 0, &app, "kv/put", json!({"key": encode(b"app/new"), "lease": 7}))
         .await?
         .ensure_success("a put")?;

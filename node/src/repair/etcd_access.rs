@@ -111,7 +111,7 @@ impl Conversion {
                 .push(format!("user `{name}` can no longer create leases, which needs `write` on some key"));
         }
         if users.keys().any(|name| !roles[ADMIN].members.contains(name)) {
-            let lost = "users without the role `root` can no longer compact the history, or use a lease that another user has granted or renewed";
+            let lost = "users without the role `root` can no longer compact the history, or use a lease that another user grants from now on";
             self.notes.push(lost.to_owned());
         }
         if users.values().any(|user| !user.hash.is_empty()) {

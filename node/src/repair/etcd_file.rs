@@ -32,6 +32,8 @@ pub(super) struct EtcdFile {
     snapshot: Snapshot<File>,
     pub(super) report: EtcdReport,
     access: ImportedAccess,
+    /// The highest feature level that this node is configured for.
+    feature_level: u32,
     // The fields are dropped in this order, so that the sorted rows are closed before their directory is deleted.
     import: Import,
     _scratch: ScratchDir,
@@ -102,6 +104,7 @@ impl EtcdFile {
             snapshot,
             report: EtcdReport { summary, totals, authentication, access_notes, had_checksum: true },
             access,
+            feature_level: config.feature_level,
             import,
             _scratch: scratch,
         })
@@ -153,7 +156,7 @@ impl EtcdFile {
                 .iter()
                 .fold(0, |digest, byte| digest << 8 | u128::from(*byte)),
             // The lower level introduced the etcd API, and with it lease IDs that clients choose.
-            feature_level: if needs_users_level { USERS_LEVEL } else { ACCESS_LEVEL },
+            feature_level: self.feature_level.max(if needs_users_level { USERS_LEVEL } else { ACCESS_LEVEL }),
             access: if *authentication == Authentication::Required { INDEX } else { 0 },
             ..Position::default()
         }

@@ -28,6 +28,7 @@ use crate::format::rows::{
     self, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY, TABLE_KEYS, TABLE_LEASE_KEYS,
     TABLE_LEASES, TABLE_ROLES, TABLE_USERS,
 };
+use crate::level::UNOWNED_LEASES_LEVEL;
 use crate::position::Position;
 use crate::row_store::{RowIter, RowSnapshot, RowStore};
 use crate::snapshot::StagedSnapshot;
@@ -233,7 +234,9 @@ impl Import {
     /// Returns the rows of the leases and the metadata, in order.
     fn system_rows(&self, position: Position) -> impl Iterator<Item = (Bytes, Bytes)> {
         let leases = self.leases.iter().map(move |(&number, &ttl_ms)| {
-            let lease = Lease { ttl_ms, deadline_ms: position.time_ms + ttl_ms, ..Lease::default() };
+            let is_shared = position.level() >= UNOWNED_LEASES_LEVEL;
+            let lease =
+                Lease { ttl_ms, deadline_ms: position.time_ms + ttl_ms, is_shared, ..Lease::default() };
             (rows::number_key(TABLE_LEASES, number), encode(&lease))
         });
         let durable = Durable {

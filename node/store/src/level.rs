@@ -34,5 +34,5 @@ pub const SHARES_LEVEL: u32 = 7;
 /// The feature level from which a prefix can have a quota and keep its history.
 pub const PREFIXES_LEVEL: u32 = 7;
 
-/// The feature level from which an administrator does not become the owner of a lease by renewing it.
-pub(crate) const ADMIN_RENEWALS_LEVEL: u32 = 7;
+/// The feature level from which a renewal leaves a lease without an owner if the lease is imported or the caller is an administrator.
+pub(crate) const UNOWNED_LEASES_LEVEL: u32 = 7;

@@ -12,7 +12,7 @@ use crate::command::{
     Reply, RevokeLease,
 };
 use crate::error::StoreError;
-use crate::level::{ADMIN_RENEWALS_LEVEL, SHARES_LEVEL};
+use crate::level::{SHARES_LEVEL, UNOWNED_LEASES_LEVEL};
 use crate::tables::deadlines::Due;
 use crate::tables::lease_table::{Lease, LeaseKind, LockRequest};
 
@@ -69,9 +69,9 @@ impl Store {
             return no_lease(lease);
         };
         let lasts = LeaseActive { lease, ttl_ms: found.ttl_ms };
-        // An administrator needs no ownership, and may be renewing an imported lease for its holder.
+        // An administrator needs no ownership, and may be renewing the lease for its holder.
         let leaves_unowned = found.owner.is_empty()
-            && self.position.level() >= ADMIN_RENEWALS_LEVEL
+            && self.position.level() >= UNOWNED_LEASES_LEVEL
             && !self.access.anonymous().is_admin()
             && self.access.rights_of(caller_name).is_admin();
         let (mut system, leases) = system_tables_and_leases!(self);

@@ -47,6 +47,9 @@ pub(crate) struct Lease {
     /// The name of the caller that owns the lease, or empty if the lease has no owner yet.
     #[prost(string, tag = "5")]
     pub(crate) owner: String,
+    /// Whether the lease never gets an owner. etcd records none, so any of the callers of an imported lease may be its holder.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_shared: bool,
 }
 
 /// A held or waiting request in a lock's queue, as stored in its row. The public API calls this a *place*.

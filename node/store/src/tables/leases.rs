@@ -182,7 +182,7 @@ impl Leases {
         caller_name: &str,
     ) {
         let (deadline_ms, owner) = (now_ms.saturating_add(ttl_ms), caller_name.to_owned());
-        let lease = Lease { ttl_ms, deadline_ms, kind: kind as i32, ended: false, owner };
+        let lease = Lease { ttl_ms, deadline_ms, kind: kind as i32, ended: false, owner, is_shared: false };
         self.put_lease(system, number, lease, true);
     }
 
@@ -196,7 +196,8 @@ impl Leases {
         caller_name: &str,
     ) {
         self.order.remove(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
-        let owner = if lease.owner.is_empty() { caller_name.to_owned() } else { lease.owner };
+        let owner =
+            if lease.owner.is_empty() && !lease.is_shared { caller_name.to_owned() } else { lease.owner };
         let deadline_ms = now_ms.saturating_add(lease.ttl_ms);
         self.put_lease(system, number, Lease { deadline_ms, owner, ..lease }, false);
     }
