@@ -209,6 +209,7 @@ pub async fn run(args: Args) -> Outcome<()> {
             let plan = recover::plan(&context.observe().await?, replicas, &give_up, cause)?;
             println!("{plan}");
             if !yes {
+                println!("To proceed, run this command again with --yes.");
                 return Ok(());
             }
             recover::execute(&context, &plan, timeout, &mut Progress::start()).await

@@ -129,7 +129,7 @@ impl Striker for PodStriker<'_> {
 
     async fn heal(&mut self, leader: &Member) -> Result<(), String> {
         let healed = match self.pending.take() {
-            Some(Fault::Deletion(deletion)) => self.wait_for_replacement(leader, &deletion).await,
+            Some(Fault::Deletion(deletion)) => self.report_replacement(leader, &deletion).await,
             Some(Fault::Crash(crash)) => self.wait_for_restart(leader, &crash).await,
             None => Ok(()),
         };
@@ -141,21 +141,34 @@ impl PodStriker<'_> {
     async fn delete(&mut self, leader: &Member) -> Outcome<Deletion> {
         self.count += 1;
         let forced = self.options.forced.includes(self.count, self.options.kills);
-        let uid = read_pod(self.context, leader.slot).await?.and_then(|pod| pod.metadata.uid);
-        let probe = LeaderProbe::connect(&self.client, leader).await.map_err(|failure| Failure(failure.0))?;
-        let at = Instant::now();
-        self.context.delete_pod(leader.slot, forced).await?;
-        let saw_handover = tokio::time::timeout(self.options.timeout, probe.saw_handover()).await == Ok(true);
-        Ok(Deletion { uid, probe, at, forced, saw_handover })
+        let mut deletion = self.delete_pod(leader, forced).await?;
+        deletion.saw_handover =
+            tokio::time::timeout(self.options.timeout, deletion.probe.saw_handover()).await == Ok(true);
+        Ok(deletion)
     }
 
-    async fn wait_for_replacement(&mut self, leader: &Member, deletion: &Deletion) -> Outcome<()> {
+    async fn delete_pod(&self, member: &Member, forced: bool) -> Outcome<Deletion> {
+        let uid = read_pod(self.context, member.slot).await?.and_then(|pod| pod.metadata.uid);
+        let probe = LeaderProbe::connect(&self.client, member).await.map_err(|failure| Failure(failure.0))?;
+        let at = Instant::now();
+        self.context.delete_pod(member.slot, forced).await?;
+        Ok(Deletion { uid, probe, at, forced, saw_handover: false })
+    }
+
+    /// Waits until the cluster is healthy again, and returns how long the new Pod took to be ready.
+    async fn wait_until_replaced(&mut self, member: &Member, deletion: &Deletion) -> Outcome<Duration> {
         let (context, timeout) = (self.context, self.options.timeout);
-        let pod = context.pod_name(leader.slot);
-        let replaced = || check_replaced(context, leader.slot, deletion);
+        let pod = context.pod_name(member.slot);
+        let replaced = || check_replaced(context, member.slot, deletion);
         wait(&format!("{pod} to be replaced"), timeout, &mut self.progress, replaced).await?;
         let replaced_after = deletion.at.elapsed();
         self.wait_until_healthy().await?;
+        Ok(replaced_after)
+    }
+
+    async fn report_replacement(&mut self, leader: &Member, deletion: &Deletion) -> Outcome<()> {
+        let pod = self.context.pod_name(leader.slot);
+        let replaced_after = self.wait_until_replaced(leader, deletion).await?;
         println!(
             "deletion {} of {}: {pod}, {}; {}; replaced and ready after {:.1} s",
             self.count,
@@ -176,6 +189,12 @@ impl PodStriker<'_> {
         println!(
             "crash: {pod}, killed with SIGKILL; the leader could not hand over; restarted and ready after {seconds:.1} s"
         );
+        // Kubernetes doubles its delay before each further restart of a container, which later tests would have to wait for.
+        if crash.restarts > 0 {
+            let deletion = self.delete_pod(leader, false).await?;
+            self.wait_until_replaced(leader, &deletion).await?;
+            println!("{pod} had restarted before, and was replaced to reset its restart delay");
+        }
         Ok(())
     }
 

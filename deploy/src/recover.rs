@@ -107,8 +107,7 @@ impl fmt::Display for Plan {
         if self.cause == Cause::Rollback {
             return write!(
                 f,
-                "The new cluster has only the writes on that volume. New revisions start above all earlier ones. To proceed, run \
-                 this command again with --yes."
+                "The new cluster has only the writes on that volume. New revisions start above all earlier ones."
             );
         }
         if self.scaled_to_zero {
@@ -120,7 +119,7 @@ impl fmt::Display for Plan {
         write!(
             f,
             "Writes that reached only the lost members are discarded. New revisions start above all earlier ones. If the lost \
-             members can come back, wait for them instead. To proceed, run this command again with --yes."
+             members can come back, wait for them instead."
         )
     }
 }
@@ -386,10 +385,7 @@ mod tests {
         assert_eq!((found.claims.len(), found.replicas), (3, Some(3)));
         assert_eq!(found.responding, [LogPosition { slot: 0, term: 4, last_index: 100 }]);
         let text = found.to_string();
-        assert!(
-            text.contains("slot 0: term 4, last index 100") && text.contains("again with --yes"),
-            "{text}"
-        );
+        assert!(text.contains("slot 0: term 4, last index 100") && text.contains("are discarded"), "{text}");
         let why =
             plan(&installation(3, "0 1 2", Some(1)), None, &[], Cause::QuorumLoss).unwrap_err().to_string();
         assert!(why.contains("slot 1 is the leader"), "{why}");

@@ -17,7 +17,7 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Crash {
     slot: u32,
     /// The container's restart count before the crash.
-    restarts: i32,
+    pub(super) restarts: i32,
     pub(super) at: Instant,
 }
 
