@@ -51,6 +51,13 @@ pub(super) struct Reclaim {
     writers: BTreeMap<String, Writer>,
 }
 
+impl Reclaim {
+    /// Returns the size of all writes since the throttling began.
+    fn written_bytes(&self) -> u64 {
+        self.writers.values().map(|writer| writer.bytes).sum()
+    }
+}
+
 /// A principal that has written since the throttling began.
 #[derive(Debug)]
 struct Writer {
@@ -73,7 +80,11 @@ impl<T: Tickets> Engine<T> {
     /// As leader, compacts churn if space is short. On any node, starts to collect the garbage of such a compaction at once.
     pub(super) fn maybe_reclaim(&mut self) {
         let (hints, capacity) = (self.leader_hints(), self.reclaim.capacity);
-        let (churn_bytes, half) = (hints.churn_bytes, hints.half_of_churn);
+        // An abandoned revert must not stop all writers, so it loses its history before the allowances run out.
+        let is_pressing =
+            self.reclaim.written_bytes() > capacity.total_bytes / ALLOWANCE_DIVISOR * ALLOWANCES / 2;
+        let half = if is_pressing { hints.half_of_all_churn } else { hints.half_of_churn };
+        let churn_bytes = hints.churn_bytes;
         let churn_before = std::mem::replace(&mut self.reclaim.churn_bytes, churn_bytes);
         let negligible = capacity.total_bytes / NEGLIGIBLE_DIVISOR;
         if capacity.total_bytes > 0 && churn_bytes > negligible {
@@ -107,10 +118,11 @@ impl<T: Tickets> Engine<T> {
         if !self.is_reclaiming() || !command::needs_space(command) {
             return false;
         }
+        let written_bytes = self.reclaim.written_bytes();
         let Reclaim { capacity, writers, .. } = &mut self.reclaim;
         let (allowance, bytes) = (capacity.total_bytes / ALLOWANCE_DIVISOR, command.len() as u64);
         let allowances = if bytes <= allowance / SMALL_DIVISOR { 2 * ALLOWANCES } else { ALLOWANCES };
-        if writers.values().map(|writer| writer.bytes).sum::<u64>() + bytes > allowances * allowance {
+        if written_bytes + bytes > allowances * allowance {
             return true;
         }
         let own = writers.entry(command::caller_of(command)).or_insert(Writer {

@@ -14,6 +14,7 @@ const RAISED: LeaderHints = LeaderHints {
     half_of_history: None,
     churn_bytes: 0,
     half_of_churn: None,
+    half_of_all_churn: None,
     trim: None,
 };
 

@@ -254,14 +254,15 @@ fn overwritten_values_are_compacted_before_the_store_is_full() {
     }
 }
 
+fn is_accepted(node: &mut Node, name: &str) -> bool {
+    let put = Operation::Put(Put { key: "key".into(), value: vec![0; 50].into(), ..Put::default() });
+    let caller = Some(Caller { name: name.into(), ..Caller::default() });
+    writes(node, command::encode(&Command { caller, ..Command::of(put) }));
+    node.writes.pop().is_none()
+}
+
 #[test]
 fn only_a_heavy_writer_waits_while_space_is_reclaimed() {
-    let is_accepted = |node: &mut Node, name: &str| {
-        let put = Operation::Put(Put { key: "key".into(), value: vec![0; 50].into(), ..Put::default() });
-        let caller = Some(Caller { name: name.into(), ..Caller::default() });
-        writes(node, command::encode(&Command { caller, ..Command::of(put) }));
-        node.writes.pop().is_none()
-    };
     let mut node = leading_with_churn(70);
     node.give(Event::Space(Space { store_bytes: QUOTA, ..ROOM }));
     assert_eq!(["a", "a", "b"].map(|name| is_accepted(&mut node, name)), [true, false, true]);
@@ -269,4 +270,18 @@ fn only_a_heavy_writer_waits_while_space_is_reclaimed() {
     assert_eq!(["a", "b"].map(|name| is_accepted(&mut node, name)), [false, true]);
     node.give(Event::Space(ROOM));
     assert!(is_accepted(&mut node, "a"));
+}
+
+#[test]
+fn an_unfinished_undo_loses_its_history_before_a_light_writer_must_wait() {
+    let mut node = leading_with_churn(70);
+    node.hints = LeaderHints { half_of_churn: None, half_of_all_churn: Some(50), ..node.hints };
+    node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints });
+    for writer in 0.. {
+        node.give(Event::Space(Space { store_bytes: QUOTA, ..ROOM }));
+        if node.engine.compacting.is_some() {
+            return assert!(writer > 0, "nobody needed the space yet");
+        }
+        assert!(is_accepted(&mut node, &writer.to_string()));
+    }
 }

@@ -25,8 +25,10 @@ pub struct LeaderHints {
     pub half_of_history: Option<u64>,
     /// The size of the flushed history that has only replaced other values, and that compaction therefore reclaims.
     pub churn_bytes: u64,
-    /// The revision whose compaction reclaims half of `churn_bytes`.
+    /// The revision whose compaction reclaims half of `churn_bytes`, or as much as an unfinished revert allows.
     pub half_of_churn: Option<u64>,
+    /// The revision whose compaction reclaims half of `churn_bytes`, regardless of reverts.
+    pub half_of_all_churn: Option<u64>,
     /// A kept prefix has exceeded its budget: the leader should propose this command.
     pub trim: Option<CompactKept>,
 }
@@ -43,6 +45,7 @@ impl Default for LeaderHints {
             half_of_history: None,
             churn_bytes: 0,
             half_of_churn: None,
+            half_of_all_churn: None,
             trim: None,
         }
     }
@@ -92,6 +95,7 @@ impl Store {
             half_of_history: self.allowed(Some(compacted + (revision - compacted).div_ceil(2))),
             churn_bytes,
             half_of_churn: self.allowed(half_of_churn),
+            half_of_all_churn: half_of_churn,
             trim: self
                 .trim
                 .filter(|trim| self.active_hold().is_none_or(|hold| trim.revision < hold.revision)),
