@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 # Instructions in the release profile on x86-64. Lower a figure after an optimization, and raise it only with a reason.
@@ -52,12 +53,19 @@ def connect(port: int) -> http.client.HTTPConnection:
             time.sleep(0.1)
 
 
-def load(port: int, puts: int, gets: int, watchers: int, rules: int) -> None:
+@contextlib.contextmanager
+def running(command: list[str]) -> Iterator[None]:
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+def load(port: int, puts: int, gets: int, watchers: int) -> None:
     """Sends one request at a time, and waits for all its events, so that timing cannot change how they are batched."""
     with contextlib.ExitStack() as connections:
         connection, *others = (connections.enter_context(contextlib.closing(connect(port))) for _ in range(1 + watchers))
-        for nth in range(rules):
-            send(connection, "PUT", f"/v1/prefixes?prefix=cost{nth or ''}/", '{"max_bytes":"1MiB","keep_history":"64KiB"}').read()
         watches = [send(other, "GET", "/v1/watch?prefix=cost/") for other in others]
         for nth in range(KEYS + puts):
             value = f"{nth:0256}"
@@ -73,13 +81,15 @@ def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int
     with tempfile.TemporaryDirectory() as directory:
         port, peer_port = free_ports()
         counts, peers = Path(directory, "counts"), f"127.0.0.1:{peer_port}"
-        command = ["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}", node, "serve"]
-        command += ["--data", f"{directory}/data", "--listen", f"127.0.0.1:{port}", "--peer-listen", peers, "--initial-peers", f"0={peers}"]
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-            try:
-                load(port, puts, gets, watchers, rules)
-            finally:
-                process.terminate()
+        command = [node, "serve", "--data", f"{directory}/data", "--listen", f"127.0.0.1:{port}"]
+        command += ["--peer-listen", peers, "--initial-peers", f"0={peers}"]
+        if rules:
+            # Creating the rules is not counted, because its cost varies by more than the puts' difference.
+            with running(command), contextlib.closing(connect(port)) as connection:
+                for nth in range(rules):
+                    send(connection, "PUT", f"/v1/prefixes?prefix=cost{nth or ''}/", '{"max_bytes":"1MiB","keep_history":"64KiB"}').read()
+        with running(["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}", *command]):
+            load(port, puts, gets, watchers)
         return int(counts.read_text().rpartition("summary:")[2])
 
 
