@@ -37,6 +37,8 @@ pub enum ApplyJob<T: Tickets> {
     RenewView,
     /// Flush all applied state for a backup or a repair, unless a flush is already running.
     FlushAll,
+    /// Free the memtable of the last flush.
+    ReleaseMemory,
     /// Try to repair a damaged store from this node's own files, unless a snapshot is arriving.
     Recheck(Replay),
     /// Open a snapshot for a peer, unless one is already being sent to it.
@@ -282,6 +284,10 @@ impl StoreWriter {
             }
             ApplyJob::FlushAll => {
                 Ok(Outcome { flush: self.stage.store_mut().force_rotate(), ..Outcome::default() })
+            }
+            ApplyJob::ReleaseMemory => {
+                self.stage.store_mut().free_retired();
+                Ok(Outcome::default())
             }
             ApplyJob::Recheck(replay) => self.recheck(&replay),
             ApplyJob::BeginSnapshot { to } => {

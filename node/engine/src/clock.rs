@@ -1,13 +1,27 @@
 //! Cluster time: the milliseconds since bootstrap, which the leader stamps on every command.
 //!
 //! Cluster time advances only with the leader's monotonic clock. A new leader continues from the newest timestamp in
-//! its log, so cluster time pauses while there is no leader, and never decreases along the log.
+//! its log, or from a later [`LeaderTime`], so cluster time pauses while there is no leader, and never decreases along the log.
 //!
 //! When uncommitted entries are overwritten, their timestamps are discarded too. A leader that was partitioned or
 //! paused may have stamped times that the rest of the cluster never reached.
 
-use balsa_raft::Index;
+use balsa_raft::{Index, Term};
 use std::collections::VecDeque;
+
+/// The cluster time that a leader has announced, so that an idle cluster need not log it.
+///
+/// It is valid only until the log gets a command of another term. That term's leader may have continued from an earlier time, so a
+/// jump to this one would shorten its leases.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct LeaderTime {
+    /// The leader's term.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The cluster time.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
 
 /// One node's view of cluster time.
 #[derive(Debug)]
@@ -15,8 +29,9 @@ pub struct ClusterClock {
     /// Log indexes with the cluster timestamps of their entries; indexes and timestamps are both strictly increasing.
     /// Never empty: the first element comes from committed state or from startup.
     logged: VecDeque<(Index, u64)>,
-    /// The local monotonic time at which the newest cluster timestamp was appended to the log.
+    /// The local monotonic time at which the newest cluster timestamp was appended to the log or announced.
     seen_ms: u64,
+    announced: Option<LeaderTime>,
     leading: Option<Leading>,
 }
 
@@ -34,12 +49,29 @@ struct Leading {
 impl ClusterClock {
     /// Creates a clock from the store's applied index and the cluster time at that index.
     pub fn new(applied: Index, time_ms: u64) -> ClusterClock {
-        ClusterClock { logged: [(applied, time_ms)].into(), seen_ms: 0, leading: None }
+        ClusterClock { logged: [(applied, time_ms)].into(), seen_ms: 0, announced: None, leading: None }
     }
 
-    /// Returns the newest timestamp in the log, from which a new leader continues.
+    /// Returns the newest timestamp in the log.
     pub fn logged_ms(&self) -> u64 {
         self.logged.back().map_or(0, |(_, stamp_ms)| *stamp_ms)
+    }
+
+    /// Returns the time from which a new leader continues.
+    fn known_ms(&self) -> u64 {
+        self.logged_ms().max(self.announced.map_or(0, |time| time.time_ms))
+    }
+
+    /// Records the time of the leader that wrote the log's last entry.
+    pub fn announce(&mut self, now_ms: u64, time: LeaderTime) {
+        if time.time_ms > self.known_ms() {
+            (self.announced, self.seen_ms) = (Some(time), now_ms);
+        }
+    }
+
+    /// Records that a command of `term` was appended to the log.
+    pub fn note_command_of(&mut self, term: Term) {
+        self.announced.take_if(|time| time.term != term.0);
     }
 
     /// Discards the cluster timestamps of overwritten log entries, from `index` onwards.
@@ -67,6 +99,7 @@ impl ClusterClock {
     /// Resets the clock to the index and cluster time of an installed snapshot.
     pub fn reset_to_snapshot(&mut self, now_ms: u64, index: Index, time_ms: u64) {
         self.logged = [(index, time_ms)].into();
+        self.announced = None;
         self.seen_ms = now_ms;
     }
 
@@ -78,17 +111,17 @@ impl ClusterClock {
         }
     }
 
-    /// Estimates the current cluster time, for display. A follower extrapolates from the newest timestamp in its log.
+    /// Estimates the current cluster time, for display. A follower extrapolates from the newest time that it knows.
     pub fn estimate(&self, now_ms: u64) -> u64 {
         match &self.leading {
             Some(leading) => leading.at(now_ms),
-            None => self.logged_ms() + now_ms.saturating_sub(self.seen_ms),
+            None => self.known_ms() + now_ms.saturating_sub(self.seen_ms),
         }
     }
 
     /// Starts advancing cluster time, because this node has become leader.
     pub fn start_leading(&mut self, now_ms: u64) {
-        let base_ms = self.logged_ms();
+        let base_ms = self.known_ms();
         self.leading = Some(Leading { since_ms: now_ms, base_ms, newest_ms: base_ms });
     }
 
@@ -112,7 +145,7 @@ impl ClusterClock {
     }
 
     /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. Cluster time falls back by that
-    /// much if the leader fails.
+    /// much if all members fail.
     pub fn unlogged_ms(&mut self, now_ms: u64) -> u64 {
         self.stamp(now_ms).saturating_sub(self.logged_ms())
     }
@@ -148,6 +181,18 @@ mod tests {
         assert_eq!(clock.stamp(99_000), 2_000, "a clock that jumps back does not turn cluster time back");
         assert_eq!(clock.stamp(100_001), 2_001);
         assert_eq!(clock.stamp(100_000), 2_001);
+    }
+
+    #[test]
+    fn an_announced_time_counts_until_another_leader_has_stamped_a_command() {
+        for (term, expected_ms) in [(Term(2), 50_000), (Term(3), 2_000), (Term(1), 2_000)] {
+            let mut clock = ClusterClock::new(Index(1), 1_000);
+            clock.announce(0, LeaderTime { term: 2, time_ms: 50_000 });
+            clock.note_command_of(term);
+            clock.logged(10, Index(2), 2_000);
+            clock.start_leading(900);
+            assert_eq!(clock.stamp(900), expected_ms);
+        }
     }
 
     #[test]

@@ -198,6 +198,8 @@ pub enum Effect<T: Tickets> {
     WriteMark(Mark),
     /// Flush all applied state, unless a flush is already running.
     Flush,
+    /// Run [`ApplyJob::ReleaseMemory`](crate::apply_jobs::ApplyJob::ReleaseMemory), and return unused memory to the system.
+    ReleaseMemory,
     /// Try to repair the damaged store from this node's own files, and report a success with [`Event::StoreResumed`].
     Recheck(Replay),
     /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.

@@ -33,6 +33,7 @@ pub mod evidence;
 mod expiry;
 pub mod flush_stage;
 pub mod health;
+mod idle;
 mod integrity;
 mod levels;
 pub mod log_stage;
@@ -52,6 +53,7 @@ pub mod storage;
 #[cfg(test)]
 mod tests;
 mod to_leader;
+mod write_window;
 mod writes;
 
 pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets};
@@ -184,6 +186,7 @@ pub struct Engine<T: Tickets> {
     integrity: Integrity,
     repair: Repair,
     expiry: Expiry,
+    load: idle::Load,
     /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest first.
     awaiting_persist: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
     writes: Writes<T>,
@@ -251,6 +254,7 @@ impl<T: Tickets> Engine<T> {
             integrity: Integrity::default(),
             repair: Repair::default(),
             expiry: Expiry::default(),
+            load: idle::Load::default(),
             awaiting_persist: VecDeque::new(),
             writes: Writes::new(last_id),
             reads: Reads::new(last_id),
@@ -293,6 +297,7 @@ impl<T: Tickets> Engine<T> {
                 self.connected.insert(peer);
                 self.awaiting_first_message.insert(peer);
                 self.introduce_to(peer);
+                self.log_time_soon();
                 self.raft.handle_connection_restored(peer);
                 self.maybe_start_first_election();
             }
@@ -382,6 +387,7 @@ impl<T: Tickets> Engine<T> {
             self.maybe_promote();
             self.maybe_raise_level();
             self.maybe_transfer_for_disk_space();
+            self.maybe_release_memory();
             // Republish the node's status, because its log indexes and replication lag change constantly.
             self.status_changed = true;
         }
@@ -435,7 +441,10 @@ impl<T: Tickets> Engine<T> {
                 self.note_report(from, report);
                 self.handle_state_report(from, state.map(|state| *state));
             }
-            PeerMessage::Standing { members } => self.handle_progress(from, members),
+            PeerMessage::Standing { members, time } => {
+                self.handle_progress(from, members);
+                self.note_leader_time(time);
+            }
             PeerMessage::Forward { id, command } => self.handle_forward(from, id, command),
             PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(from, id, result),
             PeerMessage::ReadIndex { id, term } => self.handle_read_index(from, id, term),
@@ -623,6 +632,7 @@ impl<T: Tickets> Engine<T> {
         }
         self.forget_raising();
         self.forget_expiry();
+        self.redirect_writes();
         self.drop_archive();
         self.health.leader_changed();
         self.members.leader_changed(self.raft.is_leader().then_some(self.now_ms));
@@ -661,6 +671,7 @@ impl<T: Tickets> Engine<T> {
             self.clock.replaced_from(first.index);
         }
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
+            self.clock.note_command_of(entry.term);
             self.clock.logged(self.now_ms, entry.index, command::stamp_of(&entry.data));
         }
         if let Some(meta) = &snapshot {
@@ -678,6 +689,7 @@ impl<T: Tickets> Engine<T> {
             self.membership_committed(&entry);
             self.clock.committed(entry.index);
             self.integrity.history.add_entry(&entry);
+            self.load.add(&entry);
             committed.push(Committed { entry, origin });
         }
         self.effects.push(Effect::Apply(committed));

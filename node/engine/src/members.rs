@@ -9,6 +9,7 @@
 //! only the committed record of removed nodes ([`Directory::removed`]).
 
 use super::Engine;
+use super::clock::LeaderTime;
 use super::directory::{self, Directory};
 use super::event::{Effect, Tickets};
 use super::health::Impairment;
@@ -449,11 +450,13 @@ impl<T: Tickets> Engine<T> {
         self.members.progress_sent_ms = self.now_ms;
         // Followers before version 0.4 never request the commit index, and any single append may be lost.
         self.raft.announce_commit();
+        let time = Some(LeaderTime { term: self.raft.term().0, time_ms: self.clock.stamp(self.now_ms) });
+        self.note_leader_time(time);
         let standing = |member: &directory::Member| self.observed_progress(NodeId(member.id));
         let members: Vec<MemberProgress> = self.directory.members.iter().filter_map(standing).collect();
         for to in self.other_members() {
             if self.connected.contains(&to) {
-                let message = PeerMessage::Standing { members: members.clone() };
+                let message = PeerMessage::Standing { members: members.clone(), time };
                 self.effects.push(Effect::Send { to, message });
             }
         }

@@ -7,13 +7,14 @@
 
 mod wire;
 
+use super::clock::LeaderTime;
 use super::evidence::StateReport;
 use super::request::{AdminReply, AdminRequest, MemberSummary};
 use super::status::{ClusterId, EtcdAddress, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Term};
 use balsa_store::FEATURE_LEVEL;
-use balsa_store::command::{self, Reply};
+use balsa_store::command::{self, CommandResult, Reply};
 use bytes::Bytes;
 use prost::Message as _;
 use std::sync::LazyLock;
@@ -87,6 +88,8 @@ pub enum PeerMessage {
     Standing {
         /// The progress and health of each member, including the leader.
         members: Vec<MemberProgress>,
+        /// The cluster time. Older builds neither send nor read this field.
+        time: Option<LeaderTime>,
     },
     /// The leader's response to a forwarded administrative request.
     AdminReply {
@@ -99,9 +102,15 @@ pub enum PeerMessage {
 
 impl PeerMessage {
     /// Returns whether this message is a forwarded write or the response to one. Such messages can be large and
-    /// numerous, so the transport queues them separately.
+    /// numerous, so the transport queues them separately. The response to a renewal must not wait behind them.
     pub fn is_request(&self) -> bool {
-        matches!(self, PeerMessage::Forward { .. } | PeerMessage::ForwardReply { .. })
+        match self {
+            PeerMessage::ForwardReply { result: ForwardResult::Applied(reply), .. } => {
+                !matches!(reply.result, Some(CommandResult::LeaseActive(_) | CommandResult::LeasesKept(_)))
+            }
+            PeerMessage::Forward { .. } | PeerMessage::ForwardReply { .. } => true,
+            _ => false,
+        }
     }
 
     /// Returns whether this is a forwarded write with priority, or a response small enough to belong to one. Such a message uses
@@ -238,7 +247,8 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
             repair_index: report.repair_index.map(|index| index.0),
             state: state.clone(),
         }),
-        PeerMessage::Standing { members } => wire::Kind::Standing(wire::Standing {
+        PeerMessage::Standing { members, time } => wire::Kind::Standing(wire::Standing {
+            time: *time,
             members: members
                 .iter()
                 .map(|m| wire::MemberProgress {
@@ -326,6 +336,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             state: m.state,
         },
         wire::Kind::Standing(m) => PeerMessage::Standing {
+            time: m.time,
             members: (m.members.into_iter())
                 .map(|m| MemberProgress {
                     id: NodeId(m.id),

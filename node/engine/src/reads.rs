@@ -66,6 +66,11 @@ impl<T: Tickets> Reads<T> {
         }
     }
 
+    /// Returns the number of pending reads.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
     /// Allows requests to a leader that has rejected one.
     pub(super) fn resume(&mut self) {
         self.asked.resume();

@@ -1,4 +1,5 @@
-//! The write path: each pending write is waiting for a leader, proposed by this node, or forwarded to the leader.
+//! The write path: each pending write is waiting for a leader or the [window](super::write_window), proposed by this node, or
+//! forwarded to the leader.
 //!
 //! A write is in exactly one of those states, and gets exactly one response. If it fails, its state determines the
 //! outcome. A write that was still waiting was not applied, and neither was one whose entry a later leader overwrote. A
@@ -9,9 +10,10 @@ use super::event::{Effect, Origin, Tickets};
 use super::message::{ForwardResult, PeerMessage};
 use super::request::{Unavailable, WriteError};
 use super::to_leader::{EntryOutcome, ForwardedRequests, PendingEntries};
+use super::write_window::{Backlog, FlightId, Window};
 use super::{Engine, LeaderRoute};
 use balsa_raft::{Entry, Index, NodeId, ProposeError, Term};
-use balsa_store::command::{self, Command, Operation};
+use balsa_store::command::{self, Command, Operation, Priority};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -51,6 +53,8 @@ pub(super) struct Writes<T: Tickets> {
     waiting: VecDeque<PendingWrite<T>>,
     proposed: PendingEntries<Proposed<T>>,
     forwarded: ForwardedRequests<PendingWrite<T>>,
+    window: Window,
+    backlog: Backlog<PendingWrite<T>>,
 }
 
 impl<T: Tickets> Writes<T> {
@@ -60,6 +64,8 @@ impl<T: Tickets> Writes<T> {
             waiting: VecDeque::new(),
             proposed: PendingEntries::new(),
             forwarded: ForwardedRequests::new(last_id),
+            window: Window::default(),
+            backlog: Backlog::new(),
         }
     }
 
@@ -76,7 +82,7 @@ impl<T: Tickets> Writes<T> {
     /// Returns the number of pending writes: those waiting for a leader, proposed by this node, or forwarded to the
     /// leader.
     pub(super) fn len(&self) -> usize {
-        self.waiting.len() + self.proposed.len() + self.forwarded.len()
+        self.waiting.len() + self.backlog.len() + self.proposed.len() + self.forwarded.len()
     }
 }
 
@@ -101,8 +107,14 @@ impl<T: Tickets> Engine<T> {
         self.dispatch_write(PendingWrite { ticket, command, repeatable, deadline_ms, maybe_applied: false });
     }
 
-    /// Retries the waiting writes if a leader is reachable.
+    /// Sends the writes that fit into the window, and retries the waiting writes if a leader is reachable.
     pub(super) fn dispatch_waiting_writes(&mut self) {
+        while !self.writes.backlog.is_empty()
+            && self.writes.window.is_open(self.now_ms)
+            && let Some(write) = self.writes.backlog.pop()
+        {
+            self.send_write(write);
+        }
         if self.writes.waiting.is_empty() || !self.writes.forwarded.may_retry(self.route_to_leader()) {
             return;
         }
@@ -111,8 +123,33 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Proposes a write if this node is the leader, forwards it if the leader is connected, and queues it otherwise.
+    /// Sends a write, unless it must wait for the window.
     fn dispatch_write(&mut self, write: PendingWrite<T>) {
+        let Writes { window, backlog, .. } = &mut self.writes;
+        if window.is_open(self.now_ms) && backlog.is_empty() || command::priority_of(&write.command).is_some()
+        {
+            self.send_write(write);
+        } else {
+            backlog.push(command::caller_of(&write.command), write.command.len(), write);
+        }
+    }
+
+    /// Starts a new window after a change of term or leader, and repeats the renewals that a former leader has not confirmed.
+    pub(super) fn redirect_writes(&mut self) {
+        self.writes.window = Window::default();
+        let Some(leader) = self.raft.leader() else { return };
+        let stranded = self.writes.forwarded.take_if(|to, write| {
+            to != leader
+                && write.repeatable
+                && command::priority_of(&write.command) == Some(Priority::Renewal)
+        });
+        self.writes
+            .waiting
+            .extend(stranded.into_iter().map(|write| PendingWrite { maybe_applied: true, ..write }));
+    }
+
+    /// Proposes a write if this node is the leader, forwards it if the leader is connected, and queues it otherwise.
+    fn send_write(&mut self, write: PendingWrite<T>) {
         let write = if self.lacks_level(&write.command) { self.hold_for_level(write) } else { Some(write) };
         let Some(write) = write else { return };
         match self.route_to_leader() {
@@ -122,6 +159,7 @@ impl<T: Tickets> Engine<T> {
             LeaderRoute::Peer(leader) => {
                 let id = self.writes.forwarded.take_id();
                 let message = PeerMessage::Forward { id, command: write.command.clone() };
+                self.writes.window.record_sent(self.now_ms, FlightId::Forwarded(id), write.command.len());
                 self.writes.forwarded.insert(id, leader, write);
                 self.effects.push(Effect::Send { to: leader, message });
             }
@@ -148,6 +186,7 @@ impl<T: Tickets> Engine<T> {
         }
         match self.propose_stamped(write.command.clone()) {
             Ok((term, index)) => {
+                self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), write.command.len());
                 let PendingWrite { ticket, deadline_ms, maybe_applied, .. } = write;
                 let proposed = Proposed { origin: Origin::Local(ticket), deadline_ms, maybe_applied };
                 self.writes.proposed.insert(term, index, proposed);
@@ -219,6 +258,12 @@ impl<T: Tickets> Engine<T> {
 
     /// Completes or requeues a forwarded write according to the leader's response.
     pub(super) fn handle_forward_reply(&mut self, from: NodeId, id: u64, result: ForwardResult) {
+        match result {
+            ForwardResult::Applied(_) => {
+                self.writes.window.record_committed(self.now_ms, FlightId::Forwarded(id))
+            }
+            _ => self.writes.window.record_failed(FlightId::Forwarded(id)),
+        }
         let Some(mut write) = self.writes.forwarded.responded(from, id) else { return };
         let response = match result {
             ForwardResult::Applied(reply) => Ok(reply),
@@ -241,6 +286,7 @@ impl<T: Tickets> Engine<T> {
 
     /// Requeues a forwarded write that never left this node.
     pub(super) fn handle_forward_not_sent(&mut self, to: NodeId, id: u64) {
+        self.writes.window.record_failed(FlightId::Forwarded(id));
         self.writes.forwarded.pause(to);
         self.writes.waiting.extend(self.writes.forwarded.not_sent(id));
     }
@@ -248,6 +294,9 @@ impl<T: Tickets> Engine<T> {
     /// Handles writes that were forwarded over a connection that broke. The leader may have received them, so only
     /// those with a request ID are retried. The others fail with an unknown outcome.
     pub(super) fn forwards_broken(&mut self, peer: NodeId) {
+        if self.raft.leader() == Some(peer) {
+            self.writes.window = Window::default();
+        }
         for mut write in self.writes.forwarded.take_if(|leader, _| leader == peer) {
             if write.repeatable {
                 write.maybe_applied = true;
@@ -264,6 +313,7 @@ impl<T: Tickets> Engine<T> {
     /// Returns the caller that is waiting for the committed log entry `entry`. Fails all other pending writes that were
     /// proposed at or below that entry's index.
     pub(super) fn take_origin(&mut self, entry: &Entry) -> Option<Origin<T>> {
+        self.writes.window.record_committed(self.now_ms, FlightId::Proposed(entry.index));
         let mut origin = None;
         while let Some((fate, proposed)) = self.writes.proposed.take_settled(entry) {
             match fate {
@@ -319,6 +369,11 @@ impl<T: Tickets> Engine<T> {
                     self.writes.waiting.push_back(write);
                 }
             }
+        }
+        for write in self.writes.backlog.take_if(|write| write.deadline_ms <= now) {
+            let error = Unavailable::Overloaded { what: "earlier writes are still being replicated" };
+            let error = write.failure(error.into());
+            self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
         for write in self.writes.forwarded.take_if(|_, write| write.deadline_ms <= now) {
             let error = WriteError::Unknown {

@@ -12,7 +12,7 @@ pub struct PeerConfig {
     pub own_address: String,
     /// This node's host and zone, which the handshake tells its peers.
     pub location: Location,
-    /// The timeout for each step of a dial (name lookup, connecting, and the stream's acceptance), in milliseconds.
+    /// The timeout for each step of a dial (name lookup, TCP, TLS, and the stream's acceptance), in milliseconds.
     pub connect_timeout_ms: u64,
     /// The initial delay before redialling a peer, in milliseconds. It doubles after each failure, and is jittered.
     pub backoff_min_ms: u64,

@@ -272,7 +272,9 @@ impl<I: Inbox> Dialer<I> {
 
     /// Connects to one of a peer's addresses, and sends the queued frames over that connection until the stream ends.
     async fn carry(&self, name: &str, address: SocketAddr, reached: &Reached) -> DialOutcome {
-        let limit = Duration::from_millis(self.config.connect_timeout_ms);
+        // The TLS handshake takes another round trip.
+        let steps = if self.config.tls.is_some() { 2 } else { 1 };
+        let limit = steps * Duration::from_millis(self.config.connect_timeout_ms);
         let connecting = balsa_tls::connect(address, self.config.tls.as_ref());
         let (stream, is_encrypted) = match timeout(limit, connecting).await {
             Ok(Ok(connected)) => connected,

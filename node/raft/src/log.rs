@@ -294,6 +294,9 @@ impl Log {
             self.bytes -= entry.size_bytes();
             self.compacted = (entry.index, entry.term);
         }
+        if self.entries.is_empty() {
+            self.entries.shrink_to_fit();
+        }
         while self.memberships.get(1).is_some_and(|(at, _)| *at <= self.compacted.0) {
             self.memberships.pop_front();
         }

@@ -219,6 +219,15 @@ impl Raft {
         self.check();
     }
 
+    /// Returns the number of ticks until the next heartbeat or election.
+    pub fn ticks_until_timer(&self) -> u32 {
+        match (self.leading(), self.leader) {
+            (Some(leader), _) => self.config.heartbeat_ticks - leader.ticks_since_heartbeat,
+            (None, Some(_)) => self.timeout.saturating_sub(self.elapsed),
+            (None, None) => 1,
+        }
+    }
+
     /// Processes a message from a peer. The network may drop, delay, reorder and duplicate messages.
     pub fn step(&mut self, message: Message) {
         let me = self.config.id;

@@ -155,8 +155,12 @@ impl Writer {
         while let Some(job) = next.take() {
             let (started, streams) = (Instant::now(), &self.streams);
             let ends_flush = matches!(job, ApplyJob::Flushed(_));
+            let releases_memory = matches!(job, ApplyJob::ReleaseMemory);
             let outcome = self.store.carry_out(job, |store, to| streams.begin(to, || store.begin_snapshot()));
             let mut outcome = outcome.map_err(|error| error.to_string())?;
+            if releases_memory {
+                balsa_sys::release_memory();
+            }
             outcome.responses.drain(..).for_each(|(ticket, response)| ticket.send(response));
             let mut by_peer: BTreeMap<NodeId, Vec<PeerMessage>> = BTreeMap::new();
             for (to, reply) in outcome.messages.drain(..) {

@@ -14,6 +14,7 @@ use super::log_thread::{self, LogLane};
 use super::mark_thread;
 use super::peer_send::send_all;
 use super::snapshot_streams::{StreamContext, StreamSettings, Streams};
+use super::ticker::Ticker;
 use super::{Fatal, Signal, ms, spawn};
 use crate::metrics::{Metrics, WriteStage};
 use arc_swap::ArcSwap;
@@ -214,10 +215,8 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, mut told: mpsc::UnboundedReceiver<Event<Live>>) -> Result<(), String> {
-        let mut ticks = tokio::time::interval(self.wiring.tick);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut last_tick_ms = self.now_ms();
-        let (mut sweeps_ms, mut renews_ms, mut fresh_ms) = (last_tick_ms, last_tick_ms, 0);
+        let mut ticker = Ticker::new(self.wiring.epoch, self.tick_ms(), self.now_ms());
+        let (mut sweeps_ms, mut renews_ms, mut fresh_ms) = (0, 0, 0);
         let (mut arrivals, mut requests, mut events) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             tokio::select! {
@@ -225,7 +224,7 @@ impl Driver {
                 _ = told.recv_many(&mut events, BATCH) => {}
                 _ = self.wiring.inputs.recv_many(&mut arrivals, BATCH) => {}
                 _ = self.wiring.requests.recv_many(&mut requests, BATCH) => {}
-                _ = ticks.tick() => {}
+                () = ticker.wait() => {}
             }
             // Batch all ready inputs into one iteration of the engine's loop, so that they share one log write (group
             // commit) and one send to each peer.
@@ -235,6 +234,10 @@ impl Driver {
             self.lone = events.len() + arrivals.len() + requests.len() == 1;
             let now = self.now_ms();
             self.engine.set_wall_clock(crate::recent::now_ms());
+            let ticks = ticker.take(now);
+            for _ in 0..ticks.quiet {
+                self.engine.handle(now, Event::Tick);
+            }
             for event in events.drain(..) {
                 self.engine.handle(now, event);
             }
@@ -245,11 +248,10 @@ impl Driver {
                 }
                 self.take(now, arrival)?;
             }
-            // After a pause of the process, tick only once instead of catching up. The node must read its peers'
-            // messages before its timers expire.
-            if now >= last_tick_ms + self.tick_ms() {
-                last_tick_ms = now;
+            if ticks.is_due {
                 self.engine.handle(now, Event::Tick);
+            }
+            if ticks.is_due || ticks.quiet > 0 {
                 self.log_lane.tick();
                 if now >= sweeps_ms {
                     sweeps_ms = now + SWEEP_INTERVAL_MS;
@@ -261,6 +263,7 @@ impl Driver {
                 }
             }
             self.turn()?;
+            ticker.plan(self.engine.ticks_until_due(self.tick_ms()));
             self.wiring.turned_ms.store(now, Ordering::Relaxed);
             if fresh_ms != self.engine.fresh_ms() {
                 fresh_ms = self.engine.fresh_ms();
@@ -385,6 +388,10 @@ impl Driver {
             Effect::Diverged => self.depart(Departure::Diverged),
             Effect::WriteMark(mark) => drop(self.marks.send_replace(mark)),
             Effect::Flush => self.apply_lane.send(ApplyJob::FlushAll),
+            Effect::ReleaseMemory => {
+                balsa_sys::release_memory();
+                self.apply_lane.send(ApplyJob::ReleaseMemory);
+            }
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),

@@ -8,7 +8,7 @@ use balsa_engine::Event;
 use balsa_engine::request::{AdminError, AdminReply, AdminRequest, ReadError, Unavailable, WriteError};
 use balsa_engine::status::Status;
 use balsa_store::SnapshotSource;
-use balsa_store::command::{self, Command, Reply};
+use balsa_store::command::{self, Command, Operation, Reply};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Instant;
@@ -48,7 +48,10 @@ impl Handle {
         deadline: Instant,
         progress: &Arc<WriteProgress>,
     ) -> Result<Reply, WriteError> {
-        self.propose(command::encode(command), command.request.is_some(), deadline, progress).await
+        let is_renewal =
+            matches!(command.operation, Some(Operation::KeepLease(_) | Operation::KeepLeases(_)));
+        self.propose(command::encode(command), command.request.is_some() || is_renewal, deadline, progress)
+            .await
     }
 
     /// Raises the cluster's feature level. Fails unless all members support the level and are reachable.

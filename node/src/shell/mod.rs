@@ -33,6 +33,7 @@ mod peer_send;
 mod queue;
 mod signal;
 mod snapshot_streams;
+mod ticker;
 mod write_stages;
 
 pub use apply_thread::{BeginFlush, Flushed};

@@ -161,6 +161,7 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
             report: SelfReport::default(),
         },
         PeerMessage::Standing {
+            time: None,
             members: vec![
                 MemberProgress { id: NodeId(1), matched: Index(7), alive: true, impairment: None };
                 3

@@ -93,6 +93,7 @@ fn others() -> Vec<PeerMessage> {
             },
         },
         PeerMessage::Standing {
+            time: Some(crate::clock::LeaderTime { term: 3, time_ms: 9 }),
             members: vec![MemberProgress {
                 id: NodeId(u64::MAX),
                 matched: Index(7),

@@ -61,6 +61,8 @@ pub(crate) struct Introduce {
 pub(crate) struct Standing {
     #[prost(message, repeated, tag = "1")]
     pub members: Vec<MemberProgress>,
+    #[prost(message, optional, tag = "2")]
+    pub time: Option<crate::clock::LeaderTime>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MemberProgress {

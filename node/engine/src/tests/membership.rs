@@ -404,7 +404,7 @@ fn new_leader_reports_a_member_only_once_it_had_time_to_respond() {
         // The third member in this node's status, and in its last broadcast.
         let third = |node: &Node| {
             let broadcast = node.sent.iter().rev().find_map(|(_, message)| match message {
-                PeerMessage::Standing { members } => Some(members.get(2).map(|member| member.alive)),
+                PeerMessage::Standing { members, .. } => Some(members.get(2).map(|member| member.alive)),
                 _ => None,
             });
             (node.engine.status().members[2].active, broadcast.unwrap())
@@ -598,13 +598,13 @@ fn followers_report_member_progress_and_builds() {
     let standing =
         |id: u64, alive| MemberProgress { id: NodeId(id), matched: Index(id), alive, impairment: None };
     let members = vec![standing(1, true), standing(2, true), standing(3, false)];
-    node.says(3, PeerMessage::Standing { members: members.clone() });
+    node.says(3, PeerMessage::Standing { members: members.clone(), time: None });
     let seen = |node: &Node| {
         let members = node.engine.status().members;
         members.into_iter().map(|m| (m.match_index.map(|i| i.0), m.active)).collect::<Vec<_>>()
     };
     assert_eq!(seen(&node), [(None, None); 3], "only the leader's word counts");
-    node.says(2, PeerMessage::Standing { members });
+    node.says(2, PeerMessage::Standing { members, time: None });
     assert_eq!(seen(&node), [(Some(1), Some(true)), (Some(2), Some(true)), (Some(3), Some(false))]);
     let versions: Vec<_> = node.engine.status().members.into_iter().map(|m| m.version).collect();
     let own = Some(BUILD.version.clone());

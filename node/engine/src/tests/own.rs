@@ -121,3 +121,26 @@ fn extra_history_is_dropped_before_the_disk_is_full() {
         assert_eq!(last(&node), before + proposals);
     }
 }
+
+#[test]
+fn an_idle_leader_logs_its_time_rarely_unless_a_deadline_is_near_or_a_member_is_old() {
+    for (due_ms, level, expected) in
+        [(86_400_000, 7, 2..=3), (1_000_000, 7, 10..=12), (86_400_000, 6, 99..=100)]
+    {
+        let mut node = leading(LeaderHints { due_ms: Some(due_ms), ..RAISED });
+        (2..=3).for_each(|id| introduces(&mut node, id, level));
+        let before = last(&node);
+        node.pass(100_000, &[2, 3]);
+        assert!(expected.contains(&(last(&node) - before)), "{} entries for {due_ms}", last(&node) - before);
+    }
+}
+
+#[test]
+fn a_new_leader_continues_from_the_time_of_the_leader_that_wrote_its_log() {
+    for (term, expected_ms) in [(TERM, 50_000), (TERM.next(), 0)] {
+        let mut node = Node::following(3);
+        let time = Some(crate::clock::LeaderTime { term: term.0, time_ms: 50_000 });
+        node.says(2, PeerMessage::Standing { members: Vec::new(), time });
+        assert_eq!(node.takes_over(3).engine.status().cluster_time_ms, expected_ms);
+    }
+}

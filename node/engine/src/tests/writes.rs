@@ -178,3 +178,28 @@ fn renewals_have_a_bounded_reserve_among_the_pending_writes() {
     assert_eq!(accepted(Operation::Put(Default::default())), config().max_writes);
     assert_eq!(accepted(Operation::KeepLease(Default::default())), config().max_writes);
 }
+
+/// Gives the node a write, and returns the peers that it has forwarded writes to since the last call.
+fn forwards(node: &mut Node, operation: Option<Operation>) -> Vec<NodeId> {
+    if let Some(operation) = operation {
+        let command = command::encode(&command::Command::of(operation));
+        node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: 1_000 });
+    }
+    node.sent.drain(..).filter(|(_, message)| message.is_request()).map(|(to, _)| to).collect()
+}
+
+#[test]
+fn a_renewal_overtakes_large_writes_and_follows_a_new_leader() {
+    let mut node = Node::following(3);
+    node.hints.feature_level = FEATURE_LEVEL;
+    node.give(Event::Applied { index: Index(1), hints: node.hints });
+    node.give(Event::Connected(OTHER));
+    let large = Operation::Put(command::Put { value: vec![0; 1 << 20].into(), ..Default::default() });
+    assert_eq!([(); 3].map(|()| forwards(&mut node, Some(large.clone())).len()), [1, 0, 0]);
+    assert_eq!(forwards(&mut node, Some(Operation::KeepLease(command::KeepLease { lease: 1 }))), [LEADER]);
+    node.hears_in(next(&node), 3, Body::Heartbeat { commit: Index(0), context: 0 });
+    assert_eq!(forwards(&mut node, None), [OTHER; 2], "the renewal and one more large write");
+    node.pass(1_000, &[]);
+    let unsent = node.writes.iter().filter(|write| matches!(write, Err(WriteError::Unavailable(_))));
+    assert_eq!((unsent.count(), node.writes.len()), (1, 4));
+}

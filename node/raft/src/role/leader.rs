@@ -37,7 +37,7 @@ pub(crate) struct Leader {
     pub(crate) heartbeat_due: bool,
     /// Whether the leader's own removal has committed. It steps down once the next `Ready` has sent the commit index.
     pub(crate) step_down_due: bool,
-    ticks_since_heartbeat: u32,
+    pub(crate) ticks_since_heartbeat: u32,
     ticks_since_quorum_check: u32,
 }
 

@@ -577,6 +577,11 @@ impl Store {
         Ok(())
     }
 
+    /// Frees the last flushed overlay (memtable) without waiting for the next flush. This takes milliseconds.
+    pub fn free_retired(&mut self) {
+        self.retired = None;
+    }
+
     /// Starts a snapshot of the durable state at [`Store::durable_index`]. For a newer snapshot, flush first
     /// ([`Store::force_rotate`]). Entries applied later do not affect the snapshot.
     pub fn begin_snapshot(&self) -> SnapshotSource {

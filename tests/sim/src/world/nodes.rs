@@ -225,6 +225,10 @@ impl World {
                 let _ = self.process(slot).mark_file.write(mark); // a node continues without its mark
                 Ok(())
             }
+            Effect::ReleaseMemory => {
+                self.process(slot).apply_queue.push(ApplyJob::ReleaseMemory);
+                Ok(())
+            }
             Effect::Flush => {
                 self.process(slot).apply_queue.push(ApplyJob::FlushAll);
                 Ok(())

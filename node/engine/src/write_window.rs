@@ -1,0 +1,173 @@
+//! Flow control for the writes of this node's clients, which bounds the queues to the quorum by their delay.
+//!
+//! The log is one queue, so a lease renewal cannot overtake a write that has been proposed. Ordinary writes therefore wait here,
+//! where it can. The *window* is the number of bytes that may be in flight. It equals the bytes that were committed within the
+//! last target latency, so by Little's law it grows while writes are faster than that, and shrinks while they are slower.
+
+use balsa_raft::Index;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The smallest window. The write that fills a window may exceed it.
+const WINDOW_BYTES_MIN: usize = 256 << 10;
+/// The target latency is the lowest one under the current leader plus this delay, in ms.
+const QUEUE_DELAY_MS: u64 = 200;
+/// The age at which a write no longer counts as in flight, because its response may be lost, in ms.
+const LOST_MS: u64 = 5_000;
+/// A principal's writes up to this size do not wait behind its larger ones.
+const SMALL_BYTES: usize = 16 << 10;
+
+/// The identity of a write in flight. It increases under each leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum FlightId {
+    Forwarded(u64),
+    Proposed(Index),
+}
+
+#[derive(Clone, Copy)]
+struct Sample {
+    at_ms: u64,
+    bytes: usize,
+}
+
+/// The writes in flight under one leader. A write stays in flight even if its client has timed out.
+#[derive(Default)]
+pub(super) struct Window {
+    sent: VecDeque<(FlightId, Sample)>,
+    sent_bytes: usize,
+    committed: VecDeque<Sample>,
+    committed_bytes: usize,
+    lowest_latency_ms: Option<u64>,
+}
+
+impl Window {
+    /// Returns whether another write may be sent.
+    pub(super) fn is_open(&mut self, now_ms: u64) -> bool {
+        let target_ms = self.lowest_latency_ms.unwrap_or_default() + QUEUE_DELAY_MS;
+        while let Some(old) = self.committed.pop_front_if(|sample| sample.at_ms + target_ms <= now_ms) {
+            self.committed_bytes -= old.bytes;
+        }
+        while let Some((_, lost)) = self.sent.pop_front_if(|(_, sample)| sample.at_ms + LOST_MS <= now_ms) {
+            self.sent_bytes -= lost.bytes;
+        }
+        self.sent_bytes < self.committed_bytes.max(WINDOW_BYTES_MIN)
+    }
+
+    pub(super) fn record_sent(&mut self, now_ms: u64, id: FlightId, bytes: usize) {
+        self.sent.push_back((id, Sample { at_ms: now_ms, bytes }));
+        self.sent_bytes += bytes;
+    }
+
+    pub(super) fn record_committed(&mut self, now_ms: u64, id: FlightId) {
+        let Some(Sample { at_ms, bytes }) = self.remove(id) else { return };
+        self.lowest_latency_ms = Some(self.lowest_latency_ms.unwrap_or(u64::MAX).min(now_ms - at_ms));
+        self.committed.push_back(Sample { at_ms: now_ms, bytes });
+        self.committed_bytes += bytes;
+    }
+
+    pub(super) fn record_failed(&mut self, id: FlightId) {
+        self.remove(id);
+    }
+
+    fn remove(&mut self, id: FlightId) -> Option<Sample> {
+        let (_, sample) = self.sent.remove(self.sent.binary_search_by_key(&id, |(id, _)| *id).ok()?)?;
+        self.sent_bytes -= sample.bytes;
+        Some(sample)
+    }
+}
+
+/// The writes that wait for the window, in self-clocked fair queueing: each flow gets the same number of bytes.
+pub(super) struct Backlog<W> {
+    /// The writes by their virtual finish time, in bytes, and their order of arrival.
+    writes: BTreeMap<(u64, u64), W>,
+    /// The virtual finish time of each flow's newest write.
+    flows: BTreeMap<Flow, u64>,
+    virtual_time: u64,
+    arrivals: u64,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Flow {
+    principal: String,
+    is_small: bool,
+}
+
+impl<W> Backlog<W> {
+    pub(super) fn new() -> Backlog<W> {
+        Backlog { writes: BTreeMap::new(), flows: BTreeMap::new(), virtual_time: 0, arrivals: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
+    pub(super) fn push(&mut self, principal: String, bytes: usize, write: W) {
+        if self.is_empty() {
+            self.flows.clear();
+        }
+        let finish = self.flows.entry(Flow { principal, is_small: bytes <= SMALL_BYTES }).or_default();
+        *finish = self.virtual_time.max(*finish) + bytes as u64;
+        self.arrivals += 1;
+        self.writes.insert((*finish, self.arrivals), write);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<W> {
+        let ((finish, _), write) = self.writes.pop_first()?;
+        self.virtual_time = finish;
+        Some(write)
+    }
+
+    /// Removes and returns the writes that match a predicate.
+    pub(super) fn take_if(&mut self, mut is_over: impl FnMut(&W) -> bool) -> Vec<W> {
+        self.writes.extract_if(.., |_, write| is_over(write)).map(|(_, write)| write).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_burst_uses_the_link_and_keeps_its_queue_short() {
+        const SECONDS: u64 = 30;
+        for round_trip_ms in [1, 30, 500] {
+            for (bytes_per_ms, bytes) in [(1_000, 10_000), (5_000, 1_000_000), (100_000, 100_000)] {
+                let (mut window, mut link) = (Window::default(), VecDeque::new());
+                let (mut free_ms, mut sent, write_ms) = (0, 0, bytes / bytes_per_ms);
+                for now_ms in 0..SECONDS * 1_000 {
+                    while let Some((_, id)) = link.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
+                        window.record_committed(now_ms, id);
+                    }
+                    while window.is_open(now_ms) {
+                        (free_ms, sent) = (now_ms.max(free_ms) + write_ms, sent + 1);
+                        window.record_sent(now_ms, FlightId::Forwarded(sent), bytes as usize);
+                        link.push_back((free_ms + round_trip_ms, FlightId::Forwarded(sent)));
+                        assert!(
+                            free_ms - now_ms <= 2 * (QUEUE_DELAY_MS + write_ms),
+                            "{round_trip_ms} ms, {bytes} bytes"
+                        );
+                    }
+                }
+                assert!(
+                    sent * write_ms > SECONDS * 700,
+                    "{round_trip_ms} ms: {sent} writes of {bytes} bytes"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_burst_delays_neither_other_principals_nor_small_writes() {
+        let mut backlog = Backlog::new();
+        let large = 2 * SMALL_BYTES;
+        for (nth, (name, bytes)) in
+            [("a", large), ("a", large), ("a", large), ("b", large), ("a", 1)].into_iter().enumerate()
+        {
+            backlog.push(name.to_owned(), bytes, nth);
+        }
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| backlog.pop())), [4, 0, 3, 1, 2]);
+    }
+}
