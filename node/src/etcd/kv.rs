@@ -8,7 +8,7 @@ use super::messages::{
 };
 use super::txn_size;
 use crate::metrics::Metrics;
-use crate::service::{Consistency, Error, TXN_BYTES_MAX, keys_of_etcd_txn};
+use crate::service::{Consistency, Error, LARGE_MULTIPLEXED_BYTES, TXN_BYTES_MAX, keys_of_etcd_txn};
 use balsa_store::access::ALL;
 use balsa_store::command::{
     CommandResult, Compact, CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdOpKind,
@@ -24,6 +24,8 @@ use tonic::Code;
 
 /// A buffered read is rejected if it needs more than the memory budget for responses divided by this number.
 const BUFFERED_DIVISOR: usize = 4;
+/// A larger result is read and encoded on the blocking pool, so that it does not hold up the event loop.
+pub(super) const INLINE_BYTES_MAX: usize = 2 << 20;
 
 /// Authorizes a read-only KV operation, and returns the view that it must read.
 pub(super) async fn view_for(call: &Call, steps: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
@@ -55,13 +57,31 @@ pub(super) async fn read_within(
     steps: EtcdTxn,
     bytes_max: usize,
 ) -> Result<Option<(u64, EtcdOpResultKind)>, EtcdError> {
-    let is_quick = steps.few_keys().is_some();
-    let read = move || view.run(&steps, bytes_max);
-    let done =
-        if is_quick { call.context.read_small(read).await? } else { call.context.read_large(read).await? };
-    match done {
-        Err(EtcdTxnError::RejectReason(RejectReason::TooLarge)) => Ok(None),
-        done => single_result(call, done?).map(Some),
+    let (context, steps) = (&call.context, Arc::new(steps));
+    let read = |bytes_max| {
+        let (view, steps) = (view.clone(), Arc::clone(&steps));
+        move || match view.run(&steps, bytes_max) {
+            Err(EtcdTxnError::RejectReason(RejectReason::TooLarge)) => Ok(None),
+            done => done.map(|done| Some((done.encoded_len(), done))),
+        }
+    };
+    loop {
+        let mut found = None;
+        if steps.few_keys().is_some() {
+            found = context.read_small(read(bytes_max.min(INLINE_BYTES_MAX))).await??;
+        }
+        if found.is_none() {
+            found = context.read_large(read(bytes_max)).await??;
+        }
+        let Some((bytes, done)) = found else { return Ok(None) };
+        let reserved = if bytes < LARGE_MULTIPLEXED_BYTES {
+            Some(done)
+        } else {
+            context.reserve_response(done, bytes).await?
+        };
+        if let Some(done) = reserved {
+            return single_result(call, done).map(Some);
+        }
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) trait Message: prost::Message + Default + Serialize + DeserializeOwne
 impl<M: prost::Message + Default + Serialize + DeserializeOwned + 'static> Message for M {}
 
 /// The result of a unary call's handler.
-pub(super) trait UnaryResponse {
+pub(super) trait UnaryResponse: Send + 'static {
     /// Encodes the result as an HTTP response.
     fn respond(self, protocol: Protocol, call: &Call) -> Result<Response, EtcdError>;
 }
@@ -162,7 +162,7 @@ impl Protocol {
                 call.context.trace.holder(),
                 bytes.into(),
                 LARGE_MULTIPLEXED_BYTES,
-                call.has_written(),
+                call.context.trace.redeem_reservation() || call.has_written(),
             );
             tracked.inspect(|bytes| service.metrics.etcd_sent_bytes.inc_by(bytes.len() as u64))
         };

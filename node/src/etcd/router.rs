@@ -251,7 +251,13 @@ impl RouterBuilder {
             Arc::new(move |protocol, call, body| {
                 Box::pin(async move {
                     let (request, _permit) = protocol.read(&call, body, bytes_max).await?;
-                    handler(Arc::clone(&call), request).await?.respond(protocol, &call)
+                    let result = handler(Arc::clone(&call), request).await?;
+                    if call.context.trace.reserved_bytes() <= kv::INLINE_BYTES_MAX {
+                        return result.respond(protocol, &call);
+                    }
+                    let owned = Arc::clone(&call);
+                    // Boxed so that this rare path does not enlarge every request's future.
+                    Box::pin(call.context.read_large(move || result.respond(protocol, &owned))).await?
                 })
             }),
         )

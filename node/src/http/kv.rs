@@ -6,6 +6,7 @@ use super::error::HttpError;
 use super::extract::RequestHead;
 use super::headers::{AppliedAge, Etag, Replayed, Revision, VARY_ACCEPT};
 use super::item::{self, Item, Previous};
+use super::large_read::within_budget;
 use super::leases;
 use super::moment;
 use super::query::{self, QueryError};
@@ -46,6 +47,10 @@ struct DeleteResponse<'a> {
 
 /// Handles GET and HEAD of a single key.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
+    within_budget(&context, || read(&context, &head)).await
+}
+
+async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let key = &*head.name()?;
     context.check_key(key)?;
     let query = head.query(query::KEY_GET)?;
@@ -53,7 +58,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let over = Scope::One(key.as_bytes());
     let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
     let keys = (Bound::Included(key.as_bytes()), Bound::Included(key.as_bytes()));
-    let past = moment::revision_to_read(&context, &query, keys).await?;
+    let past = moment::revision_to_read(context, &query, keys).await?;
     let (view, found) = match past {
         None => {
             let view = context.view_for(Permission::Read, over)?;
@@ -79,7 +84,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         Evaluation::NotModified => conditions::not_modified(),
         Evaluation::Send if query.raw || accepts_raw(&head.headers) => raw_response(&value),
         Evaluation::Send => {
-            let ttl_ms = leases::remaining_ms_of(&context, &view, value.lease);
+            let ttl_ms = leases::remaining_ms_of(context, &view, value.lease);
             Json(Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms)).into_response()
         }
     };

@@ -109,7 +109,12 @@ async fn track_size(
     let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Error::UnexpectedReply)?;
     Ok(Response::from_parts(
         parts,
-        Body::from(service.track_response(trace.holder(), bytes, LARGE_BYTES, has_written)?),
+        Body::from(service.track_response(
+            trace.holder(),
+            bytes,
+            LARGE_BYTES,
+            trace.redeem_reservation() || has_written,
+        )?),
     ))
 }
 

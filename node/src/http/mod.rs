@@ -29,6 +29,7 @@ mod health;
 mod history;
 pub(crate) mod item;
 mod kv;
+mod large_read;
 mod leases;
 mod locks;
 mod middleware;

@@ -12,6 +12,7 @@ use super::extract::RequestHead;
 use super::folders::{self, Level};
 use super::headers::{AppliedAge, Replayed, Revision};
 use super::item::Item;
+use super::large_read::within_budget;
 use super::moment;
 use super::page::{Cursor, PAGE_BYTES_MAX, PageEnd};
 use super::query::{self, Query};
@@ -101,6 +102,10 @@ impl KeyInterval {
 
 /// Handles GET and HEAD of `/v1/kv`, which read a range of keys.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
+    within_budget(&context, || read(&context, &head)).await
+}
+
+async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_GET)?;
     conditions::check_without_etag(&head.headers)?;
     let mut span = KeyInterval::from_query(&query)?;
@@ -136,7 +141,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
     let at = match &cursor {
         Some(cursor) => Some(cursor.revision),
-        None => moment::revision_to_read(&context, &query, span.bounds()).await?,
+        None => moment::revision_to_read(context, &query, span.bounds()).await?,
     };
     let view = match at {
         Some(revision) => context.view_at_least(revision, over).await?.reaching(revision, span.bounds()),

@@ -7,6 +7,7 @@ use super::error::HttpError;
 use super::extract::RequestHead;
 use super::headers::{Replayed, Revision};
 use super::item::Item;
+use super::large_read::within_budget;
 use super::middleware::ReadOnly;
 use super::range::KeyInterval;
 use super::receive;
@@ -66,15 +67,27 @@ pub(super) async fn post(
     }
     txn.check().map_err(rejected)?;
     check_ranges(&txn).map_err(rejected)?;
-    let ops = (txn.then.clone(), txn.otherwise.clone());
+    if txn.changes() {
+        run(&context, &head, &write, &txn).await
+    } else {
+        within_budget(&context, || run(&context, &head, &write, &txn)).await
+    }
+}
+
+async fn run(
+    context: &RequestContext,
+    head: &RequestHead,
+    write: &receive::AdmittedWrite<'_>,
+    txn: &Txn,
+) -> Result<Response, HttpError> {
     // A transaction that only reads can simply be repeated, so its response is not recorded for retries.
     let only_reads = !txn.changes();
     let request_id = write.request_id.clone().filter(|_| !only_reads);
-    let (done, replayed) = write.execute_as::<TxnDone>(request_id, Operation::Txn(txn)).await?;
+    let (done, replayed) = write.execute_as::<TxnDone>(request_id, Operation::Txn(txn.clone())).await?;
     if let Some(operation) = head.operation().filter(|_| done.succeeded && !only_reads) {
         context.audit_batch(operation, done.revision);
     }
-    let branch = if done.succeeded { &ops.0 } else { &ops.1 };
+    let branch = if done.succeeded { &txn.then } else { &txn.otherwise };
     let results = done.results.iter().zip(branch).map(|(result, op)| op_result(result, op)).collect();
     let response = TxnResponse { succeeded: done.succeeded, revision: done.revision, results };
     let read_only = only_reads.then_some(Extension(ReadOnly));

@@ -6,6 +6,7 @@
 use super::connection::may_warn;
 use super::context::RequestContext;
 use super::error::Error;
+use super::limits::response_budget::POLL_INTERVAL;
 use super::state::Service;
 use crate::fair::{FairPermit, Holder};
 use bytes::Bytes;
@@ -19,8 +20,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const DURATION_MAX: Duration = Duration::from_secs(600);
 /// How long a client may leave a chunk unread while other clients wait to start a long read by a deadline.
 const CONTENDED_STALL: Duration = Duration::from_secs(2);
-/// The interval at which a long read that waits to start checks the memory budget.
-const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The error that ends the stream of a long read that was cancelled or has failed.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +68,7 @@ impl RequestContext {
         let acquiring = async {
             let permit = permit.await;
             while self.service.check_response_budget(holder).is_err() {
-                sleep(BUDGET_POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
             permit
         };

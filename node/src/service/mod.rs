@@ -33,6 +33,7 @@ mod long_reads;
 mod prefixes;
 mod pressure;
 mod renewals;
+mod reservation;
 mod state;
 mod store_size;
 mod stream_meter;

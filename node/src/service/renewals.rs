@@ -1,13 +1,18 @@
-//! Batching of lease renewals: those of one caller that arrive while a batch is being committed share the next log entry.
+//! Batching of lease renewals. Those of one caller share a log entry, and the entries of all callers share a sync.
+//!
+//! A renewal is rarely urgent, so it waits for others for up to 1% of its TTL. It does not wait if half of the TTL has passed, or if
+//! its connection has just renewed, because that client may be renewing many leases one after the other.
 //!
 //! A renewal joins only a batch that has not been proposed, and is confirmed only once that batch is applied. It therefore
 //! survives a leader change like any write.
 
+use crate::fair::ConnectionId;
 use crate::shell::{Handle, WriteProgress};
 use balsa_engine::request::WriteError;
 use balsa_store::command::{Caller, Command, CommandResult, KeepLeases, Operation, Reply};
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -19,83 +24,128 @@ const WAIT_MAX: Duration = Duration::from_millis(10);
 /// How long the next batch keeps filling after one that several renewals shared. A log entry costs as much as dozens of renewals,
 /// and this delay is negligible beside a lease's TTL.
 const PAUSE: Duration = Duration::from_millis(1);
-/// The most by which a batch's deadline may precede that of a renewal in it.
-const DEADLINE_SLACK: Duration = Duration::from_millis(20);
+/// The longest time that a renewal waits for others, and the time for which its connection has then "just renewed".
+const DELAY_MAX: Duration = Duration::from_millis(100);
+/// A renewal waits for at most its TTL divided by this number.
+const TTL_DIVISOR: u64 = 100;
+/// The wait, and the earlier deadline of its batch, each cost a renewal at most its timeout divided by this number.
+const TIMEOUT_DIVISOR: u32 = 20;
 
-type Outcome = Result<Reply, WriteError>;
+/// The stage times of a renewal's batch, which exclude its wait, and the renewal's result.
+type Outcome = (Arc<WriteProgress>, Result<Reply, WriteError>);
+
+/// A request to renew a lease.
+pub(super) struct Renewal<'a> {
+    pub(super) lease: u64,
+    pub(super) caller: Option<&'a Caller>,
+    pub(super) connection: ConnectionId,
+    pub(super) deadline: Instant,
+}
 
 #[derive(Default)]
 pub(super) struct Renewals {
-    /// The batches that have not been proposed, by number.
-    open: Mutex<BTreeMap<u64, Batch>>,
-    /// Held by the batch that is being committed.
+    state: Mutex<State>,
+    /// Held while batches are being committed.
     turn: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The batches that have not been proposed.
+    open: Vec<Batch>,
+    /// The time at which all open batches are proposed.
+    due: Option<Instant>,
+    /// The time at which each connection last had a renewal confirmed.
+    renewed: HashMap<ConnectionId, Instant>,
 }
 
 struct Batch {
     caller: Option<Caller>,
     deadline: Instant,
-    progress: Arc<WriteProgress>,
-    renewals: Vec<(u64, oneshot::Sender<Outcome>)>,
+    leases: Vec<u64>,
+    waiters: Vec<(ConnectionId, oneshot::Sender<Outcome>)>,
+}
+
+/// Returns how long the renewal of a lease can wait for others.
+pub(super) fn tolerable_delay(ttl_ms: u64, remaining_ms: u64) -> Duration {
+    if remaining_ms > ttl_ms / 2 {
+        DELAY_MAX.min(Duration::from_millis(ttl_ms / TTL_DIVISOR))
+    } else {
+        Duration::ZERO
+    }
 }
 
 impl Renewals {
-    /// Adds a renewal to a batch. Returns the batch's progress, and the renewal's outcome.
-    pub(super) fn add(
+    /// Adds a renewal to a batch, given its [`tolerable_delay`].
+    pub(super) fn add<D: FnOnce() -> Duration>(
         self: &Arc<Self>,
         handle: &Handle,
-        caller: Option<&Caller>,
-        lease: u64,
-        deadline: Instant,
-    ) -> (Arc<WriteProgress>, impl Future<Output = Outcome> + use<>) {
-        let fits = |batch: &Batch| {
-            batch.renewals.len() < BATCH_MAX
+        Renewal { lease, caller, connection, deadline }: Renewal<'_>,
+        delay: D,
+    ) -> impl Future<Output = Outcome> + use<D> {
+        let now = Instant::now();
+        let slack = (deadline - now) / TIMEOUT_DIVISOR;
+        let State { open, due, renewed } = &mut *self.state.lock();
+        let fitting = open.iter().rposition(|batch| {
+            batch.leases.len() < BATCH_MAX
                 && batch.caller.as_ref() == caller
-                && (batch.deadline..batch.deadline + DEADLINE_SLACK).contains(&deadline)
-        };
-        let mut open = self.open();
-        let unused = open.last_key_value().map_or(0, |(last, _)| last + 1);
-        let number = open.iter().rfind(|(_, batch)| fits(batch)).map_or(unused, |(number, _)| *number);
-        let batch = open.entry(number).or_insert_with(|| {
-            tokio::spawn(Arc::clone(self).commit(handle.clone(), number));
-            Batch {
-                caller: caller.cloned(),
-                deadline,
-                progress: WriteProgress::start(),
-                renewals: Vec::new(),
-            }
+                && (batch.deadline..=batch.deadline + slack).contains(&deadline)
         });
-        let (sender, outcome) = oneshot::channel();
-        batch.renewals.push((lease, sender));
-        (Arc::clone(&batch.progress), async {
-            outcome.await.unwrap_or(Err(WriteError::Unknown { why: "the node is stopping" }))
-        })
+        let at = fitting.unwrap_or_else(|| {
+            open.push(Batch { caller: caller.cloned(), deadline, leases: Vec::new(), waiters: Vec::new() });
+            open.len() - 1
+        });
+        let (batch, (sender, outcome)) = (&mut open[at], oneshot::channel());
+        batch.leases.push(lease);
+        batch.waiters.push((connection, sender));
+        if due.is_none_or(|due| now < due) {
+            let is_urgent = batch.leases.len() == BATCH_MAX
+                || renewed.get(&connection).is_some_and(|at| now < *at + DELAY_MAX);
+            let latest = if is_urgent { now } else { now + delay().min(slack) };
+            if due.is_none_or(|due| latest < due) {
+                *due = Some(latest);
+                tokio::spawn(Arc::clone(self).commit_all(handle.clone(), latest));
+            }
+        }
+        let stopped = |_| (WriteProgress::start(), Err(WriteError::Unknown { why: "the node is stopping" }));
+        async move { outcome.await.unwrap_or_else(stopped) }
     }
 
-    async fn commit(self: Arc<Self>, handle: Handle, number: u64) {
-        let turn = tokio::time::timeout(WAIT_MAX, self.turn.lock()).await;
-        let Some(Batch { caller, deadline, progress, renewals }) = self.open().remove(&number) else {
-            return;
-        };
-        let (leases, senders): (_, Vec<_>) = renewals.into_iter().unzip();
-        let is_shared = (2..BATCH_MAX).contains(&senders.len());
-        let command = Command { caller, ..Command::of(Operation::KeepLeases(KeepLeases { leases })) };
-        let outcomes = match handle.write_traced(&command, deadline, &progress).await {
-            Ok(Reply { result: Some(CommandResult::LeasesKept(kept)), .. }) => {
-                kept.replies.into_iter().map(Ok).collect()
-            }
-            shared => vec![shared; senders.len()],
-        };
-        for (sender, outcome) in senders.into_iter().zip(outcomes) {
-            let _ = sender.send(outcome); // the client may have left
+    /// Commits the open batches at `due`, unless a more urgent renewal has brought that forward.
+    async fn commit_all(self: Arc<Self>, handle: Handle, due: Instant) {
+        if Instant::now() < due {
+            tokio::time::sleep_until(due.into()).await;
         }
+        let turn = tokio::time::timeout(WAIT_MAX, self.turn.lock()).await;
+        let batches = {
+            let mut state = self.state.lock();
+            if state.due.take_if(|current| *current == due).is_none() {
+                return;
+            }
+            state.renewed.retain(|_, at| due < *at + DELAY_MAX);
+            std::mem::take(&mut state.open)
+        };
+        let is_shared = (2..BATCH_MAX).contains(&batches.iter().map(|batch| batch.leases.len()).sum());
+        join_all(batches.into_iter().map(|batch| self.commit(&handle, batch))).await;
         if is_shared && turn.is_ok() {
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, Batch>> {
-        self.open.lock()
+    async fn commit(&self, handle: &Handle, Batch { caller, deadline, leases, waiters }: Batch) {
+        let progress = WriteProgress::start();
+        let command = Command { caller, ..Command::of(Operation::KeepLeases(KeepLeases { leases })) };
+        let outcomes = match handle.write_traced(&command, deadline, &progress).await {
+            Ok(Reply { result: Some(CommandResult::LeasesKept(kept)), .. }) => {
+                kept.replies.into_iter().map(Ok).collect()
+            }
+            shared => vec![shared; waiters.len()],
+        };
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        for ((connection, sender), outcome) in waiters.into_iter().zip(outcomes) {
+            state.renewed.insert(connection, now);
+            let _ = sender.send((Arc::clone(&progress), outcome)); // the client may have left
+        }
     }
 }
 
@@ -107,6 +157,30 @@ mod tests {
     use balsa_engine::Event;
     use balsa_store::command::{self, LeaseActive, LeasesKept};
 
+    #[test]
+    fn a_renewal_waits_for_a_hundredth_of_its_ttl_while_half_of_that_remains() {
+        let delays =
+            [(2_000, 1_001), (2_000, 1_000), (60_000, 40_000)].map(|(ttl, left)| tolerable_delay(ttl, left));
+        assert_eq!(delays, [20, 0, 100].map(Duration::from_millis));
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_has_just_renewed_takes_the_waiting_renewals_along() {
+        let (requests, _proposed) = tokio::sync::mpsc::channel(1);
+        let handle = Handle::new(requests, Arc::default(), Instant::now(), Arc::new(Metrics::new().unwrap()));
+        let (renewals, hour, connection) =
+            (Arc::<Renewals>::default(), Duration::from_secs(3_600), ConnectionId::default());
+        let deadline = Instant::now() + hour;
+        let waits = || {
+            drop(renewals.add(&handle, Renewal { lease: 1, caller: None, connection, deadline }, || hour));
+            renewals.state.lock().due > Some(Instant::now())
+        };
+        assert!(waits());
+        renewals.state.lock().renewed.insert(connection, deadline);
+        assert!(!waits());
+        assert_eq!(renewals.state.lock().open[0].leases, [1, 1]);
+    }
+
     #[tokio::test]
     async fn concurrent_renewals_take_one_log_entry_for_each_caller_and_full_batch() {
         let (requests, mut proposed) = tokio::sync::mpsc::channel(1_000);
@@ -117,7 +191,15 @@ mod tests {
         let reply = |result| Reply { result: Some(result), replayed: false };
         let active = |lease| reply(CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: 1 }));
         let outcomes: Vec<_> = (0..2 * (BATCH_MAX as u64 + 50))
-            .map(|lease| renewals.add(&handle, Some(&caller(lease)), lease, deadline).1)
+            .map(|lease| {
+                let renewal = Renewal {
+                    lease,
+                    caller: Some(&caller(lease)),
+                    connection: ConnectionId::default(),
+                    deadline,
+                };
+                renewals.add(&handle, renewal, || DELAY_MAX)
+            })
             .collect();
         let mut sizes = Vec::new();
         for _ in 0..4 {
@@ -137,7 +219,7 @@ mod tests {
         sizes.sort();
         assert_eq!(sizes, [50, 50, BATCH_MAX, BATCH_MAX]);
         for (lease, outcome) in (0..).zip(outcomes) {
-            assert_eq!(outcome.await, Ok(active(lease)));
+            assert_eq!(outcome.await.1, Ok(active(lease)));
         }
     }
 }

@@ -194,7 +194,7 @@ pub struct Service {
     /// The state of scheduled backups, if they are enabled.
     pub(crate) scheduled_backups: ArcSwapOption<BackupReport>,
     pub(super) leader: LeaderMonitor,
-    responses: ResponseBudget,
+    pub(super) responses: ResponseBudget,
     audit: AuditLog,
     slow_log: SlowLog,
     pub(super) traffic: TrafficLog,
@@ -320,15 +320,15 @@ impl Service {
     }
 
     /// Counts a response body of at least `large` bytes against the response budget until the client has read it. Fails if the
-    /// budget is exhausted, unless the request `has_written`.
+    /// budget is exhausted, unless the response `is_owed`, because its request has written or has reserved memory.
     pub(crate) fn track_response(
         &self,
         holder: Holder,
         body: Bytes,
         large: usize,
-        has_written: bool,
+        is_owed: bool,
     ) -> Result<Bytes, Error> {
-        self.responses.count(holder, body, large, has_written).ok_or(Error::ResponsesOverloaded)
+        self.responses.count(holder, body, large, is_owed).ok_or(Error::ResponsesOverloaded)
     }
 
     /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a response that has

@@ -5,6 +5,7 @@ use super::caller::Caller;
 use super::context::{RequestContext, within_grace};
 use super::error::Error;
 use super::limits::admission::WritePermit;
+use super::renewals::{Renewal, tolerable_delay};
 use super::telemetry::audit::Deletion;
 use super::telemetry::traffic;
 use crate::metrics::GaugeGuard;
@@ -13,7 +14,6 @@ use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::RENEWAL_BATCHES_LEVEL;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::command::{self, Command, CommandResult, Forbidden, Operation, Priority, Reply, RequestId};
-use futures_util::future::Either;
 use std::sync::Arc;
 
 /// The optional parts of a write.
@@ -192,21 +192,33 @@ impl RequestContext {
             status.leader.is_some() && status.leader == status.node
         };
         let handle = &self.service.handle;
-        let progress;
-        let write = if let Some(Operation::KeepLease(keep)) = &command.operation
+        let _pending = GaugeGuard::new(&self.service.metrics.proposals_pending);
+        let mut progress = WriteProgress::start();
+        let reply = if let Some(Operation::KeepLease(keep)) = &command.operation
             && command.request.is_none()
             && self.view().position().level() >= RENEWAL_BATCHES_LEVEL
         {
-            let outcome;
-            (progress, outcome) =
-                self.service.renewals.add(handle, command.caller.as_ref(), keep.lease, self.deadline());
-            Either::Left(outcome)
+            let renewal = Renewal {
+                lease: keep.lease,
+                caller: command.caller.as_ref(),
+                connection: self.trace.connection.id,
+                deadline: self.deadline(),
+            };
+            let delay = || {
+                let lease = self.view().lease(keep.lease);
+                lease
+                    .map(|lease| tolerable_delay(lease.ttl_ms, self.remaining_ms(&lease)))
+                    .unwrap_or_default()
+            };
+            let outcome = self.service.renewals.add(handle, renewal, delay);
+            within_grace(self.deadline(), outcome).await.map(|(of_batch, reply)| {
+                self.trace.notes().timings.add_wait(of_batch.submitted() - progress.submitted());
+                progress = of_batch;
+                reply
+            })
         } else {
-            progress = WriteProgress::start();
-            Either::Right(handle.write_traced(command, self.deadline(), &progress))
+            within_grace(self.deadline(), handle.write_traced(command, self.deadline(), &progress)).await
         };
-        let _pending = GaugeGuard::new(&self.service.metrics.proposals_pending);
-        let reply = within_grace(self.deadline(), write).await;
         if !matches!(reply, Ok(Ok(_))) {
             self.service.metrics.proposals_failed.inc();
         }

@@ -4,7 +4,10 @@
 use super::unread::{Unread, UnreadGuard};
 use crate::fair::{Budget, Claim, Holder};
 use bytes::Bytes;
+use std::time::Duration;
 
+/// The interval at which a waiting read checks the budget. Time alone can free memory, as unread responses become overdue.
+pub(in crate::service) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The size from which a response counts against the memory budget. Smaller responses need no budget, because the
 /// number of connections is limited.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
@@ -50,21 +53,20 @@ impl ResponseBudget {
     }
 
     /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory. Returns
-    /// `None` if the body would exceed the budget, unless the request `has_written`: the outcome of a write is always
-    /// reported.
+    /// `None` if the body would exceed the budget, unless it `is_owed`, like the outcome of a write.
     pub(in crate::service) fn count(
         &self,
         holder: Holder,
         body: Bytes,
         large: usize,
-        has_written: bool,
+        is_owed: bool,
     ) -> Option<Bytes> {
         let bytes = body.len();
         if bytes < large {
             return Some(body);
         }
         let claim =
-            self.claim(holder, bytes).or_else(|| has_written.then(|| self.bytes.overdraw(holder, bytes)))?;
+            self.claim(holder, bytes).or_else(|| is_owed.then(|| self.bytes.overdraw(holder, bytes)))?;
         Some(Bytes::from_owner(Counted {
             body,
             _claim: claim,
@@ -73,7 +75,7 @@ impl ResponseBudget {
     }
 
     /// Claims free memory, or else that of connections which have stopped reading.
-    fn claim(&self, holder: Holder, bytes: usize) -> Option<Claim> {
+    pub(in crate::service) fn claim(&self, holder: Holder, bytes: usize) -> Option<Claim> {
         self.bytes.claim(holder, bytes).or_else(|| {
             let missing = (self.bytes.used() + bytes).saturating_sub(self.bytes.limit());
             (missing > 0 && self.unread.reclaim(holder.connection, missing))
@@ -86,7 +88,6 @@ impl ResponseBudget {
 mod tests {
     use super::*;
     use crate::service::limits::unread::OpenConnections;
-    use std::time::Duration;
     use tokio::sync::oneshot::error::TryRecvError;
 
     fn read(budget: &ResponseBudget, connection: u64, bytes: usize) -> Option<Bytes> {

@@ -77,6 +77,8 @@ pub(crate) struct RequestTrace {
 pub(in crate::service) struct Notes {
     pub(in crate::service) timings: Timings,
     pub(in crate::service) load: Load,
+    /// The memory that is reserved for the response.
+    pub(in crate::service) reservation: Option<crate::fair::Claim>,
     /// The caller's name, if the request belongs in the audit log.
     pub(in crate::service) audited_caller: Option<String>,
     /// A description of how the request changed a role or token.
@@ -206,6 +208,11 @@ impl Timings {
             };
             start = end;
         }
+    }
+
+    /// Adds an intentional wait.
+    pub(in crate::service) fn add_wait(&mut self, wait: Duration) {
+        self.spent[Stage::Wait as usize] += wait;
     }
 
     /// Returns the request's `total` duration minus its intentional waits, such as for a lock or a future revision.

@@ -1,0 +1,46 @@
+//! Reservations of memory for the responses of reads.
+//!
+//! A response's size is known only after the read. If the budget has no space for it, the request drops the result, waits until it
+//! can reserve that much, and reads again. A waiting request therefore holds no data, and small reads never wait.
+
+use super::context::RequestContext;
+use super::error::Error;
+use super::limits::response_budget::POLL_INTERVAL;
+use super::telemetry::trace::RequestTrace;
+use std::time::Instant;
+
+impl RequestContext {
+    /// Returns `result` if its response of `bytes` bytes has memory. Otherwise waits for the memory, and returns `None`: the caller
+    /// must then repeat its read, once.
+    pub(crate) async fn reserve_response<T>(&self, result: T, bytes: usize) -> Result<Option<T>, Error> {
+        let reserve = || {
+            let reservation = &mut self.trace.notes().reservation;
+            *reservation =
+                reservation.take().or_else(|| self.service.responses.claim(self.trace.holder(), bytes));
+            reservation.is_some()
+        };
+        if reserve() {
+            return Ok(Some(result));
+        }
+        drop(result);
+        while Instant::now() + POLL_INTERVAL < self.deadline() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if reserve() {
+                return Ok(None);
+            }
+        }
+        Err(Error::ResponsesOverloaded)
+    }
+}
+
+impl RequestTrace {
+    /// Returns the memory that the request has reserved for its response.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.notes().reservation.as_ref().map_or(0, |claim| claim.amount())
+    }
+
+    /// Ends the reservation in favour of the response itself, and returns whether there was one.
+    pub(crate) fn redeem_reservation(&self) -> bool {
+        self.notes().reservation.take().is_some()
+    }
+}
