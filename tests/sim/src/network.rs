@@ -6,7 +6,7 @@
 
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
-use balsa_engine::message::PeerMessage;
+use balsa_engine::message::{self, PeerMessage};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A member slot: a position in the cluster, which indexes the simulated nodes.
@@ -32,12 +32,24 @@ impl Conditions {
     }
 }
 
+/// The links between regions, which are slow even without a fault.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowLinks {
+    /// The round-trip time.
+    pub round_trip: Micros,
+    /// The bandwidth of each directed link.
+    pub bytes_per_second: u64,
+}
+
 /// The simulated network: all links and connections between nodes.
 #[derive(Debug)]
 pub struct Network {
     random: Random,
     /// The current rates of message loss, duplication and delay.
     pub conditions: Conditions,
+    slow_links: Option<SlowLinks>,
+    /// The time until which each slow link transmits earlier messages.
+    busy: BTreeMap<(Slot, Slot), Micros>,
     /// Directed links that are cut.
     cut: BTreeSet<(Slot, Slot)>,
     /// Directed connections that are open.
@@ -61,10 +73,12 @@ pub enum Change {
 
 impl Network {
     /// Creates a healthy network without connections.
-    pub fn new(random: Random) -> Network {
+    pub fn new(random: Random, slow_links: Option<SlowLinks>) -> Network {
         Network {
             random,
             conditions: Conditions::fair(),
+            slow_links,
+            busy: BTreeMap::new(),
             cut: BTreeSet::new(),
             clogged: BTreeMap::new(),
             open: BTreeSet::new(),
@@ -116,8 +130,14 @@ impl Network {
                 | PeerMessage::ReadIndexReply { .. }
         );
         let copies = 1 + usize::from(repeatable && self.random.chance(self.conditions.duplication));
-        let leaves = self.leaves(from, to, now);
-        Some((0..copies).map(|_| leaves + self.delay()).collect())
+        let mut leaves = self.leaves(from, to, now);
+        if let Some(links) = self.slow_links {
+            let busy = self.busy.entry((from, to)).or_default();
+            *busy = now.max(*busy) + message::encode(message).len() as u64 * SECOND / links.bytes_per_second;
+            leaves = leaves.max(*busy);
+        }
+        let latency = self.slow_links.map_or(0, |links| links.round_trip / 2);
+        Some((0..copies).map(|_| leaves + latency + self.delay()).collect())
     }
 
     /// Returns the time at which a message that is sent now leaves a link that may be holding back messages.

@@ -245,6 +245,7 @@ impl SimNode {
         let mut raft = balsa_raft::Config::with_defaults(self.id, seed);
         raft.election_ticks = 15;
         raft.heartbeat_ticks = 3;
+        raft.election_stretch_max = settings.election_stretch_max;
         raft.max_inflight_appends = settings.max_inflight_appends;
         raft.max_append_bytes = settings.max_append_bytes;
         raft.gather_appends = settings.gather_appends;
@@ -392,6 +393,8 @@ pub struct Settings {
     pub max_inflight_appends: usize,
     /// Whether the leader holds back new entries until a follower has responded to the previous append.
     pub gather_appends: bool,
+    /// The factor by which the election timeout may grow.
+    pub election_stretch_max: u32,
     /// The Raft core's limit on the size of an append.
     pub max_append_bytes: usize,
     /// The size of a snapshot chunk in bytes.

@@ -7,6 +7,7 @@ pub(crate) mod accident;
 pub(crate) mod backup;
 pub(crate) mod backup_objects;
 pub(crate) mod bad_input;
+pub(crate) mod bench_everyday;
 pub(crate) mod bench_pairs;
 pub(crate) mod bench_ratio;
 pub(crate) mod bench_secure;

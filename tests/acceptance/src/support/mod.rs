@@ -1,6 +1,7 @@
 //! Helpers that only the acceptance suites use.
 
 pub(crate) mod connections;
+pub(crate) mod consul;
 pub(crate) mod etcd;
 pub(crate) mod fdatasync;
 pub(crate) mod manual;

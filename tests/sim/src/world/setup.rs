@@ -1,13 +1,22 @@
 //! Setup of a run: derives the cluster, its settings and its clients from the seed.
 
 use super::*;
+use crate::network::SlowLinks;
 
 impl World {
     /// Creates the simulated cluster and its clients from a seed.
     pub(super) fn new(seed: u64, options: &Options) -> World {
         let mut random = Random::new(seed);
         let count = options.nodes.unwrap_or_else(|| *random.pick(&[3, 3, 3, 3, 5, 5, 1]));
-        let settings = draw_settings(&mut random);
+        let mut settings = draw_settings(&mut random);
+        let slow_links = (count > 1 && seed.is_multiple_of(5)).then(|| SlowLinks {
+            round_trip: *random.pick(&[30, 150, 300, 500]) * MILLI,
+            bytes_per_second: *random.pick(&[100_000, 1_000_000]),
+        });
+        if slow_links.is_some() {
+            // The production values, without which no cluster works at these latencies.
+            (settings.election_stretch_max, settings.max_inflight_appends) = (4, 64);
+        }
         let ids: Vec<NodeId> = (0..count).map(|_| NodeId(random.draw() | 1)).collect();
         let mut nodes: Vec<SimNode> = (0..SLOTS.max(count)).map(|_| SimNode::blank()).collect();
         for (node, id) in nodes.iter_mut().zip(&ids) {
@@ -30,7 +39,7 @@ impl World {
             order: 0,
             settings,
             nodes,
-            network: Network::new(random.fork()),
+            network: Network::new(random.fork(), slow_links),
             connections_dirty: true,
             clients,
             sessions: vec![None; CLIENTS / 4 + 1],
@@ -94,6 +103,7 @@ fn draw_settings(random: &mut Random) -> Settings {
         log_hold_bytes: *random.pick(&[0, 64 << 10, 1 << 20]),
         log_archive_bytes: *random.pick(&[0, 16 << 10, 1 << 20, 1 << 30]),
         max_inflight_appends: *random.pick(&[1, 4, 64]),
+        election_stretch_max: 1,
         gather_appends: *random.pick(&[true, true, false]),
         max_append_bytes: *random.pick(&[1 << 10, 64 << 10]),
         chunk_bytes: *random.pick(&[512, 2 << 10, 8 << 10]),

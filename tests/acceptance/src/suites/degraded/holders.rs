@@ -8,9 +8,6 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The time to live of every lease.
-pub(super) const TTL: Duration = Duration::from_secs(5);
-
 /// One lock and one etcd lease for each node. Dropping the holders stops their renewals.
 pub(super) struct Holders {
     locks: Vec<Lock>,
@@ -20,18 +17,22 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    pub(super) async fn start(addresses: &[String], etcd_addresses: &[String]) -> Outcome<Holders> {
+    pub(super) async fn start(
+        addresses: &[String],
+        etcd_addresses: &[String],
+        ttl: Duration,
+    ) -> Outcome<Holders> {
         let connect = || Client::builder().endpoints(addresses).build().context("connect");
         let (mut locks, mut leases, mut renewals) = (Vec::new(), Vec::new(), JoinSet::new());
         for (node, address) in etcd_addresses.iter().enumerate() {
-            locks.push(connect()?.lock(format!("holder/{node}")).ttl(TTL).await.context("acquire a lock")?);
-            let granted: Value = call(address, "lease/grant", &json!({"TTL": TTL.as_secs()}))
+            locks.push(connect()?.lock(format!("holder/{node}")).ttl(ttl).await.context("acquire a lock")?);
+            let granted: Value = call(address, "lease/grant", &json!({"TTL": ttl.as_secs()}))
                 .await?
                 .ensure_success("a grant")?
                 .json()?;
             let lease = number(&granted["ID"]);
             leases.push(lease);
-            renewals.spawn(renew(etcd_addresses.to_vec(), node, lease));
+            renewals.spawn(renew(etcd_addresses.to_vec(), node, lease, ttl));
         }
         Ok(Holders { locks, leases, client: connect()?, _renewals: renewals })
     }
@@ -50,13 +51,13 @@ impl Holders {
 }
 
 /// Renews a lease as etcd's Go client does: after a third of its TTL, and on the next node half a second after a failure.
-async fn renew(addresses: Vec<String>, mut node: usize, lease: u64) {
+async fn renew(addresses: Vec<String>, mut node: usize, lease: u64, ttl: Duration) {
     let request = json!({"ID": lease.to_string()});
     loop {
         let response =
-            tokio::time::timeout(TTL / 3, call(&addresses[node], "lease/keepalive", &request)).await;
+            tokio::time::timeout(ttl / 3, call(&addresses[node], "lease/keepalive", &request)).await;
         if matches!(response, Ok(Ok(response)) if response.text().contains("TTL")) {
-            tokio::time::sleep(TTL / 3).await;
+            tokio::time::sleep(ttl / 3).await;
         } else {
             node = (node + 1) % addresses.len();
             tokio::time::sleep(Duration::from_millis(500)).await;

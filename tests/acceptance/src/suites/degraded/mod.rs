@@ -1,4 +1,4 @@
-//! The acceptance test `degraded`: pairs of partial faults, each on a new cluster that keeps its quorum.
+//! The acceptance test `degraded`: pairs of partial faults, each on a new cluster that keeps its quorum, and slow links.
 //!
 //! The clients of the nemesis record a history through both APIs, while `Holders` keep locks and leases. The history must be
 //! linearizable and the watches complete. No holder may lose anything, memory must stay within its bound, and status must show
@@ -6,6 +6,7 @@
 
 mod faults;
 mod holders;
+mod slow_links;
 
 use crate::verdict::{mib, thousands};
 use balsa_harness::binary;
@@ -34,8 +35,10 @@ const LIMITS: [[&str; 2]; 6] = [
 /// The bound of `docs/operating/sizing.md` for these limits: a small store, the retained log, writes in flight, the history
 /// index, unread responses and watch events.
 const MEMORY_BYTES_MAX: u64 = (103 + 64 + 72 + 16 + 288 + 192) << 20;
+/// The time to live of every lease.
+const TTL: Duration = Duration::from_secs(5);
 /// The shortest time for which a pair of faults lasts.
-const FAULT_TIME: Duration = holders::TTL.saturating_mul(2);
+const FAULT_TIME: Duration = TTL.saturating_mul(2);
 /// The time within which the cluster must be healthy after the faults, which includes the rest of a slow snapshot.
 const RECOVERY: Duration = Duration::from_secs(120);
 
@@ -71,6 +74,7 @@ struct Figures {
 /// Runs the `degraded` test, and returns its figures.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let options = &Options::new(arguments, quick);
+    let links = slow_links::run(quick).await?;
     let mut random = Random::new(options.seed);
     let mut faults = Fault::ALL.to_vec();
     faults.sort_by_cached_key(|_| random.draw());
@@ -102,7 +106,7 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
         format!("{} of {pairs} pairs of faults failed with seed {seed}", pairs - passed.len())
     })?;
     Ok(format!(
-        "seed {seed}, {pairs} pairs of faults, {} linearizable operations, {} watch events, no lease lost, at most {} (limit {})",
+        "{links} clusters on slow links; seed {seed}, {pairs} pairs of faults, {} linearizable operations, {} watch events, no lease lost, at most {} (limit {})",
         thousands(passed.iter().map(|figures| figures.operations as u64).sum()),
         thousands(passed.iter().map(|figures| figures.events as u64).sum()),
         mib(passed.iter().map(|figures| figures.peak_bytes).max().unwrap_or(0)),
@@ -141,7 +145,7 @@ async fn run_on(cluster: &mut Cluster, pair: [Fault; 2], mut random: Random) -> 
     let nodes = cluster.running();
     let etcd_addresses: Vec<String> =
         nodes.iter().map(|node| cluster.etcd_address(*node)).collect::<Outcome<_>>()?;
-    let holders = Holders::start(&cluster.addresses(), &etcd_addresses).await?;
+    let holders = Holders::start(&cluster.addresses(), &etcd_addresses, TTL).await?;
     let clients = Clients::start_at(
         cluster.addresses(),
         etcd_addresses,

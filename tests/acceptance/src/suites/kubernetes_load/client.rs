@@ -1,14 +1,15 @@
 //! A gRPC client for the etcd v3 calls that the Kubernetes API server makes.
 
 use super::messages::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest,
-    RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TARGET_MOD_REVISION, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest, RangeResponse,
+    RangeStreamResponse, RequestOp, TARGET_MOD_REVISION, TxnRequest, TxnResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use balsa_harness::failure::{Context, Outcome, ensure};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::http::uri::PathAndQuery;
@@ -29,11 +30,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to one member. Clones share the connection.
 #[derive(Clone)]
-pub(super) struct Client(Grpc<Connection>);
+pub(crate) struct Client(Grpc<Connection>);
 
 impl Client {
     /// Connects to `host:port` or `http://host:port`.
-    pub(super) async fn connect(endpoint: &str) -> Outcome<Client> {
+    pub(crate) async fn connect(endpoint: &str) -> Outcome<Client> {
         let address = endpoint.strip_prefix("http://").unwrap_or(endpoint).trim_end_matches('/');
         ensure(!address.contains("://"), || {
             format!(
@@ -108,9 +109,28 @@ impl Client {
     }
 
     /// Creates a lease, and returns its ID.
-    pub(super) async fn grant(&self, ttl_seconds: i64) -> Outcome<i64> {
+    pub(crate) async fn grant(&self, ttl_seconds: i64) -> Outcome<i64> {
         let response = self.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl_seconds }).await;
         response.map(|lease: LeaseGrantResponse| lease.id).context("grant a lease")
+    }
+
+    /// Renews each of `leases` as it arrives, on one stream, and fails unless `count` renewals are confirmed.
+    pub(crate) async fn keep_alive(
+        &self,
+        leases: impl Stream<Item = i64> + Send + 'static,
+        count: usize,
+    ) -> Outcome<()> {
+        let (mut grpc, action) = (self.0.clone(), "renew a lease");
+        grpc.ready().await.context(action)?;
+        let requests = Request::new(leases.map(|id| LeaseKeepAliveRequest { id }).chain(stream::pending()));
+        let path = PathAndQuery::from_static("/etcdserverpb.Lease/LeaseKeepAlive");
+        let mut responses =
+            grpc.streaming(requests, path, ProstCodec::default()).await.context(action)?.into_inner();
+        for _ in 0..count {
+            let response: Option<LeaseKeepAliveResponse> = responses.message().await.context(action)?;
+            ensure(response.is_some_and(|lease| lease.ttl_seconds > 0), || "a lease was lost".into())?;
+        }
+        Ok(())
     }
 
     /// Opens a stream with one watch, and waits until the server confirms the watch.

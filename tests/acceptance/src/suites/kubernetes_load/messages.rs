@@ -135,6 +135,21 @@ pub(super) struct LeaseGrantResponse {
     pub(super) id: i64,
 }
 
+/// A request to renew a lease.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LeaseKeepAliveRequest {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+}
+
+/// The result of a renewal.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct LeaseKeepAliveResponse {
+    /// The TTL, or 0 if the lease has expired.
+    #[prost(int64, tag = "3")]
+    pub(super) ttl_seconds: i64,
+}
+
 /// A request on a watch stream.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WatchRequest {

@@ -9,7 +9,7 @@
 //! The test fails if a write fails, if a watch does not deliver exactly the acknowledged writes in order, or if a system
 //! does not keep up with the schedule. The performance targets in the `report` do not affect the verdict.
 
-mod client;
+pub(super) mod client;
 mod fill;
 mod measure;
 mod messages;

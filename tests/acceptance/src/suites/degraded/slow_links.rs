@@ -1,0 +1,58 @@
+//! Members in different regions: every node serves reads and writes, and a burst of large writes costs no lease.
+
+use super::holders::Holders;
+use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT};
+use balsa_harness::failure::{Outcome, ensure};
+use balsa_harness::http::{Request, send};
+use balsa_harness::nemesis::link::LinkState;
+use balsa_harness::nemesis::network::Network;
+use futures_util::future::join_all;
+use std::time::{Duration, Instant};
+
+/// The lease outlasts the longest timeout of a request, but not the burst's transmission.
+const TTL: Duration = Duration::from_secs(10);
+const BYTES_PER_SECOND: u32 = 2_500_000;
+const BURST_WRITES: usize = 120;
+const VALUE_BYTES: usize = 250_000;
+
+/// Runs each combination of a cluster size and a round-trip time, and returns their number.
+pub(super) async fn run(quick: bool) -> Outcome<usize> {
+    let all = [(3, 500), (5, 150), (3, 30), (3, 150), (5, 30), (5, 500)];
+    let cases = if quick { &all[..2] } else { &all };
+    for &(size, round_trip_ms) in cases {
+        let cluster = Cluster::start_in(Network::make(size).await?, Disks::Normal, size, &[]).await?;
+        let written = cluster.explain(run_on(&cluster, Duration::from_millis(round_trip_ms)).await)?;
+        println!(
+            "  {size} members, round trips of {round_trip_ms} ms: {written} large writes, no lease lost"
+        );
+    }
+    Ok(cases.len())
+}
+
+async fn run_on(cluster: &Cluster, round_trip: Duration) -> Outcome<usize> {
+    let nodes = cluster.running();
+    let etcd_addresses: Vec<String> =
+        nodes.iter().map(|node| cluster.etcd_address(*node)).collect::<Outcome<_>>()?;
+    let holders = Holders::start(&cluster.addresses(), &etcd_addresses, TTL).await?;
+    let slow =
+        LinkState { delay: round_trip / 2, bytes_per_second: Some(BYTES_PER_SECOND), ..LinkState::default() };
+    for (from, to) in nodes.iter().flat_map(|from| nodes.iter().map(|to| (*from, *to))) {
+        cluster.network()?.link(from, to).set(slow);
+    }
+    for node in &nodes {
+        cluster.request_ok(*node, Request::put("/small", r#"{"value":1}"#)).await?;
+        cluster.request_ok(*node, Request::get("/small")).await?;
+    }
+    let (body, started, mut written) =
+        (format!(r#"{{"value":"{}"}}"#, "x".repeat(VALUE_BYTES)), Instant::now(), 0);
+    while started.elapsed() < 2 * TTL {
+        let addresses = nodes.iter().cycle().take(BURST_WRITES).map(|node| cluster.address(*node));
+        let responses =
+            join_all(addresses.map(|address| send(address, Request::put("/large", &body), WAIT_TIMEOUT)))
+                .await;
+        written += responses.iter().flatten().filter(|response| response.is_success()).count();
+    }
+    holders.check().await?;
+    ensure(written > 0, || "no large write succeeded".into())?;
+    Ok(written)
+}
