@@ -589,7 +589,7 @@ mod tests {
             ("0 1 2 3 4?", Some(0), 5, Severity::Warning, "The cluster can tolerate one more failure."),
             ("0 1? 2?", None, 3, Severity::Critical, "1 members respond, and 2 of 3 are needed"),
             ("0 1 2l", Some(0), 3, Severity::Note, "Slot 2 is a learner"),
-            ("0 1< 2", Some(0), 3, Severity::Warning, "Slot 1 is 20000 writes behind"),
+            ("0 1< 2", Some(0), 3, Severity::Warning, "Slot 1 is 20000 log entries behind"),
             ("0 1! 2", Some(0), 3, Severity::Warning, "The disk of slot 1 is nearly full"),
             ("0 1! 2!", Some(0), 3, Severity::Critical, "New data is rejected"),
             ("0 1", Some(0), 3, Severity::Warning, "Slot 2 has no member yet"),

@@ -44,6 +44,7 @@ const WRITE_ROUTES: &[(Route, Method)] = &[
     (Route::Clear, Method::Post),
     (Route::Txn, Method::Post),
     (Route::Bulk, Method::Post),
+    (Route::Increment, Method::Post),
     (Route::Undo, Method::Post),
 ];
 /// The requests that [`Counts`] has as reads of keys.
@@ -116,7 +117,7 @@ single_series! {
     applied_index: IntGauge = gauge "balsa_applied_index" "The index up to which entries are applied.";
     voters: IntGauge = gauge "balsa_voters" "Voting members.";
     learners: IntGauge = gauge "balsa_learners" "Members that do not vote.";
-    voters_responding: IntGauge = gauge "balsa_voters_answering" "Voters that respond to the leader, including the leader itself. 0 on other nodes than the leader.";
+    voters_responding: IntGauge = gauge "balsa_voters_answering" "Healthy voters, including the leader itself. 0 on every node but the leader.";
     members_silent: IntGauge = gauge "balsa_members_silent" "Members that do not respond to the leader. 0 on other nodes than the leader.";
     disk_available_bytes: IntGauge = gauge "balsa_disk_available_bytes" "Free bytes on the data directory's disk.";
     disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are nearly full, writes that need space are rejected.";

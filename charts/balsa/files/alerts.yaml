@@ -60,8 +60,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} members of {{ $labels.job }} do not answer the leader"
-          description: Their processes have ended or hang, or the leader cannot reach them.
+          summary: "{{ $value }} members of {{ $labels.job }} do not respond to the leader"
+          description: Their processes have exited or are stuck, or the leader cannot reach them.
           runbook: docs/runbook.md#balsamemberdown
       - alert: BalsaMemberLags
         expr: max by (namespace, job, slot) (balsa_peer_lag_entries) > 10000
@@ -110,7 +110,7 @@ groups:
           severity: warning
         annotations:
           summary: The disk of {{ $labels.instance }} is full, or will be within a day
-          description: If the disks of a majority have less free space than their headroom, writes that need space are refused. Reads and deletes still work.
+          description: If the disks of a majority have less free space than their headroom, writes that need space are rejected. Reads and deletes still work.
           runbook: docs/runbook.md#balsadiskfilling
       - alert: BalsaKeyNotRead
         expr: max by (namespace, job, instance) (balsa_cluster_key_unusable) > 0
@@ -118,8 +118,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot use its file with the cluster key"
-          description: It goes on with the key that it had. A new key reaches it only when this is repaired.
+          summary: "{{ $labels.instance }} cannot load its cluster key file"
+          description: The node keeps using the previous key, and misses key rotations until the file is fixed.
           runbook: docs/runbook.md#balsakeynotread
       - alert: BalsaCertificateNotRead
         expr: max by (namespace, job, instance) (balsa_certificates_unusable) > 0
@@ -127,8 +127,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot use its files with certificates"
-          description: It goes on with those that it had, and would not start again.
+          summary: "{{ $labels.instance }} cannot load its certificate files"
+          description: The node keeps using the previous certificates, but would fail to restart.
           runbook: docs/runbook.md#balsacertificatenotread
       - alert: BalsaCertificateEnds
         expr: min by (namespace, job, instance) (balsa_certificate_end_time_seconds > 0) - time() < 14 * 86400
@@ -136,8 +136,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that ends within 14 days"
-          description: After that, it shows one that the cluster key has signed, which clients may not trust.
+          summary: "{{ $labels.instance }} has a certificate that expires within 14 days"
+          description: After that, the node presents a certificate signed by the cluster key, which clients may not trust.
           runbook: docs/runbook.md#balsacertificateends
       # The time of the newest backup or, before the first one, the time at which backups were enabled. The rule falls back to its own
       # last value, because a node that restarts while the destination is down knows neither time.

@@ -303,22 +303,26 @@ fn without_leader(
         tone: Tone::Bad,
         slots: silent.iter().map(|member| member.slot).collect(),
         for_ms: silent.iter().filter_map(|member| heard_ago(standing, member)).min(),
-        sentence: format!(
-            "Bring {} back online.",
-            if needed - reached < silent.len() {
-                "one of the unreachable nodes"
-            } else {
-                "the unreachable nodes"
+        sentence: match needed - reached {
+            missing if missing < silent.len() => {
+                format!("Bring {} of the unreachable nodes back online.", words(missing))
             }
-        ),
+            _ => format!("Bring {} back online.", slots(&silent).to_lowercase()),
+        },
         steps,
     };
     findings.insert(0, finding);
+    let reach = match reached {
+        0 => "no voter".to_owned(),
+        _ if voters(seen).any(|member| Some(&member.id) == seen.node.as_ref()) => {
+            format!("only {} of {} nodes, including itself", words(reached), words(all))
+        }
+        _ => format!("only {} of {} voters", words(reached), words(all)),
+    };
     let text = format!(
-        "It reaches only {} of {} nodes, including itself, and a quorum needs {}. Check whether the others have a leader: {}.",
-        words(reached),
-        words(all),
+        "It reaches {reach}, and a quorum needs {}. Check whether the {} a leader: {}.",
         words(needed),
+        if silent.len() == 1 { "other node has" } else { "others have" },
         others.join(", ")
     );
     (Verdict::new(Tone::Bad, "Writes have stopped: this node cannot reach a quorum.", text), findings)
@@ -327,16 +331,18 @@ fn without_leader(
 /// Builds the health verdict for a cluster that has no leader while the voters in `low` are short of disk space. A node
 /// that cannot write its log can neither lead nor vote.
 fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<Finding>) {
-    let are = if low.len() == 1 { "disk is" } else { "disks are" };
-    let text =
-        format!("{}: the {are} nearly full. A node without free space cannot be the leader.", slots(low));
+    let (disks, are) = if low.len() == 1 { ("disk", "is") } else { ("disks", "are") };
+    let text = format!(
+        "The {disks} of {} {are} nearly full. A node without free space cannot be the leader.",
+        slots(low).to_lowercase()
+    );
     let steps = steps_to_enlarge(low, place);
     let finding = Finding {
         code: "BalsaDiskFilling".to_owned(),
         tone: Tone::Bad,
         slots: low.iter().map(|member| member.slot).collect(),
         for_ms: None,
-        sentence: "Free space on the disk. The node then resumes automatically.".to_owned(),
+        sentence: format!("Free space on the {disks}. Writes then resume automatically."),
         steps,
     };
     (Verdict::new(Tone::Bad, "This node knows no leader.", text), vec![finding])
@@ -420,8 +426,10 @@ fn with_leader(
         };
         let outlook = if has_quorum {
             "The other nodes keep serving. A node that comes back catches up automatically."
-        } else {
+        } else if silent.len() == 1 {
             "Do not replace its disk: it may hold one of the last copies of recent writes."
+        } else {
+            "Do not replace their disks: they may hold the last copies of recent writes."
         };
         let healthy = voters(seen).find(|member| member.health == Health::Healthy);
         findings.push(Finding {
@@ -468,7 +476,7 @@ fn with_leader(
             slots: vec![member.slot],
             for_ms: None,
             sentence: format!(
-                "Slot {} is {} writes behind. If it does not catch up, its disk or network is too slow.",
+                "Slot {} is {} log entries behind. If it does not catch up, its disk or network is too slow.",
                 member.slot,
                 member.lag.unwrap_or_default()
             ),
@@ -522,12 +530,15 @@ fn fault_findings(
 fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: &[Finding]) -> Verdict {
     let (all, spare) = (counts.all, counts.spare());
     if counts.acknowledging < counts.needed {
-        let text = format!(
-            "Only {} of {} nodes can acknowledge writes, and {} are needed.",
-            words(counts.acknowledging),
-            words(all),
-            words(counts.needed)
-        );
+        let needed = words(counts.needed);
+        let text = match counts.acknowledging {
+            0 => "No node can acknowledge writes.".to_owned(),
+            some => format!(
+                "Only {} of {} nodes can acknowledge writes, and {needed} are needed.",
+                words(some),
+                words(all)
+            ),
+        };
         return Verdict::new(Tone::Bad, "Writes have stopped.", text);
     }
     if seen.storage_full.is_some() {

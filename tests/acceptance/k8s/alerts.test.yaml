@@ -97,8 +97,8 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: n, job: j, severity: warning}
             exp_annotations:
-              summary: 1 members of j do not answer the leader
-              description: Their processes have ended or hang, or the leader cannot reach them.
+              summary: 1 members of j do not respond to the leader
+              description: Their processes have exited or are stuck, or the leader cannot reach them.
               runbook: docs/runbook.md#balsamemberdown
       - eval_time: 3m
         alertname: BalsaQuorumAtRisk
@@ -153,7 +153,7 @@ tests:
           - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
             exp_annotations:
               summary: The disk of a is full, or will be within a day
-              description: If the disks of a majority have less free space than their headroom, writes that need space are refused. Reads and deletes still work.
+              description: If the disks of a majority have less free space than their headroom, writes that need space are rejected. Reads and deletes still work.
               runbook: docs/runbook.md#balsadiskfilling
       - eval_time: 30m
         alertname: BalsaFrequentElections
@@ -175,11 +175,11 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
             exp_annotations:
-              summary: a cannot use its file with the cluster key
-              description: It goes on with the key that it had. A new key reaches it only when this is repaired.
+              summary: a cannot load its cluster key file
+              description: The node keeps using the previous key, and misses key rotations until the file is fixed.
               runbook: docs/runbook.md#balsakeynotread
 
-  - name: a node that cannot use its files with certificates
+  - name: a node that cannot load its certificate files
     interval: 10s
     input_series:
       - {series: 'balsa_certificates_unusable{namespace="n", job="j", instance="a"}', values: 1x60}
@@ -191,11 +191,11 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
             exp_annotations:
-              summary: a cannot use its files with certificates
-              description: It goes on with those that it had, and would not start again.
+              summary: a cannot load its certificate files
+              description: The node keeps using the previous certificates, but would fail to restart.
               runbook: docs/runbook.md#balsacertificatenotread
 
-  - name: a node that has a certificate that ends within 14 days
+  - name: a node that has a certificate that expires within 14 days
     interval: 10s
     input_series:
       - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="a"}', values: 1000000x60}
@@ -208,8 +208,8 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
             exp_annotations:
-              summary: a has a certificate that ends within 14 days
-              description: After that, it shows one that the cluster key has signed, which clients may not trust.
+              summary: a has a certificate that expires within 14 days
+              description: After that, the node presents a certificate signed by the cluster key, which clients may not trust.
               runbook: docs/runbook.md#balsacertificateends
 
   - name: two members hold different states while much is written

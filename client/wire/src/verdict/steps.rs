@@ -39,7 +39,8 @@ pub(super) fn steps_for_unreachable(
         Place::Machines => match first.client_address.rsplit_once(':') {
             Some(("127.0.0.1" | "localhost" | "[::1]", _)) => vec![step(
                 &format!(
-                    "Check whether the node at {} is among those that run on this machine:",
+                    "Check whether the node at {} is among those that run on this machine. If not, start it again with its data \
+                     directory:",
                     first.client_address
                 ),
                 "pgrep -fa 'balsa-node serve'".to_owned(),
@@ -52,6 +53,10 @@ pub(super) fn steps_for_unreachable(
                         "systemctl status balsa".to_owned(),
                     ),
                     step(look, "journalctl -u balsa -n 20".to_owned()),
+                    step(
+                        "Start it again with its data, and it catches up by itself:",
+                        "systemctl restart balsa".to_owned(),
+                    ),
                 ]
             }
         },

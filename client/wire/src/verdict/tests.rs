@@ -117,7 +117,7 @@ fn verdicts() {
             "++<",
             true,
             Tone::Warning,
-            "Slot 2 is 10000 writes behind. Writes continue.",
+            "Slot 2 is 10000 log entries behind. Writes continue.",
             "Three nodes hold every write. The cluster can tolerate one failure.",
         ),
         (
@@ -132,7 +132,7 @@ fn verdicts() {
             false,
             Tone::Bad,
             "This node knows no leader.",
-            "Slot 0: the disk is nearly full. A node without free space cannot be the leader.",
+            "The disk of slot 0 is nearly full. A node without free space cannot be the leader.",
         ),
         (
             "+??",
@@ -334,4 +334,39 @@ fn a_higher_feature_level_is_advised_once_all_members_support_it() {
         let command = feature_level_advice(&seen).and_then(|text| text.split('`').nth(1).map(str::to_owned));
         assert_eq!(command, advised.map(|level| format!("balsa feature-level {level}")));
     }
+}
+
+/// Assesses clusters of 1, 2, 3 and 5 members with every number of faulty members. Run it with `--nocapture` to
+/// proofread the messages.
+#[test]
+fn every_message_is_a_sentence() {
+    use Fault::*;
+    let faults =
+        [DiskFull, DiskStalled, Behind, Partitioned, DiskSlow, StoreDamaged].map(|fault| ("?", Some(fault)));
+    let mut messages = std::collections::BTreeSet::new();
+    for (mark, fault) in [("?", None), ("!", None), ("<", None)].into_iter().chain(faults) {
+        for (size, faulty) in
+            [1, 2, 3, 5].into_iter().flat_map(|size| (0..=size).map(move |faulty| (size, faulty)))
+        {
+            let members = "+".repeat(size - faulty) + &mark.repeat(faulty);
+            let faults = (size - faulty..size)
+                .filter_map(|slot| Some(MemberFault { id: slot.to_string(), fault: fault? }));
+            let diagnostics = Diagnostics { faults: faults.collect(), store_bytes: None };
+            for (has_leader, node) in [(true, "0"), (false, "0"), (false, "a learner")] {
+                let cluster = ClusterAnswer { node: Some(node.into()), ..seen(&members, has_leader) };
+                let (verdict, findings) =
+                    assess(&cluster, &standing(&members), &diagnostics, &Place::Machines);
+                messages.extend([verdict.title, verdict.text]);
+                messages.extend(findings.into_iter().map(|finding| finding.sentence));
+            }
+        }
+    }
+    for message in &messages {
+        println!("{message}");
+        assert!(message.starts_with(char::is_uppercase) && message.ends_with('.'), "{message}");
+        for mistake in ["no of", "one nodes", "one voters", "one are", "no failures", "  "] {
+            assert!(!message.to_lowercase().contains(mistake), "{message}");
+        }
+    }
+    assert!(messages.contains("Bring two of the unreachable nodes back online."));
 }
