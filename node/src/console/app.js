@@ -1,7 +1,7 @@
 /** The console's shell: navigation, keyboard shortcuts, the token prompt, and the banner for a lost connection. */
 import { html, render, useEffect, useState } from './preact.js';
 import { Cluster } from './cluster.js';
-import { Dialog, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, setPage, setToken, signOut, usePage, visible } from './kit.js';
+import { Dialog, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, preference, setPage, setToken, signOut, usePage, visible } from './kit.js';
 
 const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', changes: 'Changes', locks: 'Locks', load: 'Load', limits: 'Limits', access: 'Access' });
 /** Imports a module. Each retry uses a new URL, because browsers may cache a failed import. @param {string} file @param {number} tries @returns {Promise<any>} */
@@ -13,6 +13,12 @@ function toggleScheme() {
   const root = document.documentElement;
   const isDark = (root.dataset.theme ?? (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light')) === 'dark';
   root.dataset.theme = isDark ? 'light' : 'dark';
+  preference('theme', root.dataset.theme);
+}
+
+function toggleValues() {
+  preference('values', page.hidesValues ? 'shown' : 'hidden');
+  setPage({ hidesValues: !page.hidesValues });
 }
 
 const keyboard = () => askPerson({
@@ -74,18 +80,21 @@ function App() {
       <a class="brand" href="#/cluster"><svg viewBox="0 0 26 20" aria-hidden="true">${[1, 7.5, 14].map(y => html`<rect x="0" y=${y} width="26" height="5" rx="2.5" fill="var(--wood-2)" />`)}${[5, 19].map(x => html`<rect x=${x} y="0" width="2" height="20" fill="var(--deep)" />`)}</svg>Balsa</a>
       ${name && html`<span class="tag" title="The name of this cluster">${name}</span>`}
       <nav class="nav" aria-label="Views">${Object.entries(NAMES).map(([view, text]) => html`<a href=${`#/${view}`} aria-current=${view === at.view ? 'page' : undefined}>${text}</a>`)}</nav>
-      <div class="find"><input class="field" type="search" value=${at.search} placeholder="Find keys that start with…" aria-label="Find keys that start with"
+      <div class="find"><input class="field" type="search" value=${at.search} placeholder="Find keys…" aria-label="Find keys by a part of their name"
         onInput=${(/** @type {any} */ event) => go({ view: 'keys', key: '', search: event.target.value }, at.view === 'keys' && at.search !== '')} /><kbd aria-hidden="true">/</kbd></div>
       ${user && html`<span class="soft">Signed in as ${visible(user)}</span>`}
       ${hasToken() && html`<button class="button quiet" onClick=${signOut}>Sign out</button>`}
+      <button class="button quiet" onClick=${toggleValues}>${page.hidesValues ? 'Show' : 'Hide'} values</button>
       <button class="button quiet" aria-label="Toggle dark mode" title="Toggle dark mode" onClick=${toggleScheme}>◐</button>
     </div></header>
     ${lostAt ? html`<div class="lost" role="alert">No response from this node since ${clock(lostAt)}. Retrying. If you use a port-forward, restart it.</div>` : null}
     ${needsToken && !dialog ? html`<div class="lost" role="alert">${needsToken} <button class="button" onClick=${askToken}>Enter a token</button></div>` : null}
     <main tabindex="-1">${View ? html`<${View} key=${turn} place=${at} />` : null}</main>
-    <footer class="foot"><div><span>Last request</span><code>${plain(curl(page.request))}</code><button class="button quiet" onClick=${() => copy(curl(page.request))}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
+    <footer class="foot"><div><span>Last request</span><code>${plain(curl(page.hidesValues && page.request.body ? { ...page.request, body: '…' } : page.request))}</code><button class="button quiet" onClick=${() => copy(curl(page.request))}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
     ${toast && html`<div class="toast" role="status">${toast.text}${toast.action && html`<button onClick=${() => { setPage({ toast: null }); toast.act?.(); }}>${toast.action}</button>`}</div>`}
     <${Dialog} />`;
 }
 
+const theme = preference('theme');
+if (theme) document.documentElement.dataset.theme = theme;
 render(html`<${App} />`, document.body);

@@ -8,7 +8,7 @@ import { read, revert, revisions, when } from './store.js';
 /** @typedef {import('./store.js').Item} Item */
 
 const PAGE = 50;
-const OUTCOMES = { put: 'Get their previous value back', deleted: 'Are deleted', changed_since: 'Stay, because they were changed since', leased: 'Stay, because they had a lease', already_reverted: 'Are already reverted' };
+const OUTCOMES = { put: 'Keys to restore', deleted: 'Keys to delete', changed_since: 'Keys skipped, because they have changed since', leased: 'Keys skipped, because they had a lease', already_reverted: 'Keys that are already reverted' };
 
 /** @param {string[]} first @param {number} all */
 const names = (first, all) => visible(first.join(', ') + (all > first.length ? ', …' : ''));

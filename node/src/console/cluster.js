@@ -2,11 +2,11 @@
 import { html, useRef, useState } from './preact.js';
 import { Command, ask, clock, count, nameCluster, page, size, span, useTicking, visible } from './kit.js';
 
-/** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, disk_low: boolean }} Member */
+/** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, version: string | null, disk_low: boolean }} Member */
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
 /** @typedef {{ code: string, tone: string, sentence: string, steps: { text: string, run: string }[] }} Finding */
 /** @typedef {{ destination: string, interval_ms: number, encrypted: boolean, newest?: { revision: number, bytes: number }, age_ms: number, notes?: string[] }} BackupStatus */
-/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], diagnostics: { faults: { id: string, fault: string }[] }, topology?: { members: { id: string, host?: string, zone?: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[], backups?: BackupStatus }} Seen */
+/** @typedef {{ name?: string, phase: string, slot: number, leader: string | null, store: { revision: number }, keys: number, members: Member[], standing: Standing[], feature_level: number, diagnostics: { store_bytes?: number, faults: { id: string, fault: string }[] }, topology?: { members: { id: string, host?: string, zone?: string }[] }, verdict: { tone: string, title: string, text: string }, findings: Finding[], backups?: BackupStatus }} Seen */
 /** @typedef {{ now_ms: number, at_ms: number[], events: { at_ms: number, text: string }[] } & Record<string, any[]>} Samples */
 
 const TONES = /** @type {Record<string, string>} */ ({ good: '', warning: 'warn', bad: 'bad' });
@@ -26,7 +26,7 @@ function Raft({ seen, isOld }) {
     const isSilent = (member.health === 'unreachable' && !fault) || (!seen.leader && (heard ?? 0) > 3_000);
     const isLagKnown = typeof standing?.behind_ms === 'number';
     const location = seen.topology?.members.find(one => one.id === member.id);
-    const where = [member.client_address, location?.host && `host ${location.host}`, location?.zone && `zone ${location.zone}`].filter(Boolean).join(', ');
+    const where = [member.client_address, member.version && `version ${member.version}`, location?.host && `host ${location.host}`, location?.zone && `zone ${location.zone}`].filter(Boolean).join(', ');
     return { ...member, where, isSilent, isLagKnown, fault, heard, behind: (standing?.behind_ms ?? (isSilent ? heard : null)) ?? 0, free: standing?.free_bytes ?? null };
   });
   const reached = nodes.map(node => node.behind / 1000).sort((a, b) => a - b)[Math.floor(nodes.length / 2)];
@@ -36,7 +36,7 @@ function Raft({ seen, isOld }) {
     <tbody>${nodes.map((node, index) => html`<tr class=${[index === 0 && 'first', index === nodes.length - 1 && 'last', node.behind / 1000 > reached && 'off'].filter(Boolean).join(' ')}>
       <th scope="row"><b>Slot ${node.slot}</b> ${node.leader ? html`<span class="tag">leader</span>` : node.isSilent ? html`<span class="tag bad">unreachable</span>` : null} ${node.fault && html`<span class=${node.health === 'healthy' ? 'tag warn' : 'tag bad'}>${node.fault.replace('_', ' ')}</span>`}<div class="soft small">${visible(node.where)}</div></th>
       <td><div class="lane" aria-hidden="true"><div class=${'log' + (node.isSilent ? ' silent' : '')} style=${{ width: Math.max(along(node.behind / 1000), 6) + '%' }}></div><div class="rope" style=${{ left: `calc(${rope}% - 30px)` }}></div></div></td>
-      <td class="num">${!node.isLagKnown ? 'unknown' : node.behind < 1_500 ? 'no lag' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} writes</div>` : null}</td>
+      <td class="num">${!node.isLagKnown ? 'unknown' : node.behind < 1_500 ? 'no lag' : span(node.behind)}${node.lag && node.behind >= 1_500 ? html`<div class="soft small">${count(node.lag)} log entries</div>` : null}</td>
       <td class="num wide">${node.free === null ? 'unknown' : node.disk_low ? html`<span class="tag warn">${size(node.free)}</span>` : size(node.free)}${node.isSilent && node.free !== null ? ' (last seen)' : ''}</td></tr>`)}
       <tr><td></td><td><div class="scale" aria-hidden="true">${[[600, '10 min'], [60, '1 min'], [10, '10 s'], [1, '1 s']].map(([seconds, text]) => html`<span style=${{ left: along(Number(seconds)) + '%' }}>${text}</span>`)}<span style=${{ left: '100%' }}>now</span></div></td></tr>
     </tbody></table>`;
@@ -112,13 +112,13 @@ export function Cluster() {
   }, 1_000, []);
   if (why) return html`<h1>The cluster status is unavailable.</h1><p class="soft">${visible(why)}</p>`;
   if (!seen) return html`<h1 class="vh">Cluster</h1>`;
-  const { cluster } = seen, { verdict } = cluster, isLost = page.lostAt > 0;
+  const { cluster } = seen, { verdict } = cluster, isLost = page.lostAt > 0, storeBytes = cluster.diagnostics?.store_bytes;
   const isNew = cluster.store.revision === 0 && verdict.tone === 'good';
   const title = isLost ? `${verdict.tone === 'good' ? 'The cluster was healthy' : 'Last known state'} at ${clock(seen.at)}.` : isNew ? 'Your cluster is ready for its first key.' : verdict.title;
   const text = isLost ? 'This page has since lost the connection to its node. The cluster itself may still be working.' : verdict.text;
   return html`
     <div class="verdict"><div><h1 class=${isLost ? '' : TONES[verdict.tone]}>${visible(title)}</h1><p>${visible(text)}</p></div>
-      <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', cluster.keys], ['Revision', cluster.store.revision]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${count(Number(value))}</dd></div>`)}</dl></div>
+      <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', count(cluster.keys)], ['Revision', count(cluster.store.revision)], ['Store size', storeBytes == null ? 'unknown' : size(storeBytes)], ['Feature level', cluster.feature_level]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl></div>
     ${cluster.members.length > 0 && html`<${Raft} seen=${cluster} isOld=${isLost} />`}
     ${!isLost && cluster.findings.map(finding => html`<${ToDo} finding=${finding} />`)}
     ${!isLost && cluster.backups && html`<${Backups} backups=${cluster.backups} />`}

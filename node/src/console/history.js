@@ -1,6 +1,6 @@
 /** The History tab: a key's past revisions, with a diff for each change. */
 import { html, useEffect, useRef, useState } from './preact.js';
-import { Wrong, ask, copy, count, setPage, toast, visible, watch } from './kit.js';
+import { Concealed, Wrong, ask, copy, count, setPage, toast, visible, watch } from './kit.js';
 import { arranged, difference, fault, parts, unquoted } from './json.js';
 import { item, putBack, read, revisions, when } from './store.js';
 
@@ -17,7 +17,7 @@ export function Difference({ old, now }) {
   const sides = [old, now], strings = sides.map(side => (side?.text == null ? null : side.type === null ? unquoted(side.text) : side.text));
   const areStrings = strings[0] !== strings[1] && sides.every((side, at) => !side || strings[at] !== null);
   const [before, after] = areStrings ? strings : sides.map(side => (side?.text == null ? null : side.type === null && !fault(side.text) ? arranged(side.text) : side.text));
-  return html`<div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(before, after).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div>`;
+  return html`<${Concealed}><div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(before, after).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div><//>`;
 }
 
 /** Fetches a key's changes from the revision `from` onwards, newest first. @param {string} key @param {number} from @returns {Promise<Past>} */

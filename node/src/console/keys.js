@@ -1,9 +1,10 @@
 /** The Keys view: a tree of all keys at the current or a past revision, loaded one level at a time. */
 import { html, useEffect, useRef, useState } from './preact.js';
 import { parts } from './json.js';
+import { Matches } from './search.js';
 import { readKeys, revert } from './store.js';
 import { Key, askForKey } from './value.js';
-import { Wrong, ask, askPerson, count, go, permittedPrefixes, plain, send, setPage, toast, useTicking, visible, write } from './kit.js';
+import { Wrong, ask, askPerson, count, go, permittedPrefixes, plain, send, setPage, toast, usePage, useTicking, visible, write } from './kit.js';
 
 /** @typedef {{ items: { key: string, revision: number, lease?: number, shown?: string }[], folders: { folder: string, keys: number, more?: boolean }[], more: boolean, cursor?: string, revision: number, isOld?: boolean }} Level */
 /** @typedef {{ path: string, name: string, depth: number, kind: 'key' | 'folder' | 'more', keys?: string, isOpen?: boolean, ends?: boolean, value?: string }} Row */
@@ -13,6 +14,8 @@ const PAGE = 200, ROW_PX = 32;
 const WITH_VALUES_MAX = 200 << 10;
 /** The number of characters in a value's preview. */
 const SHOWN = 80;
+/** The tree has no preview for a key or a value that suggests a secret. */
+const SECRET = /passw|pass\b|pwd|secret|token|credential|private|(api|access|[._-])key|:\/\/[^/\s]*:[^/\s]*@/i;
 /** The prefixes of tree levels that are too large to be shown with values. @type {Set<string>} */
 const heavy = new Set();
 /** The expanded folders. They are module state, so that they survive switching views. @type {Set<string>} */
@@ -55,7 +58,7 @@ function rows(levels, prefix, depth, above = prefix) {
 
 /** @param {{ place: import('./kit.js').Place }} props */
 export function Keys({ place }) {
-  const { key, search, at, tab } = place;
+  const { key, search, at, tab } = place, { hidesValues } = usePage();
   const [levels, setLevels] = useState(/** @type {Map<string, Level>} */ (new Map())), [why, setWhy] = useState(''), [, again] = useState(0);
   const [top, setTop] = useState(0), [focus, setFocus] = useState(''), [roots, setRoots] = useState(/** @type {string[]} */ ([]));
   const box = useRef(/** @type {any} */ (null)), wanted = useRef('');
@@ -89,7 +92,8 @@ export function Keys({ place }) {
       await Promise.all([...new Set([...begin, ...open])].filter(isShort).filter(prefix => prefix.startsWith(search) || prefix === search).map(prefix => load(prefix)));
       setWhy('');
     } catch (error) {
-      if (/** @type {any} */ (error).status !== 403 || roots.length) { if (/** @type {any} */ (error).status) return setWhy(/** @type {Error} */ (error).message); throw error; }
+      if (/** @type {any} */ (error).status !== 403 || roots.length && !search) { if (/** @type {any} */ (error).status) return setWhy(/** @type {Error} */ (error).message); throw error; }
+      if (search) return setWhy('');
       // A caller that may read only some prefixes gets those prefixes as the roots of the tree.
       const allowed = await permittedPrefixes(['read']);
       if (!allowed.length) return setWhy('You do not have permission to read any keys.');
@@ -134,6 +138,7 @@ export function Keys({ place }) {
     askPerson({ title: 'Browse a past revision', text: 'A time works too, such as 14:02 (UTC) or 1h ago.', field: { label: 'At revision' }, action: 'Show', onYes: show });
   };
   const folder = key.includes('/') ? key.slice(0, key.lastIndexOf('/') + 1) : [...open].at(-1) ?? '';
+  const isFolderVisible = folder !== '' && all.some(row => folder === search || row.kind === 'folder' && row.path === folder);
   const changed = () => { for (const prefix of [search, key.slice(0, key.lastIndexOf('/') + 1)].filter(isShort)) load(prefix).catch(() => {}); };
   const clear = (/** @type {string} */ prefix) => askPerson({
     title: `Delete ${plain(prefix)}?`, text: 'This deletes all keys with this prefix. They can be restored until the history is compacted. Type the prefix to confirm.', field: { label: 'Folder' }, expect: prefix, action: 'Delete all keys',
@@ -159,9 +164,10 @@ export function Keys({ place }) {
         <ul role="tree" aria-label="Keys" style=${{ height: all.length * ROW_PX + 'px' }} onKeyDown=${typed}>${seen.map((row, index) => html`<li key=${row.path + row.kind} role="treeitem" tabindex=${from + index === focused ? 0 : -1} aria-level=${row.depth + 1} aria-expanded=${row.kind === 'folder' ? String(row.isOpen) : undefined} aria-selected=${String(row.path === key && row.kind === 'key')}
           style=${{ '--depth': row.depth, top: (from + index) * ROW_PX + 'px' }} onClick=${() => { setFocus(row.path + row.kind); pick(row); }}>
           <span class="twist" aria-hidden="true">${row.kind === 'folder' ? (row.isOpen ? '▼' : '▶') : ''}</span><span class="name">${row.kind === 'more' ? row.name : row.name ? visible(row.name) : html`<i>the folder's own key</i>`}</span>
-          ${row.ends && html`<span class="tag">expires</span>`}<span class="more nums">${row.keys ?? (row.value && visible(row.value))}</span></li>`)}</ul></div>`
-      : !why && levels.has(search) && html`<p class="none soft">${search ? html`No key starts with ${visible(search)}. Search matches prefixes only, such as shop/fl.` : 'There are no keys yet.'}</p>`}
-      ${folder && !at && html`<div class="row below"><button class="button quiet" onClick=${() => clear(folder)}>Delete ${visible(folder)}…</button></div>`}</div>
+          ${row.ends && html`<span class="tag">expires</span>`}<span class="more nums">${row.keys ?? (row.value && (hidesValues || SECRET.test(`${row.path} ${row.value}`) ? '••••' : visible(row.value)))}</span></li>`)}</ul></div>`
+      : !why && levels.has(search) && html`<p class="none soft">${search ? html`No key starts with ${visible(search)}.` : 'There are no keys yet.'}</p>`}
+      ${search && html`<${Matches} text=${search} at=${at} />`}
+      ${isFolderVisible && !at && html`<div class="row below"><button class="button quiet" onClick=${() => clear(folder)}>Delete ${visible(folder)}…</button></div>`}</div>
     ${key ? html`<${Key} key=${`${key}\n${at}`} name=${key} tab=${tab} at=${at} onTab=${(/** @type {string} */ tab) => go({ tab })} onBack=${() => go({ key: '' })} onChange=${changed} />`
-      : html`<div class="item soft aside"><h1 class="vh">Keys</h1>Select a key, or press / and type its prefix.</div>`}</div>`;
+      : html`<div class="item soft aside"><h1 class="vh">Keys</h1>Select a key, or press / and type a part of its name.</div>`}</div>`;
 }

@@ -21,7 +21,7 @@ export function place() {
   const [path, query] = location.hash.slice(2).split('?');
   const [view, ...key] = path.split('/');
   const more = Object.fromEntries(new URLSearchParams(query));
-  return { view: ['keys', 'changes', 'locks', 'load', 'access'].includes(view) ? view : 'cluster', key: decoded(key.join('/')), tab: more.tab ?? 'value', search: more.search ?? '', at: more.at ?? '' };
+  return { view: ['keys', 'changes', 'locks', 'load', 'limits', 'access'].includes(view) ? view : 'cluster', key: decoded(key.join('/')), tab: more.tab ?? 'value', search: more.search ?? '', at: more.at ?? '' };
 }
 
 /** Navigates to the current route with `change` applied. @param {Partial<Place>} change @param {boolean} [isSmall] replaces the browser's history entry instead of adding one */
@@ -38,8 +38,16 @@ export function go(change, isSmall = false) {
   } else location.hash = hash;
 }
 
+/** Reads a preference, after setting it if `value` is given. Browsers may deny the storage. @param {string} name @param {string} [value] */
+export function preference(name, value) {
+  try {
+    if (value) localStorage.setItem(`balsa-${name}`, value);
+    return localStorage.getItem(`balsa-${name}`);
+  } catch { return null; }
+}
+
 /** State that all views share. */
-export const page = { request: /** @type {Asking & { target: string }} */ ({ target: 'v1/cluster' }), cluster: '', lostAt: 0, needsToken: '', toast: /** @type {Toast | null} */ (null), dialog: /** @type {any} */ (null) };
+export const page = { request: /** @type {Asking & { target: string }} */ ({ target: 'v1/cluster' }), cluster: '', hidesValues: preference('values') === 'hidden', lostAt: 0, needsToken: '', toast: /** @type {Toast | null} */ (null), dialog: /** @type {any} */ (null) };
 /** @typedef {{ text: string, action?: string, act?: () => void }} Toast */
 /** @type {Set<() => void>} */
 const listeners = new Set();
@@ -216,6 +224,13 @@ export function copy(text) {
 /** Shows a shell command with a Copy button. @param {{ run: string }} props */
 export const Command = ({ run }) => html`<div class="cmd"><code tabindex="0">${plain(run)}</code>
   <button class="button quiet" aria-label="Copy the command" onClick=${() => copy(run)}>Copy</button></div>`;
+
+/** Shows its children, or a button that reveals them while values are hidden. @param {{ children?: any }} props */
+export function Concealed({ children }) {
+  const { hidesValues } = usePage(), [isRevealed, setRevealed] = useState(false);
+  useEffect(() => setRevealed(false), [hidesValues]);
+  return hidesValues && !isRevealed ? html`<button class="button" onClick=${() => setRevealed(true)}>Reveal this value</button>` : children;
+}
 
 /** Shows an inline error message. @param {{ why: string }} props */
 export const Wrong = ({ why }) => why ? html`<p class="wrong-box" role="alert">${visible(why)}</p>` : null;

@@ -1,6 +1,6 @@
 /** The detail pane for one key: the value editor, the history, and usage examples. */
 import { html, useEffect, useMemo, useRef, useState } from './preact.js';
-import { Command, Wrong, askPerson, count, curl, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
+import { Command, Concealed, Wrong, askPerson, count, curl, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
 import { arranged, compact, fault, tokens, unquoted } from './json.js';
 import { Difference, History } from './history.js';
 import { blob, putBack, read, set } from './store.js';
@@ -117,7 +117,7 @@ function Value({ name, now, at, onSaved }) {
   return html`<div onKeyDown=${typed}>
     ${conflict && html`<section class="todo" aria-label="Edit conflict"><h2>Another client has changed this key</h2><p>The diff shows their version (−) and yours (+).</p>
       <${Difference} old=${now} now=${{ text: written(), type }} /><div class="row under"><button class="button" onClick=${() => { setBase(now); setText(saved); }}>Take theirs</button><button class="button" disabled=${isBusy || Boolean(problem)} onClick=${() => save(now)}>Save mine</button></div></section>`}
-    <${Editor} text=${text} isJson=${isJson} isFixed=${isOld} wrongAt=${problem?.at} onText=${setText} />
+    <${Concealed}><${Editor} text=${text} isJson=${isJson} isFixed=${isOld} wrongAt=${problem?.at} onText=${setText} /><//>
     <div class="row under">${bringBack}${!isOld && html`<button class="button main" disabled=${!isReady} onClick=${() => save(base)}>Save</button>
       ${isJson && html`<button class="button" disabled=${Boolean(problem)} onClick=${() => setText(arranged(text))}>Format</button>`}`}
       ${isEditableString(base) && html`<button class="button" disabled=${isChanged} onClick=${switchForm}>${asJson ? 'Show as text' : 'Show as JSON'}</button>`}
