@@ -4,7 +4,7 @@ use crate::client::{Client, RequestFuture};
 use crate::error::{Cause, ReadError, WriteError};
 use crate::fence::{Condition, Fence};
 use crate::transport::{BufferedResponse, Request, Retry, parse, plain, text};
-use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
+use balsa_wire::kv::{ClearAnswer, DeleteAnswer, IncrementAnswer, Item, PutAnswer};
 use balsa_wire::problem::Code;
 use balsa_wire::txn::{KeyOp, Op, OpResult, PutOp};
 use balsa_wire::{base64, percent};
@@ -17,6 +17,13 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 impl Client {
+    /// Adds `by` to the integer in a key, exactly once. A missing key counts as 0, and the key keeps its lease. This raises the cluster
+    /// to feature level 7.
+    pub async fn increment(&self, key: &str, by: i64) -> Result<IncrementAnswer, WriteError> {
+        let target = key_target("increment", key, &[&format!("by={by}")]).map_err(WriteError::NotApplied)?;
+        self.write(&plain(Method::POST, target, Retry::Deduplicated)).await
+    }
+
     /// Reads a key. The read is linearizable by default, and resolves to `None` if the key does not exist.
     pub fn get(&self, key: impl Into<String>) -> Get {
         Get { client: self.clone(), key: key.into(), stale: false, revision: None }
@@ -107,7 +114,7 @@ impl Get {
         }
         let revision = self.revision.map(|revision| format!("revision={revision}"));
         query.extend(revision.as_deref());
-        let target = key_target(&self.key, &query).map_err(|cause| ReadError { cause })?;
+        let target = key_target("kv", &self.key, &query).map_err(|cause| ReadError { cause })?;
         let request = plain(Method::GET, target, Retry::Idempotent);
         match self.client.transport().call(&request, self.client.timeout()).await {
             Ok(response) => Ok(Some(response)),
@@ -183,7 +190,7 @@ impl Change {
             Expiry::Keep => "lease=keep".to_owned(),
         });
         let query: Vec<&str> = self.prev.then_some("prev").into_iter().chain(expiry.as_deref()).collect();
-        let target = key_target(&self.key, &query).map_err(WriteError::NotApplied)?;
+        let target = key_target("kv", &self.key, &query).map_err(WriteError::NotApplied)?;
         let mut request = plain(method, target, Retry::Deduplicated);
         request.headers.extend(self.condition.map(|condition| match condition {
             Condition::Revision(revision) => ("if-match", format!("\"{revision}\"")),
@@ -368,7 +375,7 @@ impl IntoFuture for Clear {
 }
 
 /// Builds the URL path and query for a key. Rejects keys that a URL cannot express.
-fn key_target(key: &str, query: &[&str]) -> Result<String, Cause> {
+fn key_target(route: &str, key: &str, query: &[&str]) -> Result<String, Cause> {
     if key.is_empty() {
         return Err(Cause::Invalid("the key is empty".to_owned()));
     }
@@ -376,5 +383,5 @@ fn key_target(key: &str, query: &[&str]) -> Result<String, Cause> {
         return Err(Cause::Invalid(format!("the key `{key}` cannot be written in a URL; use another one")));
     }
     let mark = if query.is_empty() { "" } else { "?" };
-    Ok(format!("/v1/kv/{}{mark}{}", percent::encode_path(key), query.join("&")))
+    Ok(format!("/v1/{route}/{}{mark}{}", percent::encode_path(key), query.join("&")))
 }

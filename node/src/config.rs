@@ -234,6 +234,9 @@ settings! {
         /// Comma-separated host names that browsers use to reach this node, such as that of an ingress. API requests
         /// from pages loaded under other host names are rejected
         console_hosts: String, "BALSA_CONSOLE_HOSTS", "NAME,...";
+        /// Comma-separated origins whose web pages may use the HTTP API, such as `https://app.example.com`. Such a page has
+        /// the rights of its token, or those of `anonymous`
+        allowed_origins: crate::origins::AllowedOrigins, "BALSA_ALLOWED_ORIGINS", "URL,...";
     }
 
     "Logging options" {
@@ -378,7 +381,8 @@ settings! {
         /// Time that a node waits for requests in flight to finish during shutdown, in milliseconds [default: 6000]
         drain_timeout_ms: u64 = 6_000, "BALSA_DRAIN_TIMEOUT_MS", "MS";
         /// Highest feature level (version of the replicated commands) that this node accepts. A new cluster starts at
-        /// the highest level that all members accept, and an existing one raises its level when a write first needs it.
+        /// the highest level that all members accept, and an existing one raises its level when a write first needs it,
+        /// or with `balsa feature-level`.
         /// After that, members cannot be downgraded to a build without that level. Set a lower value to keep a downgrade
         /// possible [default: 7]
         feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";

@@ -12,6 +12,7 @@
 //! [`server`] starts and stops these parts. The modules are listed in dependency order: each uses only those declared
 //! before it, which `tests/meta/imports` checks.
 
+pub mod origins;
 pub mod routes;
 
 mod roles;

@@ -68,7 +68,11 @@ impl Config {
         let advertised = self.advertise.as_deref().and_then(host_and_port).map(|(host, _)| host);
         let hosts =
             hosts.chain(advertised).map(|host| host.trim().to_owned()).filter(|host| !host.is_empty());
-        Console { is_on: self.console, hosts: hosts.collect() }
+        Console {
+            is_on: self.console,
+            hosts: hosts.collect(),
+            origins: self.allowed_origins.clone().unwrap_or_default(),
+        }
     }
 
     /// Returns whether the node runs on plain machines or on Kubernetes, so that status can suggest the right commands.

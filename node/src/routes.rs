@@ -33,6 +33,7 @@ routes! {
     Clear "/clear" "POST",
     KvKey "/v1/kv/{key}" "GET, HEAD, PUT, DELETE",
     Kv "/v1/kv" "GET, HEAD, DELETE",
+    Increment "/v1/increment/{key}" "POST",
     Txn "/v1/txn" "POST",
     Bulk "/v1/bulk" "POST",
     Leases "/v1/leases" "GET, HEAD, POST",
@@ -88,7 +89,7 @@ impl Route {
     /// Returns the path pattern for axum's router, in which `{*name}` also matches slashes.
     pub fn pattern(self) -> String {
         match self {
-            Route::KvKey | Route::Lock | Route::Ui => self.label().replace('{', "{*"),
+            Route::KvKey | Route::Increment | Route::Lock | Route::Ui => self.label().replace('{', "{*"),
             _ => self.label().to_owned(),
         }
     }

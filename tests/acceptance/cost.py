@@ -22,6 +22,7 @@ KEYS = 100
 RULES = 1000
 # The cost of a put under a quota and kept history, relative to one without rules.
 RULES_RATIO_MAX = 1.15
+INCREMENT_RATIO_MAX = 1.2
 TIMEOUT_SECONDS = 60
 
 
@@ -62,7 +63,7 @@ def running(command: list[str]) -> Iterator[None]:
             process.terminate()
 
 
-def load(port: int, puts: int, gets: int, watchers: int) -> None:
+def load(port: int, puts: int, gets: int, watchers: int, increments: int) -> None:
     """Sends one request at a time, and waits for all its events, so that timing cannot change how they are batched."""
     with contextlib.ExitStack() as connections:
         connection, *others = (connections.enter_context(contextlib.closing(connect(port))) for _ in range(1 + watchers))
@@ -72,11 +73,13 @@ def load(port: int, puts: int, gets: int, watchers: int) -> None:
             send(connection, "PUT", f"/v1/kv/cost/{nth % KEYS}", f'{{"value":"{value}"}}').read()
             if not all(any(value.encode() in line for line in watch) for watch in watches):
                 raise ConnectionError("a watch has ended")
+        for nth in range(increments):
+            send(connection, "POST", f"/v1/increment/count/{nth % KEYS}").read()
         for nth in range(gets):
             send(connection, "GET", f"/v1/kv/cost/{nth % KEYS}").read()
 
 
-def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int = 0) -> int:
+def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int = 0, increments: int = 0) -> int:
     """Returns the instructions of a node from its start to its end."""
     with tempfile.TemporaryDirectory() as directory:
         port, peer_port = free_ports()
@@ -89,7 +92,7 @@ def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int
                 for nth in range(rules):
                     send(connection, "PUT", f"/v1/prefixes?prefix=cost{nth or ''}/", '{"max_bytes":"1MiB","keep_history":"64KiB"}').read()
         with running(["valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts}", *command]):
-            load(port, puts, gets, watchers)
+            load(port, puts, gets, watchers, increments)
         return int(counts.read_text().rpartition("summary:")[2])
 
 
@@ -102,7 +105,9 @@ def main(node: str) -> int:
     figures = ", ".join(f"{name} {figure:,} ({figure / EXPECTED[name]:.2f} of the expected)" for name, figure in measured.items())
     passed = all(figure <= EXPECTED[name] * TOLERANCE for name, figure in measured.items())
     ratio = (count(node, puts=REQUESTS, rules=RULES) - count(node, rules=RULES)) / REQUESTS / put
-    passed = passed and ratio <= RULES_RATIO_MAX
+    increment = (count(node, increments=REQUESTS) - base) / REQUESTS / put
+    passed = passed and ratio <= RULES_RATIO_MAX and increment <= INCREMENT_RATIO_MAX
+    print(f"an increment costs {increment:.2f} puts (limit {INCREMENT_RATIO_MAX})")
     with_rules = f"with {RULES:,} prefix rules, a put costs {ratio:.2f} times as much (limit {RULES_RATIO_MAX})"
     print(f"cost: {'PASS' if passed else 'FAIL'} instructions for each {figures}; the limit is {TOLERANCE}; {with_rules}")
     return 0 if passed else EXIT_MISSED

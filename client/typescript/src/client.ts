@@ -175,6 +175,14 @@ export class Client implements AsyncDisposable {
     ).deleted;
   }
 
+  /** Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0. The lease stays. */
+  async increment(key: string, by = 1, options: CallOptions = {}): Promise<number> {
+    checkOptions('increment', 'strict', options, ['signal']);
+    if (!Number.isSafeInteger(by)) throw new TypeError('the amount must be a safe integer');
+    const call: Call = { kind: 'write', method: 'POST', path: pathOf('increment', key), query: { by }, signal: options.signal };
+    return (await this.#transport.json<{ value: number }>(call)).value;
+  }
+
   /**
    * Replaces a value with `change(value)` exactly once, and returns the result. `change` runs again if another client writes the key
    * first. If that still happens after the client's timeout, this throws `Conflict`. The key keeps its content type and its lease.

@@ -59,6 +59,18 @@ pub struct PutAnswer {
     pub prev: Option<Item>,
 }
 
+/// The response to the increment of a counter.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct IncrementAnswer {
+    /// The counter's key.
+    pub key: String,
+    /// The counter's new value.
+    pub value: i64,
+    /// The revision of this write.
+    pub revision: u64,
+}
+
 /// The response to a DELETE of a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

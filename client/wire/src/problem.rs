@@ -202,6 +202,9 @@ codes! {
     /// The node is not a member of the cluster that `expected_cluster` names.
     WrongCluster = 421, "wrong_cluster", "The node belongs to another cluster",
         "Check the address, and any load balancer or port-forward. A restored or recovered cluster has a new ID";
+    /// The key's value, or its sum with the increment, is not an integer of at most 2^53 - 1 in magnitude.
+    NotACounter = 409, "not_a_counter", "The value cannot be incremented",
+        "Store an integer without quotes, or delete the key to start at 0";
 }
 
 codes! {
@@ -323,7 +326,7 @@ codes! {
     /// The request needs a higher feature level than the cluster can use, usually because some members run an older
     /// build.
     FeatureLevel = 503, "feature_level", "The cluster's feature level is too low",
-        "Upgrade the members named in `detail`; see [Upgrades](../operating/upgrades.md)";
+        "Upgrade the members named in `detail`, or run `balsa feature-level` if it says so; see [Upgrades](../operating/upgrades.md)";
     /// The node is stopping.
     Stopping = 503, "stopping", "The node is stopping",
         "Retry on another node";

@@ -5,6 +5,7 @@
 //! value such as `16M` is rejected with an error that gives both interpretations.
 
 use super::{InitialPeers, LogFormat, Roles};
+use crate::origins::AllowedOrigins;
 use balsa_backup::{Location, Retention, parse_cluster};
 use balsa_engine::status::ClusterId;
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
@@ -76,6 +77,12 @@ impl Value for String {
 
 impl Value for InitialPeers {
     fn read(_: &str, text: &OsStr) -> Result<InitialPeers, String> {
+        given(text)?.parse()
+    }
+}
+
+impl Value for AllowedOrigins {
+    fn read(_: &str, text: &OsStr) -> Result<AllowedOrigins, String> {
         given(text)?.parse()
     }
 }

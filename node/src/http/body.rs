@@ -54,7 +54,8 @@ pub(super) enum BodyError {
     /// The body is an HTML form, which is not accepted as a value.
     #[error(
         "forms are not accepted as values. curl -d sends one, without line breaks, unless you set the type: curl -X PUT -H \
-         'Content-Type: application/json' -d '{{\"value\": \"text\"}}' http://HOST/v1/kv/KEY. To store a file unchanged, use: {UPLOAD}"
+         'Content-Type: application/json' -d '{{\"value\": \"text\"}}' http://HOST/v1/kv/KEY. To store a JSON document, add ?raw. \
+         To store a file unchanged, use: {UPLOAD}"
     )]
     Form,
     /// The body has a `Content-Encoding`, which is not supported.
@@ -105,15 +106,27 @@ pub(super) enum Format {
     /// The value is the field `value` of a JSON object, but the body is labelled as a form, as `curl -d` does by
     /// default.
     JsonAsForm,
+    /// The value is the whole body, which is JSON.
+    BareJson,
     /// The value is the whole body, and has this content type.
     Raw(String),
 }
 
 impl Format {
+    /// Returns the format for `?raw`: JSON, unless the request names another content type.
+    pub(super) fn without_envelope(self, headers: &HeaderMap) -> Format {
+        match self {
+            Format::Raw(_) if headers.contains_key(CONTENT_TYPE) => self,
+            _ => Format::BareJson,
+        }
+    }
+
     /// Returns the size of the largest body that can hold an acceptable value.
     pub(super) fn body_bytes_max(&self, limits: &Limits) -> usize {
         match self {
-            Format::Json | Format::JsonAsForm => limits.escaped_value_bytes() + ENVELOPE_BYTES,
+            Format::Json | Format::JsonAsForm | Format::BareJson => {
+                limits.escaped_value_bytes() + ENVELOPE_BYTES
+            }
             Format::Raw(_) => limits.value_bytes,
         }
     }
@@ -167,6 +180,7 @@ pub(super) fn value(format: Format, body: &Bytes, limits: &Limits) -> Result<New
     let (value, content_type) = match format {
         Format::Raw(content_type) => (body.clone(), Some(content_type)),
         Format::Json => (body.slice_ref(envelope(body)?.get().as_bytes()), None),
+        Format::BareJson => (body.slice_ref(json::<&RawValue>(body, "JSON")?.get().as_bytes()), None),
         Format::JsonAsForm => {
             let value = envelope(body).map_err(|_| BodyError::Form)?;
             (body.slice_ref(value.get().as_bytes()), None)
@@ -190,6 +204,9 @@ fn envelope(body: &[u8]) -> Result<&RawValue, BodyError> {
             expected,
             why: format!("{why}; to store text or a file unchanged, use: {UPLOAD}"),
         },
+        BodyError::UnknownField { expected, why } => {
+            BodyError::UnknownField { expected, why: format!("{why}; to store the whole document, add ?raw") }
+        }
         error => error,
     })
 }
@@ -199,18 +216,25 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8], expected: &'static str) ->
     object(if body.trim_ascii().is_empty() { b"{}" } else { body }, expected)
 }
 
-/// Parses a JSON object. Serde alone would also accept an array of the fields' values. A byte order mark is ignored (RFC 8259
-/// section 8.1): editors on Windows write one.
+/// Parses a JSON object. Serde alone would also accept an array of the fields' values.
 fn object<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &'static str) -> Result<T, BodyError> {
-    let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
-    let parsed = serde_json::from_slice(body).map_err(|error| match common_mistake(body) {
-        Some(why) => BodyError::Json { expected, why: why.to_owned() },
-        None => not_json(expected, &error),
-    })?;
-    if body.trim_ascii_start().first() == Some(&b'[') {
+    let parsed = json(body, expected)?;
+    if unmarked(body).trim_ascii_start().first() == Some(&b'[') {
         return Err(BodyError::Json { expected, why: "it is an array".to_owned() });
     }
     Ok(parsed)
+}
+
+fn json<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &'static str) -> Result<T, BodyError> {
+    serde_json::from_slice(unmarked(body)).map_err(|error| match common_mistake(unmarked(body)) {
+        Some(why) => BodyError::Json { expected, why: why.to_owned() },
+        None => not_json(expected, &error),
+    })
+}
+
+/// Removes a byte order mark (RFC 8259 section 8.1), which editors on Windows write.
+fn unmarked(body: &[u8]) -> &[u8] {
+    body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body)
 }
 
 /// Returns whether an invalid body looks like plain text rather than an attempt at JSON.

@@ -51,6 +51,7 @@ const FILES: &[File] = files! {
     "access.js" "text/javascript; charset=utf-8",
     "limits.js" "text/javascript; charset=utf-8",
     "load.js" "text/javascript; charset=utf-8",
+    "search.js" "text/javascript; charset=utf-8",
     "store.js" "text/javascript; charset=utf-8",
     "locks.js" "text/javascript; charset=utf-8",
 };

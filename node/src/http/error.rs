@@ -149,8 +149,12 @@ impl HttpError {
             return problem_response(problem.status, &problem);
         }
         let problem = Problem { outcome, ..self.problem() };
-        if let HttpError::WrongCluster { .. } = self {
-            return extra_response(ExtraCode::WrongCluster, problem);
+        match self {
+            HttpError::WrongCluster { .. } => return extra_response(ExtraCode::WrongCluster, problem),
+            HttpError::Service(Error::NotACounter { .. }) => {
+                return extra_response(ExtraCode::NotACounter, problem);
+            }
+            _ => {}
         }
         let response = problem_response(problem.status, &problem);
         match *self {
@@ -249,6 +253,7 @@ fn service_code(error: &Error) -> Code {
         Error::NoLease { .. } => Code::LeaseNotFound,
         Error::LockBusy { .. } => Code::LockBusy,
         Error::LockLost { .. } => Code::LockLost,
+        Error::NotACounter { .. } => Code::Other, // it has an `ExtraCode`
         Error::QuotaExceeded(_) => Code::StorageFull,
         Error::TableFull { .. } => Code::TableFull,
         Error::SessionExpired => Code::SessionExpired,

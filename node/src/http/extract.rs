@@ -41,12 +41,14 @@ impl FromRequestParts<RouteState> for RequestContext {
         if let Some(timeout) = requested_timeout(&parts.headers)? {
             context.limit_timeout(timeout);
         }
+        let is_allowed_page = service.console.origins.allow(&parts.headers);
         // The console's files contain no cluster data, so other sites may link to them.
-        if *route != Route::Ui {
+        if *route != Route::Ui && !is_allowed_page {
             service.check_origin(&parts.headers)?;
         }
         if route.access() != Access::Public {
             let mut credentials = Credentials::from_headers(&parts.headers);
+            credentials.is_cross_origin = is_allowed_page;
             if service.requires_certificates() {
                 credentials.discard_login(); // this port cannot check a certificate
             }

@@ -18,9 +18,9 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_store::access::Scope;
 use balsa_store::command::{
-    Clear, ClearDone, Delete, DeleteDone, Operation, Permission, Put, PutDone, Value,
+    Clear, ClearDone, Delete, DeleteDone, Increment, Incremented, Operation, Permission, Put, PutDone, Value,
 };
-use balsa_wire::kv::ClearAnswer;
+use balsa_wire::kv::{ClearAnswer, IncrementAnswer};
 use bytes::Bytes;
 use hyper::header::{
     ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, HeaderValue, X_CONTENT_TYPE_OPTIONS,
@@ -123,6 +123,7 @@ pub(super) async fn put(
         leases::ttl_ms(ttl).ok_or_else(invalid)
     })?;
     let format = body::format(dialect, &head.headers)?;
+    let format = if query.raw { format.without_envelope(&head.headers) } else { format };
     let limits = context.limits();
 
     let admitted = receive::read_write(&context, &head, body, format.body_bytes_max(limits)).await;
@@ -151,6 +152,29 @@ pub(super) async fn put(
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
     let response = PutResponse { key, revision: done.revision, prev };
     Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), Json(response)).into_response())
+}
+
+/// Handles `POST /v1/increment/{key}`, which adds to a counter.
+pub(super) async fn increment(
+    context: RequestContext,
+    head: RequestHead,
+    body: Body,
+) -> Result<Response, HttpError> {
+    let key = head.name()?.into_owned();
+    context.check_key(&key)?;
+    let by = head.query(query::INCREMENT)?.by.unwrap_or(1);
+    head.reject_conditions()?;
+    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    body::parse::<body::Empty>(&write.body, "empty, with the amount in ?by=N")?;
+    let (Incremented { revision, value }, replayed) =
+        write.execute(Operation::Increment(Increment { key: key.clone().into(), by })).await?;
+    Ok((
+        Revision(revision),
+        Etag(revision),
+        Replayed(replayed),
+        Json(IncrementAnswer { key, value, revision }),
+    )
+        .into_response())
 }
 
 /// Handles DELETE of a single key.

@@ -54,7 +54,7 @@ pub(super) fn normalize<'a>(path: &'a str, query: Option<&str>) -> Cow<'a, str> 
     if below == "kv/" && means_range(query) {
         below = "kv";
     }
-    let may_be_named = below.starts_with("kv/") || below.starts_with("locks/");
+    let may_be_named = ["kv/", "locks/", "increment/"].iter().any(|route| below.starts_with(route));
     if !may_be_named && !matches!(below, "leases/" | "cluster/members/") {
         below = below.strip_suffix('/').unwrap_or(below);
     }

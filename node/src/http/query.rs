@@ -12,7 +12,7 @@ use std::borrow::Cow;
 pub enum Param {
     /// `?prev`: a write also returns the previous value.
     Prev,
-    /// `?raw`: return the value's bytes instead of the JSON envelope.
+    /// `?raw`: the body is the value's bytes instead of the JSON envelope.
     Raw,
     /// `?consistency=linearizable|stale`: the consistency level of a read.
     Consistency,
@@ -62,6 +62,8 @@ pub enum Param {
     Name,
     /// `?verbose`: report the result of each readiness check.
     Verbose,
+    /// `?by=N`: the amount to add to a counter.
+    By,
 }
 
 impl Param {
@@ -94,6 +96,7 @@ impl Param {
             Param::After => "after",
             Param::Name => "name",
             Param::Verbose => "verbose",
+            Param::By => "by",
         }
     }
 }
@@ -101,7 +104,9 @@ impl Param {
 /// The parameters of `GET /v1/kv/{key}`.
 pub const KEY_GET: &[Param] = &[Param::Raw, Param::Consistency, Param::Revision, Param::At];
 /// The parameters of `PUT /v1/kv/{key}`.
-pub const KEY_PUT: &[Param] = &[Param::Prev, Param::Ttl, Param::Lease];
+pub const KEY_PUT: &[Param] = &[Param::Prev, Param::Ttl, Param::Lease, Param::Raw];
+/// The parameters of `POST /v1/increment/{key}`.
+pub const INCREMENT: &[Param] = &[Param::By];
 /// The parameters of `DELETE /v1/kv/{key}`.
 pub const KEY_DELETE: &[Param] = &[Param::Prev];
 /// The parameters of `GET /v1/kv`.
@@ -166,7 +171,7 @@ pub enum Events {
 pub struct Query {
     /// Whether a write also returns the previous value (`?prev`).
     pub prev: bool,
-    /// Whether to return the value's bytes instead of the JSON envelope (`?raw`).
+    /// Whether the body is the value's bytes instead of the JSON envelope (`?raw`).
     pub raw: bool,
     /// The consistency level of a read (`?consistency`).
     pub consistency: Consistency,
@@ -218,6 +223,8 @@ pub struct Query {
     pub name: Option<String>,
     /// Whether to report the result of each readiness check (`?verbose`).
     pub verbose: bool,
+    /// The amount to add to a counter (`?by`).
+    pub by: Option<i64>,
 }
 
 /// The reason why a query string was rejected.
@@ -273,6 +280,12 @@ pub fn parse(query: Option<&str>, allowed: &[Param]) -> Result<Query, QueryError
             Param::Prev => parsed.prev = flag(param, &value)?,
             Param::Raw => parsed.raw = flag(param, &value)?,
             Param::Verbose => parsed.verbose = flag(param, &value)?,
+            Param::By => {
+                let invalid =
+                    |_| QueryError::Value { name: "by", value: value.to_string(), expected: "an integer" };
+                // An unescaped plus sign arrives as a space.
+                parsed.by = Some(value.trim().parse().map_err(invalid)?);
+            }
             Param::Start => parsed.start = Some(value.into_owned()),
             Param::End => parsed.end = Some(value.into_owned()),
             Param::Limit => parsed.limit = Some(number(param, &value)?),

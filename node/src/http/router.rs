@@ -20,7 +20,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, delete, get, post};
 use axum::{BoxError, Router};
 use std::sync::Arc;
+use std::time::Duration;
 use tower::{ServiceBuilder, ServiceExt};
+use tower_http::cors::{Any, CorsLayer};
 
 /// The OpenAPI document. A test in `tests/api/openapi` generates it from the code.
 const OPENAPI: &[u8] = include_bytes!("../../../docs/openapi.json");
@@ -51,7 +53,12 @@ impl HttpApi {
             .map_request(path::normalize_request)
             .map_response(|response| self.add_common_headers(response))
             .service(self.router.clone());
-        let Ok(response) = stack.oneshot(request.map(Body::new)).await;
+        let request = request.map(Body::new);
+        let Ok(response) = if self.service.console.origins.allow(request.headers()) {
+            Box::pin(ServiceBuilder::new().layer(cors()).service(stack).oneshot(request)).await
+        } else {
+            stack.oneshot(request).await
+        };
         response
     }
 
@@ -77,6 +84,14 @@ impl HttpApi {
     }
 }
 
+/// Returns the CORS policy for an allowed origin. It excludes cookies and stored passwords, so a page must present its own token.
+fn cors() -> CorsLayer {
+    CorsLayer::very_permissive()
+        .allow_credentials(false)
+        .expose_headers(Any)
+        .max_age(Duration::from_secs(600))
+}
+
 fn router(service: &Arc<Service>) -> Router {
     let endpoint = |route, handlers: MethodRouter<RouteState>| -> MethodRouter {
         let state = RouteState { service: Arc::clone(service), route };
@@ -96,7 +111,9 @@ fn router(service: &Arc<Service>) -> Router {
         router = router.route(&route.pattern(), methods);
         let (before, after) = route.around_variable();
         router = match route {
-            Route::KvKey | Route::Lock => router.route(before, endpoint(route, any(name_missing))),
+            Route::KvKey | Route::Increment | Route::Lock => {
+                router.route(before, endpoint(route, any(name_missing)))
+            }
             // Route a path with an empty ID in the middle to "not found", because axum would otherwise accept the empty
             // ID.
             _ if !after.is_empty() => router.route(&format!("{before}{after}"), unknown()),
@@ -112,6 +129,7 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::RootKey | Route::KvKey => get(kv::get).put(kv::put).delete(kv::delete),
         Route::Clear => post(kv::clear),
         Route::Kv => get(range::get).delete(range::delete),
+        Route::Increment => post(kv::increment),
         Route::Txn => post(txn::post),
         Route::Bulk => post(bulk::post),
         Route::Leases => get(leases::list).post(leases::grant),
@@ -165,6 +183,7 @@ async fn wrong_method(_: RequestContext, head: RequestHead) -> HttpError {
 /// Rejects an empty key or lock name, which usually comes from an unset shell variable.
 async fn name_missing(context: RequestContext, head: RequestHead) -> HttpError {
     let hint = match head.route {
+        Route::Increment => "",
         Route::Lock => "; for the list of locks, use /v1/locks",
         _ => "; for a range of keys, use /v1/kv?prefix={prefix}",
     };

@@ -134,7 +134,7 @@ impl Caller {
             None if credentials.certificate_name.is_some() => {
                 credentials.certificate_name.and_then(|name| authenticate_certificate(service, name))
             }
-            None if connection.is_local && !connection.is_encrypted => {
+            None if connection.is_local && !connection.is_encrypted && !credentials.is_cross_origin => {
                 let admitted =
                     service.local_access.as_ref().map_or(Ok(false), |it| it.admits(credentials.host));
                 suspension = admitted.err();

@@ -47,6 +47,16 @@ pub(crate) enum Error {
     /// A change to a prefix rule is not allowed.
     #[error("{0}")]
     PrefixRule(String),
+    /// A key cannot be incremented.
+    #[error(
+        "the {} is not an integer between -{max} and {max}",
+        if *overflows { "sum" } else { "key's value" },
+        max = command::COUNTER_MAX
+    )]
+    NotACounter {
+        /// Whether only the sum is out of range.
+        overflows: bool,
+    },
     /// The write would grow a prefix beyond its quota.
     #[error("{}", describe_quota(.0))]
     QuotaExceeded(command::QuotaExceeded),
@@ -220,12 +230,14 @@ impl Error {
                     command::Limit::Folders => "top-level folders under the rule `*/`",
                 },
             },
+            CommandResult::NotACounter(rejected) => Error::NotACounter { overflows: rejected.overflows },
             CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded),
             CommandResult::PrefixOverlap(overlap) => Error::PrefixRule(format!(
                 "the rule of `{}` already keeps the history of some of these keys, and such rules cannot overlap",
                 String::from_utf8_lossy(&overlap.other)
             )),
             CommandResult::PrefixRuleChanged(_)
+            | CommandResult::Incremented(_)
             | CommandResult::Txn(_)
             | CommandResult::RangeDeleted(_)
             | CommandResult::LeaseActive(_)

@@ -41,18 +41,20 @@ use tokio::sync::Mutex;
 /// How long a request waits for this node to learn that all members have the cluster key, as after a restore.
 const KEY_CONFIRMATION_TIME: Duration = Duration::from_secs(2);
 
-/// The settings of the web console.
+/// The settings of the web console and of other web pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Console {
     /// Whether the web console is served.
     pub is_on: bool,
     /// The host names, besides IP addresses and localhost, from which web pages may use the API.
     pub hosts: Vec<String>,
+    /// The other origins whose pages may use the HTTP API.
+    pub origins: crate::origins::AllowedOrigins,
 }
 
 impl Default for Console {
     fn default() -> Console {
-        Console { is_on: true, hosts: Vec::new() }
+        Console { is_on: true, hosts: Vec::new(), origins: Default::default() }
     }
 }
 

@@ -57,6 +57,7 @@ write_results! {
     Clear(ClearDone),
     Compacted(Compact),
     Delete(DeleteDone),
+    Incremented(Incremented),
     LeaseActive(LeaseActive),
     LeaseRevoked(LeaseRevoked),
     LockQueued(LockQueued),

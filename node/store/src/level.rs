@@ -36,3 +36,6 @@ pub const PREFIXES_LEVEL: u32 = 7;
 
 /// The feature level from which a renewal leaves a lease without an owner if the lease is imported or the caller is an administrator.
 pub(crate) const UNOWNED_LEASES_LEVEL: u32 = 7;
+
+/// The feature level from which one command can increment a counter.
+pub(crate) const INCREMENT_LEVEL: u32 = 7;

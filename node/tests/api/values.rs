@@ -184,3 +184,42 @@ async fn a_chunked_body_is_accepted() {
     assert!(responded.starts_with("HTTP/1.1 200 OK\r\n"), "{responded}");
     assert_eq!(server.get("/a").await.json::<Item>().value.unwrap().get(), "1");
 }
+
+#[tokio::test]
+async fn a_raw_put_stores_a_json_document_without_its_wrapper() {
+    let server = start().await;
+    for headers in
+        [&[][..], &["content-type: application/json"], &["content-type: application/x-www-form-urlencoded"]]
+    {
+        for path in ["/a?raw", "/v1/kv/a?raw"] {
+            assert_eq!(server.send("PUT", path, headers, "\u{FEFF}{\"value\": [1.0]}\r\n").await.status, 200);
+            let item: Item = server.get("/a").await.json();
+            assert_eq!((item.value.unwrap().get(), item.content_type), (r#"{"value": [1.0]}"#, None));
+            assert_eq!(server.send("PUT", path, headers, "{} {}").await.status, 400);
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_increment_is_applied_once_and_only_to_a_safe_integer() {
+    let server = start().await;
+    let add = async |by: &str, headers: &[&str]| {
+        server.send("POST", &format!("/v1/increment/a/?by={by}"), headers, "").await
+    };
+    for _ in 0..2 {
+        assert_eq!(
+            add("+5", &["idempotency-key: first"]).await.text().trim(),
+            r#"{"key":"a/","value":5,"revision":1}"#
+        );
+    }
+    server.send("PUT", "/v1/kv/a/?ttl=1h", &["content-type: text/plain"], "7\n").await;
+    add("-9", &[]).await;
+    let item: Item = server.get("/v1/kv/a/").await.json();
+    assert_eq!((item.json::<String>().unwrap().as_str(), item.lease.is_some()), ("-2", true));
+    assert_eq!(add("", &[]).await.status, 400);
+    for value in ["\"5\"", "1.5", "null", "9007199254740991", "-9007199254740992"] {
+        server.put("/v1/kv/a/", value).await;
+        assert_eq!(add("1", &[]).await.json::<serde_json::Value>()["code"], "not_a_counter", "{value}");
+        assert_eq!(server.get("/v1/kv/a/?raw").await.text(), value);
+    }
+}

@@ -81,16 +81,7 @@ async def leader_kills_and_lost_responses(lab, drivers, quick):
             changes.extend(sorted([revision, key, value] for key, value in [*values.items(), *[(f"m{turn - 1}", None)] * (turn > 0)]))
             await asyncio.sleep(0.05)
 
-    async def strike():
-        for kill in range(1, kills + 1):
-            async def is_due(kill=kill):
-                counts = [(await lab.admin("GET", f"/v1/kv/{driver.prefix}counter")).json().get("value", 0) for driver in drivers]
-                return max(counts) >= kill * total / (kills + 2)
-
-            await eventually("the counters to advance", is_due, 300)
-            await lab.kill_leader()
-
-    await asyncio.gather(counting, write(), strike())
+    await asyncio.gather(counting, write(), kill_while_counting(lab, drivers, "counter", total, kills))
     lab.loss = 0
     assert lab.dropped > 0
     await mirrors_show(drivers, history[-1][1])
@@ -112,6 +103,30 @@ async def leader_kills_and_lost_responses(lab, drivers, quick):
     states = sum(await each(drivers, check))
     await write_mirrored(lab, drivers, {"a": 0, "z": 0}, [f"m{len(history) - 2}"])
     return f"{total} increments each, {kills} leader kills, {lab.dropped} lost responses, {states} mirrored states"
+
+
+async def kill_while_counting(lab, drivers, key, total, kills):
+    for kill in range(1, kills + 1):
+        async def is_due(kill=kill):
+            counts = [(await lab.admin("GET", f"/v1/kv/{driver.prefix}{key}")).json().get("value", 0) for driver in drivers]
+            return max(counts) >= kill * total / (kills + 2)
+
+        await eventually("the counters to advance", is_due, 300)
+        await lab.kill_leader()
+
+
+async def atomic_increments(lab, drivers, quick):
+    total, kills = (400, 1) if quick else (10_000, 10)
+
+    async def count(driver):
+        results = await driver("increment", "tickets", workers=16, total=total)
+        same(sorted(itertools.chain(*results)), list(range(1, total + 1)), driver)
+        same(await driver("get", "tickets"), total, driver)
+
+    lab.loss = 0.01
+    await asyncio.gather(each(drivers, count), kill_while_counting(lab, drivers, "tickets", total, kills))
+    lab.loss = 0
+    return f"{total} distinct results each, {kills} leader kills"
 
 
 async def a_paused_node(lab, drivers, _):
@@ -264,6 +279,7 @@ async def request_rates(lab, drivers, quick):
 
 async def run(quick, names):
     scenarios = [keys_and_transactions, leader_kills_and_lost_responses, a_paused_node, outcomes, an_outage_with_compaction]
+    scenarios += [atomic_increments]
     scenarios += [a_paused_client, fair_elections_and_forced_locks, a_token_file_that_changes, real_hosts, a_restore, request_rates]
     drivers, figures = [Driver(name, DRIVERS[name]) for name in names], []
     with tempfile.TemporaryDirectory() as work:

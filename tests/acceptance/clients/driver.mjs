@@ -18,6 +18,11 @@ const calls = {
   count: ({ key, workers, total }) => Promise.all(Array.from({ length: workers }, async () => {
     for (let turn = 0; turn < total / workers; turn++) await db.update(key, n => (n ?? 0) + 1);
   })),
+  increment: ({ key, workers, total }) => Promise.all(Array.from({ length: workers }, async () => {
+    const results = [];
+    while (results.length < total / workers) results.push(await db.increment(key));
+    return results;
+  })),
   async mirror({ key }) {
     config = await db.mirror(key);
     void (async () => {

@@ -41,6 +41,12 @@ class Driver:
     async def swap(self, key, revision, value):
         return (await call(self.db.txn, balsa.Txn().if_revision(key, revision).put(key, value))).succeeded
 
+    async def increment(self, key, workers, total):
+        async def work():
+            return [await call(self.db.increment, key) for _ in range(total // workers)]
+
+        return await asyncio.gather(*(work() for _ in range(workers)))
+
     async def count(self, key, workers, total):
         async def work():
             for _ in range(total // workers):

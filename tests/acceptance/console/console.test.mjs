@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -92,6 +93,58 @@ test('scheduled backups show their age, their destination and their error, as te
   rmSync(folder, { recursive: true });
 });
 
+test('every link of the navigation opens its view', async () => {
+  await fetch(cluster.url(0, 'v1/prefixes?prefix=limited/'), { method: 'PUT', body: '{"max_keys": 4321}' });
+  const page = await open(cluster.url(0));
+  await page.waitForSelector('.facts:has-text("Feature level")');
+  for (const name of await page.locator('.nav a').allTextContents()) {
+    await page.click(`.nav a:text-is("${name}")`);
+    await page.waitForSelector(`.nav [aria-current]:text-is("${name}")`);
+    if (name === 'Limits') await page.waitForSelector('tr:has-text("limited/"):has-text("4,321")');
+  }
+  await close(page);
+});
+
+test('keys are found by a part of their name, and values can be hidden', async () => {
+  await cluster.put('vault/DB_Password', 'hunter2');
+  await cluster.put('vault/port', 'fifty');
+  const page = await open(cluster.url(0) + '#/keys/vault/port');
+  await page.waitForSelector('.tree :text("fifty")');
+  assert.doesNotMatch(await page.textContent('body'), /hunter2/);
+  await page.click('text=Hide values');
+  await page.click('[aria-label="Toggle dark mode"]');
+  await page.reload();
+  await page.waitForSelector('[role=treeitem]:has-text("port")');
+  await page.waitForSelector('text=Reveal this value');
+  assert.doesNotMatch(await page.textContent('body'), /fifty/);
+  assert.equal(await page.getAttribute('html', 'data-theme'), 'dark');
+  await page.fill('input[type=search]', 'b_pass');
+  await page.click('.matches button:has-text("vault/DB_Password")');
+  assert.equal(await page.locator('text=Delete vault/').count(), 0);
+  await page.click('text=Reveal this value');
+  assert.match(await page.inputValue('textarea'), /hunter2/);
+  await close(page);
+});
+
+test('only a page of an allowed origin uses the API, and only with its own token', async () => {
+  const site = createServer((_, response) => response.end()).listen(0, '127.0.0.1'), { port } = await until('a port', () => site.address());
+  site.unref();
+  const folder = mkdtempSync(join(tmpdir(), 'balsa-origin-')), key = join(folder, 'key');
+  writeFileSync(key, execFileSync(process.env.BALSA_NODE, ['new-key']), { mode: 0o600 });
+  const token = String(execFileSync(process.env.BALSA_NODE, ['admin-token', '--cluster-key', key])).trim();
+  const guarded = await Cluster.start(1, ['--cluster-key', key, '--local-access', 'true', '--allowed-origins', `http://localhost:${port}`]);
+  const page = await open(`http://localhost:${port}`);
+  const increment = headers => page.evaluate(([url, headers]) => fetch(url, { method: 'POST', headers }).then(response => [response.status, response.headers.get('etag')], () => 'blocked'), [guarded.url(0, 'v1/increment/n'), headers]);
+  assert.deepEqual(await increment({ Authorization: `Bearer ${token}` }), [200, '"1"']);
+  assert.deepEqual(await increment({}), [401, null]);
+  await page.goto(`http://127.0.0.1:${port}`);
+  assert.deepEqual([await increment({ Authorization: `Bearer ${token}` }), await increment({})], ['blocked', 'blocked']);
+  assert.equal(await (await fetch(guarded.url(0, 'n?raw'), { headers: { Authorization: `Bearer ${token}` } })).text(), '1');
+  await page.context().close();
+  await guarded.stop();
+  rmSync(folder, { recursive: true });
+});
+
 test('a lock whose name has dot segments is released', async () => {
   const lock = cluster.url(0, `v1/locks/${encodeURIComponent('a/../b')}`);
   assert.equal((await fetch(lock, { method: 'POST', body: '{"ttl":"1h"}' })).status, 200);
@@ -161,7 +214,7 @@ test('the revert of one batch offers the whole prefix deletion', async () => {
   const page = await open(`${cluster.url(0)}#/changes`);
   await page.click('tr:has-text("500 deleted") button:has-text("Revert")');
   await page.click('dialog button:text-is("Include them")');
-  await page.waitForSelector('text=previous value back: 1,500');
+  await page.waitForSelector('text=Keys to restore: 1,500');
   await page.click('dialog button:text-is("Revert")');
   await page.waitForSelector('text=1,500 keys reverted');
   await close(page);

@@ -59,6 +59,7 @@ class Client:
     put = _blocking(AsyncClient.put)
     delete = _blocking(AsyncClient.delete)
     delete_prefix = _blocking(AsyncClient.delete_prefix)
+    increment = _blocking(AsyncClient.increment)
     update = _blocking(AsyncClient.update)
     txn = _blocking(AsyncClient.txn)
     watch = _blocking(AsyncClient.watch)

@@ -129,6 +129,10 @@ class AsyncClient(Owner):
             raise ValueError("the prefix is empty")
         return int((await self._transport.json(Call(Kind.WRITE, "DELETE", "/v1/kv", {"prefix": prefix})))["deleted"])
 
+    async def increment(self, key: str, by: int = 1) -> int:
+        """Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0. The lease stays."""
+        return int((await self._transport.json(Call(Kind.WRITE, "POST", path("increment", key), {"by": str(by)})))["value"])
+
     async def update(self, key: str, change: Callable[[Any], Any], *, fence: Lock | None = None) -> Any:
         """Replaces a value with `change(value)` exactly once, and returns the result. A missing key has the value `None`.
 

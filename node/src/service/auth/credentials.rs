@@ -17,6 +17,8 @@ pub(crate) struct Credentials<'a> {
     /// The host that the client addressed. A loopback caller is an administrator only if this is an IP address or
     /// `localhost`.
     pub(crate) host: Option<&'a [u8]>,
+    /// Whether a web page of another origin has sent the request. It never counts as a local caller.
+    pub(crate) is_cross_origin: bool,
 }
 
 /// The settings of client certificates on the etcd API.
@@ -56,6 +58,7 @@ impl Credentials<'_> {
             authorization,
             password,
             certificate_name: None,
+            is_cross_origin: false,
             host: headers.get(HOST).map(HeaderValue::as_bytes),
         }
     }

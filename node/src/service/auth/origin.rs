@@ -17,7 +17,8 @@ const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 pub(crate) enum OriginError {
     /// The `Origin` header names a different server.
     #[error(
-        "the request comes from the web page origin `{origin}`; pages of other websites may not use this API"
+        "the request comes from the web page origin `{origin}`; pages of other websites may not use this API, unless \
+         --allowed-origins lists them"
     )]
     Foreign {
         /// The value of the `Origin` header.
@@ -25,7 +26,8 @@ pub(crate) enum OriginError {
     },
     /// The `Sec-Fetch-Site` header is `cross-site`.
     #[error(
-        "the request comes from a web page of another site; pages of other websites may not use this API"
+        "the request comes from a web page of another site; pages of other websites may not use this API, unless \
+         --allowed-origins lists them"
     )]
     CrossSite,
     /// A web page on another port or subdomain loads the response as a script, image or frame.
@@ -57,10 +59,13 @@ pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result
     if site_is(b"cross-site") {
         return Err(OriginError::CrossSite);
     }
-    // A proxy may rewrite `Host`, but then the browser still vouches that the page has called its own site.
+    // A proxy may rewrite `Host`, but the browser vouches that the page has called its own origin. Over plain HTTP it does not. The
+    // console's header then proves the same, because a page of another origin could send it only after a CORS preflight.
+    let is_same_origin = site_is(b"same-origin")
+        || !headers.contains_key(SEC_FETCH_SITE) && headers.contains_key("x-requested-with");
     let page = headers.get(ORIGIN).and_then(|origin| Some(origin.to_str().ok()?.split_once("://")?.1));
     let is_listed = |page: &str| hosts.iter().any(|host| host.eq_ignore_ascii_case(name_in(page.as_bytes())));
-    if site_is(b"same-origin") && page.is_some_and(is_listed) {
+    if is_same_origin && page.is_some_and(is_listed) {
         return Ok(());
     }
     let own = headers.get(HOST).map_or(&b""[..], |host| host.as_bytes());
@@ -178,6 +183,15 @@ mod tests {
         let pairs = &[("host", "Balsa.example:3000"), ("origin", "http://balsa.example:3000")];
         assert_eq!(check(&headers(pairs), &["balsa.example".to_owned()]), Ok(()));
         assert!(check(&headers(pairs), &["other.example".to_owned()]).is_err());
+    }
+
+    #[test]
+    fn over_plain_http_only_the_console_passes_a_proxy_that_rewrites_the_host() {
+        let pairs =
+            [("host", "10.0.0.1"), ("origin", "http://kv.example:8"), ("x-requested-with", "console")];
+        assert_eq!(check(&headers(&pairs), &["kv.example".to_owned()]), Ok(()));
+        assert!(check(&headers(&pairs[..2]), &["kv.example".to_owned()]).is_err());
+        assert!(check(&headers(&pairs), &[]).is_err());
     }
 
     #[test]

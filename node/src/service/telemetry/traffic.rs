@@ -146,6 +146,7 @@ impl Table {
 pub(in crate::service) fn keys_of(operation: &Operation) -> Scope<'_> {
     match operation {
         Operation::Put(put) => Scope::One(&put.key),
+        Operation::Increment(increment) => Scope::One(&increment.key),
         Operation::Delete(delete) => Scope::One(&delete.key),
         Operation::DeleteRange(range) => Scope::Range(&range.start, range.end.as_deref()),
         Operation::AcquireLock(lock) => Scope::One(&lock.name),

@@ -519,6 +519,7 @@ impl Rights {
         match operation {
             Operation::Put(put) => changes(&put.key, put.want_previous),
             Operation::Delete(delete) => changes(&delete.key, delete.want_previous),
+            Operation::Increment(increment) => changes(&increment.key, true),
             Operation::Clear(_) => self.check(Permission::Write, ALL),
             Operation::DeleteRange(range) => {
                 self.check(Permission::Write, Scope::Range(&range.start, range.end.as_deref()))

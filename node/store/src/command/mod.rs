@@ -14,6 +14,7 @@ use crate::level::{FEATURE_LEVEL, FIRST_LEVEL, ROLE_CONDITIONS_LEVEL};
 mod access;
 mod bulk;
 mod etcd_txn;
+mod increment;
 mod leases;
 mod prefixes;
 mod priority;
@@ -22,6 +23,7 @@ mod txn;
 pub use access::*;
 pub use bulk::*;
 pub use etcd_txn::*;
+pub use increment::*;
 pub use leases::*;
 pub use prefixes::*;
 pub use priority::*;
@@ -146,7 +148,7 @@ pub struct Command {
     /// The operation to apply. After decoding, `None` means that this build does not know the operation.
     #[prost(
         oneof = "Operation",
-        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
+        tags = "10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub operation: Option<Operation>,
     /// The authenticated caller, if any.
@@ -296,6 +298,9 @@ pub enum Operation {
     /// Discards history below a revision, including that which a prefix keeps.
     #[prost(message, tag = "36")]
     CompactKept(CompactKept),
+    /// Adds to a counter.
+    #[prost(message, tag = "37")]
+    Increment(Increment),
 }
 
 impl Operation {
@@ -316,7 +321,7 @@ impl Operation {
 
     fn needs_space(&self) -> bool {
         match self {
-            Operation::Put(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
+            Operation::Put(_) | Operation::Increment(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
             Operation::Txn(txn) => txn.puts(),
             Operation::Bulk(bulk) => bulk.changes.iter().any(|change| change.value.is_some()),
             Operation::EtcdTxn(steps) => steps.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
@@ -356,6 +361,7 @@ impl Operation {
     pub fn required_level(&self) -> u32 {
         match self {
             Operation::PutPrefixRule(_) | Operation::CompactKept(_) => crate::level::PREFIXES_LEVEL,
+            Operation::Increment(_) => crate::level::INCREMENT_LEVEL,
             Operation::PutUser(_) => crate::level::USERS_LEVEL,
             Operation::PutRole(PutRole { role: Some(role), .. })
                 if role.allow.iter().any(|rule| rule.exact) =>
@@ -501,7 +507,7 @@ pub struct Reply {
     /// The command's outcome. After decoding, `None` means that this build does not know the outcome.
     #[prost(
         oneof = "CommandResult",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40"
     )]
     pub result: Option<CommandResult>,
     /// Whether this is the recorded reply to an earlier, identical request. Always `false` on disk.
@@ -599,6 +605,12 @@ pub enum CommandResult {
     /// Rejected: a prefix would exceed its quota.
     #[prost(message, tag = "38")]
     QuotaExceeded(QuotaExceeded),
+    /// A counter was incremented.
+    #[prost(message, tag = "39")]
+    Incremented(Incremented),
+    /// Rejected: a value cannot be incremented.
+    #[prost(message, tag = "40")]
+    NotACounter(NotACounter),
 }
 
 impl CommandResult {
@@ -615,6 +627,7 @@ impl CommandResult {
             | CommandResult::Forbidden(_)
             | CommandResult::PrefixOverlap(_)
             | CommandResult::QuotaExceeded(_)
+            | CommandResult::NotACounter(_)
             | CommandResult::Rejection(_) => true,
             CommandResult::Put(_)
             | CommandResult::Delete(_)
@@ -633,6 +646,7 @@ impl CommandResult {
             | CommandResult::LockReleased(_)
             | CommandResult::AccessChanged(_)
             | CommandResult::PrefixRuleChanged(_)
+            | CommandResult::Incremented(_)
             | CommandResult::EtcdTxn(_) => false,
         }
     }

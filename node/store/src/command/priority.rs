@@ -52,6 +52,7 @@ impl Operation {
             | Operation::Clear(_)
             | Operation::Txn(_)
             | Operation::Bulk(_)
+            | Operation::Increment(_)
             | Operation::DeleteRange(_)
             | Operation::GrantLease(_)
             | Operation::AcquireLock(_) => None,

@@ -271,6 +271,7 @@ fn needs(operation: &Operation) -> Vec<Need> {
     };
     match operation {
         Operation::Put(put) => write(&put.key, put.want_previous),
+        Operation::Increment(increment) => write(&increment.key, true),
         Operation::Delete(delete) => write(&delete.key, delete.want_previous),
         Operation::Clear(_) => vec![(Permission::Write, Some((Bytes::new(), None)))],
         Operation::DeleteRange(range) => {

@@ -19,6 +19,7 @@ mod access;
 mod batch;
 mod bulk;
 mod etcd_txn;
+mod increment;
 mod prefixes;
 
 pub use access::ModelToken;

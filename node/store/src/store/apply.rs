@@ -95,6 +95,7 @@ impl Store {
         let result = match operation {
             Operation::Put(put) => self.put(index, put, caller_name),
             Operation::Delete(delete) => self.delete(delete),
+            Operation::Increment(increment) => self.increment(index, increment, caller_name),
             Operation::Clear(_) => self.clear(),
             Operation::OpenSession(_) => self.open_session(index, caller_name),
             Operation::Compact(compact) => self.compact(compact),
@@ -144,7 +145,12 @@ impl Store {
         Ok(current)
     }
 
-    fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<CommandResult, StoreError> {
+    pub(super) fn put(
+        &mut self,
+        index: u64,
+        put: &Put,
+        caller_name: &str,
+    ) -> Result<CommandResult, StoreError> {
         if put.is_blind() && !self.prefixes.is_counted(&put.key) {
             return Ok(match self.lease_for_put(index, put, caller_name) {
                 Ok(lease) => {

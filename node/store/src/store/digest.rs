@@ -89,6 +89,7 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::PutUser(put) => message(out, 34, put),
         Operation::PutPrefixRule(put) => message(out, 35, put),
         Operation::CompactKept(compact) => message(out, 36, compact),
+        Operation::Increment(increment) => message(out, 37, increment),
     }
 }
 
@@ -150,6 +151,8 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
         Some(CommandResult::PrefixRuleChanged(changed)) => message(out, 36, changed),
         Some(CommandResult::PrefixOverlap(overlap)) => message(out, 37, overlap),
         Some(CommandResult::QuotaExceeded(exceeded)) => message(out, 38, exceeded),
+        Some(CommandResult::Incremented(done)) => message(out, 39, done),
+        Some(CommandResult::NotACounter(rejected)) => message(out, 40, rejected),
     }
 }
 

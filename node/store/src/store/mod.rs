@@ -17,6 +17,7 @@ mod apply;
 mod batch;
 mod bulk;
 mod etcd_txn;
+mod increment;
 mod leases;
 mod prefixes;
 pub(crate) mod txn;
@@ -254,7 +255,7 @@ impl Store {
     }
 
     /// Applies a command only if that cannot block on the disk. This holds for a put that does not read the previous
-    /// value, a lease grant or keep-alive, and etcd transactions on a few recently written keys. Otherwise, changes
+    /// value, a lease grant or keep-alive, and increments and etcd transactions on a few recently written keys. Otherwise, changes
     /// nothing and returns `None`. See [`Store::apply`] for the other rules.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
@@ -265,6 +266,7 @@ impl Store {
                     put.is_blind() && (!self.prefixes.is_counted(&put.key) || self.is_in_memory(&put.key))
                 }
                 Some(Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::KeepLeases(_)) => true,
+                Some(Operation::Increment(increment)) => self.is_in_memory(&increment.key),
                 Some(Operation::EtcdTxn(steps)) => self.has_in_memory(steps),
                 _ => false,
             };

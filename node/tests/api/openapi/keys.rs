@@ -4,7 +4,7 @@ use super::operation::Operation;
 use super::schemas::reference;
 use balsa_node::http::query;
 use balsa_node::routes::Route;
-use balsa_wire::problem::Code;
+use balsa_wire::problem::{Code, ExtraCode};
 use serde_json::{Value, json};
 
 /// Returns the operations on keys, ordered so that their examples can run in sequence.
@@ -18,6 +18,7 @@ pub(super) fn operations() -> Vec<Operation> {
         txn(),
         bulk(),
         delete(Route::KvKey),
+        increment(),
     ]);
     all.extend([delete_range(), clear(), history(), revision(), undo(), compact()]);
     all.extend(usage());
@@ -129,6 +130,19 @@ fn delete(route: Route) -> Operation {
         Route::RootKey => operation.fails(&[Code::ReservedName]),
         _ => operation,
     }
+}
+
+fn increment() -> Operation {
+    Operation::new("POST", Route::Increment, "Keys", "increment", "Add to a counter atomically")
+        .description("A missing key counts as 0. The key keeps its lease and content type. The caller must be allowed to read and write it.")
+        .query(query::INCREMENT)
+        .writes()
+        .needs_space()
+        .fails(KEY)
+        .fails(&[Code::FeatureLevel])
+        .fails_with(ExtraCode::NotACounter)
+        .response("The counter's new value", "IncrementAnswer", json!({ "key": "visits", "value": 1, "revision": 19 }))
+        .with_headers(&["ETag", "Idempotency-Replayed"])
 }
 
 fn get_range() -> Operation {

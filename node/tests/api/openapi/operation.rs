@@ -211,6 +211,12 @@ impl Operation {
         self
     }
 
+    /// Adds one of the newer error codes.
+    pub(super) fn fails_with(mut self, code: ExtraCode) -> Operation {
+        self.codes.push(code.about());
+        self
+    }
+
     /// Returns the error codes that the operation can return.
     pub(super) fn codes(&self) -> &[About] {
         &self.codes

@@ -72,7 +72,14 @@ pub(super) fn of_query(param: Param) -> Value {
     let text = || json!({ "type": "string" });
     let (schema, description) = match param {
         Param::Prev => (flag(), "Also return the previous value."),
-        Param::Raw => (flag(), "Return the value's bytes with their content type instead of JSON."),
+        Param::Raw => (
+            flag(),
+            "The body is the value itself, with its content type, instead of a JSON object around it.",
+        ),
+        Param::By => (
+            json!({ "type": "integer", "format": "int64", "default": 1 }),
+            "The amount to add, which may be negative.",
+        ),
         Param::Consistency => (
             json!({ "enum": ["linearizable", "stale"], "default": "linearizable" }),
             "`linearizable`: the newest state, confirmed by a quorum. `stale`: this node's state, with its age in \

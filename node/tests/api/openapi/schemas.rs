@@ -33,6 +33,7 @@ pub(super) fn all() -> Map<String, Value> {
     let mut all = Map::new();
     derive::<kv::Item>(&mut all);
     derive::<kv::PutAnswer>(&mut all);
+    derive::<kv::IncrementAnswer>(&mut all);
     derive::<kv::DeleteAnswer>(&mut all);
     derive::<kv::ClearAnswer>(&mut all);
     derive::<kv::SessionAnswer>(&mut all);

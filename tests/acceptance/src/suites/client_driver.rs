@@ -102,6 +102,16 @@ impl Driver {
                     (0..number("workers")).map(|_| count(db.clone(), key.to_owned(), each)).collect();
                 json!(workers.join_all().await.into_iter().collect::<Result<(), _>>()?)
             }
+            "increment" => {
+                let work = async |_| {
+                    let mut results = Vec::new();
+                    for _ in 0..number("total") / number("workers") {
+                        results.push(db.increment(key, 1).await?.value);
+                    }
+                    Ok::<_, balsa_client::WriteError>(results)
+                };
+                json!(futures_util::future::try_join_all((0..number("workers")).map(work)).await?)
+            }
             "mirror" => {
                 let mirror = db.mirror(key).await?;
                 self.state().mirror = Some(mirror.clone());

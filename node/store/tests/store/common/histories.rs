@@ -4,12 +4,13 @@ use super::{KEYS, clear, command, compact, text};
 
 use balsa_store::FEATURE_LEVEL;
 use balsa_store::command::{
-    AcquireLock, AddToken, Bulk, BulkChange, Caller, Clear, Command, Compact, CompactKept, CompareTarget,
-    Comparison, Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete, EtcdOp, EtcdOpKind,
-    EtcdPut, EtcdTxn, Expire, GrantLease, IdempotencyKey, KeepLease, KeepLeases, Nothing, OpenSession,
-    Operation, Permission, PrefixRule, Put, PutPrefixRule, PutRole, PutUser, ReleaseLock, RequestId,
-    RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest, SetFeatureLevel, Span, Txn, TxnCondition,
-    TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue, Unchanged, User,
+    AcquireLock, AddToken, Bulk, BulkChange, COUNTER_MAX, Caller, Clear, Command, Compact, CompactKept,
+    CompareTarget, Comparison, Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete,
+    EtcdOp, EtcdOpKind, EtcdPut, EtcdTxn, Expire, GrantLease, IdempotencyKey, Increment, KeepLease,
+    KeepLeases, Nothing, OpenSession, Operation, Permission, PrefixRule, Put, PutPrefixRule, PutRole,
+    PutUser, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest,
+    SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
+    Unchanged, User,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -50,6 +51,7 @@ fn any_key() -> impl Strategy<Value = Bytes> {
 fn any_value() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         4 => "[a-z]{0,8}".prop_map(|value| text(&value)),
+        1 => "[-+ ]?[019]{1,2}\n?".prop_map(|value| text(&value)),
         // Values can be too large to be stored in a key's row, and too large for a chunk of the memtable's arena.
         1 => (1000usize..20_000, any::<u8>()).prop_map(|(len, byte)| Bytes::from(vec![byte; len])),
     ]
@@ -231,6 +233,8 @@ fn any_operation() -> impl Strategy<Value = Operation> {
                     keep_lease,
                 })
             }),
+        4 => (any_key(), prop_oneof![6 => -2i64..12, 1 => Just(COUNTER_MAX), 1 => Just(i64::MIN)])
+            .prop_map(|(key, by)| Operation::Increment(Increment { key, by })),
         6 => any_txn().prop_map(Operation::Txn),
         7 => any_bulk().prop_map(Operation::Bulk),
         9 => any_steps().prop_map(Operation::EtcdTxn),

@@ -1,0 +1,25 @@
+//! The model of counters.
+
+use super::Model;
+use crate::command::{CommandResult, Increment, Incremented, NotACounter, Value};
+
+impl Model {
+    pub(super) fn increment(&mut self, Increment { key, by }: &Increment) -> CommandResult {
+        let old = self.keys.get(key).cloned().unwrap_or(Value { value: "0".into(), ..Value::default() });
+        let text = String::from_utf8_lossy(old.value.trim_ascii());
+        let number = text
+            .parse::<i128>()
+            .ok()
+            .filter(|n| n.unsigned_abs() < 1 << 53 && (n.to_string() == text || text == "-0"));
+        let Some(sum) = number.map(|n| n + i128::from(*by)).filter(|sum| sum.abs() < 1 << 53) else {
+            return CommandResult::NotACounter(NotACounter { overflows: number.is_some() });
+        };
+        let value: bytes::Bytes = sum.to_string().into();
+        if let Err(rejected) = self.check_put(key, &value) {
+            return rejected;
+        }
+        self.revision += 1;
+        self.set(key, value, old.content_type, old.lease);
+        CommandResult::Incremented(Incremented { revision: self.revision, value: sum as i64 })
+    }
+}

@@ -1,0 +1,35 @@
+//! The increment of a counter, which is stored as an ordinary put.
+
+use super::Store;
+use crate::command::{CommandResult, Increment, Incremented, Put};
+use crate::error::StoreError;
+use crate::mvcc::layers::Values;
+
+impl Store {
+    pub(super) fn increment(
+        &mut self,
+        index: u64,
+        increment: &Increment,
+        caller_name: &str,
+    ) -> Result<CommandResult, StoreError> {
+        let old =
+            self.current(&increment.key, Values::Wanted)?.filter(|row| row.is_live(self.position.last_clear));
+        let value = match increment.sum(old.as_ref().map_or(b"0", |old| &old.value)) {
+            Ok(value) => value,
+            Err(rejected) => return Ok(CommandResult::NotACounter(rejected)),
+        };
+        let put = Put {
+            key: increment.key.clone(),
+            value: value.to_string().into(),
+            content_type: old.and_then(|old| old.into_value().content_type),
+            keep_lease: true,
+            ..Put::default()
+        };
+        Ok(match self.put(index, &put, caller_name)? {
+            CommandResult::Put(done) => {
+                CommandResult::Incremented(Incremented { revision: done.revision, value })
+            }
+            rejected => rejected,
+        })
+    }
+}
