@@ -54,6 +54,14 @@ impl AtomicFile {
         AtomicFile::create_with_mode(destination, 0o600)
     }
 
+    /// Starts writing a file with exactly this mode.
+    #[cfg(feature = "cli")]
+    pub(crate) fn create_exact(destination: &Path, mode: u32) -> io::Result<AtomicFile> {
+        let new = AtomicFile::create_private(destination)?;
+        new.file.set_permissions(Permissions::from_mode(mode))?;
+        Ok(new)
+    }
+
     fn create_with_mode(destination: &Path, mode: u32) -> io::Result<AtomicFile> {
         let former = std::fs::metadata(destination).ok();
         if former.as_ref().is_some_and(Metadata::is_dir) {

@@ -6,6 +6,7 @@ mod context;
 mod every_command;
 mod link;
 mod prefixes;
+mod repository;
 mod supervisor;
 mod sync;
 mod undo;

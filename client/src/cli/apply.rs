@@ -13,7 +13,7 @@ use crate::{Client, WriteError};
 use balsa_wire::bulk::{self, Unchanged};
 use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> Result<(), CliError> {
     let check = |hazards: Vec<(Hazard, String)>| match hazards
@@ -32,6 +32,9 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
     let writer = Writer::new(client, output, "apply").await?;
     let job = Job { writer, plan: &plan, is_guarded: true, may_split: args.allow.contains(&Hazard::Batches) };
     let checked = async {
+        if let Some(reviewed) = args.if_revision {
+            plan.check_unchanged_since(client, reviewed).await?;
+        }
         check(plan.hazards())?;
         job.check().await
     };
@@ -55,7 +58,7 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
 pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
     let leased = if args.skip_leased { Leased::Skipped } else { Leased::Included };
     let mode = Mode { prune: args.prune, leased, hide_values: false };
-    let plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
+    let plan = Plan::read(client, output, &args.prefix, &[args.file], &args.source, mode).await?;
     plan.warn_about_hazards(output);
     warn_about_siblings(output, &plan.prefix, plan.deleted());
     let job = Job {
@@ -182,9 +185,20 @@ impl<'a> Job<'a> {
         let written = if writer.has_bulk {
             let unchanged =
                 Unchanged { prefix: plan.prefix.clone(), since: previous.unwrap_or(plan.revision) };
-            writer.bulk(part, is_guarded.then_some(unchanged)).await
+            match writer.bulk(part, is_guarded.then_some(unchanged)).await {
+                // The cluster's condition includes the excluded keys. If only they have changed, the command checks the others itself.
+                Ok(None)
+                    if *is_guarded
+                        && !plan.excluded.is_empty()
+                        && (previous.is_some()
+                            || plan.first_changed_key(writer.client, None).await?.is_none()) =>
+                {
+                    writer.bulk(part, None).await
+                }
+                written => written,
+            }
         } else if *is_guarded && previous.is_none() {
-            if let Some(key) = self.first_changed_key(None).await? {
+            if let Some(key) = self.plan.first_changed_key(self.writer.client, None).await? {
                 return Err(self.conflict(Some(key)));
             }
             writer.transact(part, &plan.unleased).await
@@ -194,7 +208,7 @@ impl<'a> Job<'a> {
         match written? {
             Some(revision) => Ok(revision),
             None if *is_guarded && previous.is_none() => {
-                Err(self.conflict(self.first_changed_key(None).await.ok().flatten()))
+                Err(self.conflict(self.plan.first_changed_key(self.writer.client, None).await.ok().flatten()))
             }
             None => Err(self.conflict(None)),
         }
@@ -203,29 +217,19 @@ impl<'a> Job<'a> {
     /// Reports a concurrent write that the conditions of a transaction could not cover.
     async fn check_afterwards(&self, revisions: &Revisions) -> Result<(), CliError> {
         let before = revisions.ranges().first().map(|first| first.start() - 1);
-        if self.writer.has_bulk
+        if self.writer.has_bulk && self.plan.excluded.is_empty()
             || !self.is_guarded
             || before.is_none_or(|before| before == self.plan.revision)
         {
             return Ok(());
         }
-        let why = match self.first_changed_key(before).await {
+        let why = match self.plan.first_changed_key(self.writer.client, before).await {
             Ok(None) => return Ok(()),
             Ok(Some(key)) => format!("somebody else changed `{key}` at the same time"),
             Err(error) => format!("other writes cannot be ruled out: {error}"),
         };
         let message = format!("the changes were applied, but {why}; run the command again");
         Err(CliError::Indeterminate(Box::new(CliError::Failed(message))))
-    }
-
-    /// Returns an unleased key that differs, at a revision or now, from when the plan was made.
-    async fn first_changed_key(&self, at: Option<u64>) -> Result<Option<String>, CliError> {
-        let range = self.writer.client.range().prefix(&self.plan.prefix).keys_only();
-        let items = at.into_iter().fold(range, |range, at| range.revision(at)).await?;
-        let unleased = items.into_iter().filter(|item| item.lease.is_none());
-        let (now, then) =
-            (BTreeMap::from_iter(unleased.map(|item| (item.key, item.revision))), &self.plan.unleased);
-        Ok(then.keys().chain(now.keys()).find(|key| then.get(*key) != now.get(*key)).cloned())
     }
 
     fn conflict(&self, key: Option<String>) -> CliError {

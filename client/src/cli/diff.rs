@@ -15,20 +15,24 @@ const DIFFERENT: u8 = 1;
 
 /// Prints the differences, and returns the exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
-    let differ = match (&args.file, &args.against) {
-        (Some(file), _) => {
+    let differ = match (&args.file[..], &args.against) {
+        (files @ [_, ..], _) => {
             let plan = Plan::read(
                 client,
                 output,
                 &args.a,
-                file,
+                files,
                 &args.source,
                 Mode { hide_values: args.hide_values, ..Mode::APPLY },
             )
             .await;
             plan.map(|plan| {
                 plan.warn_about_hazards(output);
-                print(output, &plan.changes, &args)
+                let differ = print(output, &plan.changes, &args);
+                if differ {
+                    output.note(&format!("to apply only these changes, add --if-revision {}", plan.revision));
+                }
+                differ
             })
         }
         (_, Some(other)) => with_cluster(client, output, other, &args).await,

@@ -86,7 +86,7 @@ fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError>
         output.bytes(output.multiline(&text).as_bytes());
         return Ok(());
     };
-    replace(output, file, text.as_bytes())?;
+    replace(output, file, text.as_bytes(), None)?;
     output.note(&format!("exported {} keys to {}", found.len(), file.display()));
     if args.format == FileFormat::Json
         && formats::by_name(file).is_some_and(|named| named != FileFormat::Json)
@@ -120,9 +120,15 @@ fn warn_about_other_folders(output: &Output, prefix: &str, found: &[Item]) {
     }
 }
 
-/// Replaces a file atomically.
-pub(super) fn replace(output: &Output, file: &Path, contents: &[u8]) -> Result<(), CliError> {
-    let written = AtomicFile::create(file).and_then(|mut out| {
+/// Replaces a file atomically. Without a `mode`, it keeps its permissions.
+pub(super) fn replace(
+    output: &Output,
+    file: &Path,
+    contents: &[u8],
+    mode: Option<u32>,
+) -> Result<(), CliError> {
+    let created = mode.map_or_else(|| AtomicFile::create(file), |mode| AtomicFile::create_exact(file, mode));
+    let written = created.and_then(|mut out| {
         out.write_all(contents)?;
         let lost = out.lost().join(" and ");
         out.finish()?;

@@ -5,6 +5,7 @@ mod document;
 mod env;
 mod foreign;
 mod items;
+mod merge;
 mod nesting;
 mod object;
 mod properties;
@@ -15,6 +16,7 @@ mod yaml;
 mod yaml_1_1;
 
 pub(super) use detect::by_name;
+pub(super) use merge::merge;
 pub(super) use nesting::is_split;
 
 use super::args::FileFormat;
@@ -32,9 +34,15 @@ use std::path::Path;
 pub(super) const PLAIN_TEXT: &str = "text/plain";
 /// The size limit of YAML, TOML and properties files, whose parsers need many times their input in memory.
 const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+/// The size limit of the other formats, in which whole stores are exported.
+const FILE_BYTES_MAX: usize = 2 << 30;
+/// The length at which the path in a warning is cut. A file can have many warnings below one long name.
+const PATH_BYTES_MAX: usize = 120;
 /// The limit on the text that aliases or flattening may expand to.
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 const DEPTH_MAX: usize = 64;
+const NOT_TEXT: &str = "this is not text, or is UTF-16 without a byte order mark";
+const DUPLICATE: &str = "set more than once; the last value is used";
 const UNEXPANDED: &str =
     "variables such as ${NAME} are stored unexpanded; pipe the file through `envsubst` to expand them";
 
@@ -63,84 +71,118 @@ pub(super) fn write(items: &[Item], format: FileFormat, nested: bool) -> anyhow:
     }
 }
 
+/// Decodes, parses and finishes a single file.
+fn read(source: impl Read, name: &Path, given: Option<FileFormat>, flatten: bool) -> anyhow::Result<Parsed> {
+    parse(&decode(source, name, given)?, name, given)?.finish(flatten)
+}
+
 /// Parses the file `name`, detecting its format unless one is `given`.
-pub(super) fn read(
-    source: impl Read,
-    name: &Path,
-    given: Option<FileFormat>,
-    flatten: bool,
-) -> anyhow::Result<Parsed> {
-    let text = decode(source, given.or(by_name(name)))?;
+pub(super) fn parse(text: &str, name: &Path, given: Option<FileFormat>) -> anyhow::Result<Parsed> {
     let mut warnings = Warnings::new();
     let format = match given {
         Some(format) => format,
-        None if items::is_detected(&text) => FileFormat::Items,
-        None => match foreign::read(&text, &mut warnings) {
+        None if items::is_detected(text) => FileFormat::Items,
+        None => match foreign::read(text, &mut warnings) {
             Ok(Some(items)) => return Ok(Parsed { format: FileFormat::Items, items, warnings }),
             // A TOML table header or a YAML list can be a JSON array too.
             Err(error)
                 if by_name(name).is_none()
                     || !text.trim_start().starts_with('[')
-                    || foreign::mentions_flags(&text) =>
+                    || foreign::mentions_flags(text) =>
             {
                 return Err(error);
             }
-            _ => detect::format(&text, name, &mut warnings)?,
+            _ => detect::format(text, name, &mut warnings)?,
         },
     };
     check_size(format, text.len())?;
-    let mut items = match format {
-        FileFormat::Json => object::read(&text)?,
-        FileFormat::Env => env::read(&text, &mut warnings)?,
-        FileFormat::Items => items::read(&text)?,
-        FileFormat::Toml => toml::read(&text, &mut warnings)?,
-        FileFormat::Properties => properties::read(&text, &mut warnings)?,
+    let items = match format {
+        FileFormat::Json => {
+            object::warn_about_duplicates(text.trim(), "", 1, &mut warnings);
+            object::read(text)?
+        }
+        FileFormat::Env => env::read(text, &mut warnings)?,
+        FileFormat::Items => items::read(text)?,
+        FileFormat::Toml => toml::read(text, &mut warnings)?,
+        FileFormat::Properties => properties::read(text, &mut warnings)?,
         FileFormat::Yaml => {
-            let json = yaml::to_json(&text)?;
+            let json = yaml::to_json(text)?;
             if given.is_none() {
                 foreign::reject_envelope(&json, "yaml")?;
             }
-            yaml_1_1::warn_about_scalars(&text, &mut warnings);
+            yaml_1_1::warn_about_scalars(text, &mut warnings);
             object::read(&json)?
         }
     };
-    if flatten {
-        items = nesting::flatten(items, format, &mut warnings)?;
-    }
     let mut seen = HashSet::new();
-    for item in &items {
-        if !seen.insert(&item.key) {
-            warnings.entry("set more than once; the last value is used").or_default().push(item.key.clone());
-        }
-        if is_document(format) && value_json(item).contains("${") {
-            warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
-        }
+    for item in items.iter().filter(|item| !seen.insert(&item.key)) {
+        warnings.entry(DUPLICATE).or_default().push(item.key.clone());
     }
     Ok(Parsed { format, items, warnings })
 }
 
-/// Reads text in the encodings and with the line ends that editors save.
-fn decode(mut source: impl Read, expected: Option<FileFormat>) -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
+impl Parsed {
+    /// Turns the top-level entries into the final keys.
+    pub(super) fn finish(mut self, flatten: bool) -> anyhow::Result<Parsed> {
+        // The keys of an export are flat already.
+        if flatten && self.format != FileFormat::Items {
+            self.items = nesting::flatten(self.items, self.format, &mut self.warnings)?;
+        }
+        for item in
+            self.items.iter().filter(|item| is_document(self.format) && value_json(item).contains("${"))
+        {
+            self.warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
+        }
+        Ok(self)
+    }
+
+    /// Returns whether an export would have the entries of this mapping in another order.
+    pub(super) fn loses_order(&self) -> bool {
+        is_nested(self.format) && !self.items.is_sorted_by_key(|item| &item.key)
+    }
+}
+
+/// Appends a name to the path in a warning.
+fn child_path(path: &str, name: &str) -> String {
+    if path.len() > PATH_BYTES_MAX {
+        return path.to_owned();
+    }
+    let kept = &name[..name.ceil_char_boundary(name.len().min(PATH_BYTES_MAX - path.len()))];
+    format!(
+        "{path}{}{kept}{}",
+        if path.is_empty() { "" } else { "/" },
+        if kept.len() < name.len() { "…" } else { "" }
+    )
+}
+
+/// Reads the file `name` in the encodings and with the line ends that editors save.
+pub(super) fn decode(
+    mut source: impl Read,
+    name: &Path,
+    given: Option<FileFormat>,
+) -> anyhow::Result<String> {
+    let (mut bytes, expected) = (Vec::new(), given.or(by_name(name)));
     if source.by_ref().take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > DOCUMENT_BYTES_MAX {
         // `export` writes JSON by default, whatever the file's name.
-        if let Some(format) = expected.filter(|_| !bytes.starts_with(b"{")) {
-            check_size(format, bytes.len())?;
-        }
-        source.read_to_end(&mut bytes)?;
+        let format = expected.filter(|_| !bytes.starts_with(b"{")).unwrap_or(FileFormat::Json);
+        check_size(format, bytes.len().max(name.metadata().map_or(0, |file| file.len() as usize)))?;
+        ensure!(bytes[0] != 0, NOT_TEXT);
+        source.take((FILE_BYTES_MAX - DOCUMENT_BYTES_MAX) as u64).read_to_end(&mut bytes)?;
+        check_size(format, bytes.len())?;
     }
     // Like Java's resource bundles, properties fall back to Latin-1.
     let latin1 = (expected == Some(FileFormat::Properties))
         .then(|| bytes.iter().copied().map(char::from).collect::<String>());
     let mut text = decoded(bytes).or(latin1).context("this is not UTF-8 or UTF-16")?;
-    ensure!(
-        !text.bytes().take(2).any(|byte| byte == 0),
-        "this is not text, or is UTF-16 without a byte order mark"
-    );
+    ensure!(!text.bytes().take(2).any(|byte| byte == 0), NOT_TEXT);
     text.drain(..text.len() - text.trim_start_matches(BYTE_ORDER_MARK).len());
     // In a file that also has bare line feeds, a carriage return is part of a value.
     let is_crlf = text.contains('\r') && text.matches('\n').count() == text.matches("\r\n").count();
     Ok(if is_crlf { text.replace("\r\n", "\n") } else { text })
+}
+
+fn is_nested(format: FileFormat) -> bool {
+    matches!(format, FileFormat::Json | FileFormat::Yaml | FileFormat::Toml)
 }
 
 fn is_document(format: FileFormat) -> bool {
@@ -152,6 +194,7 @@ fn check_size(format: FileFormat, bytes: usize) -> anyhow::Result<()> {
         !is_document(format) || bytes <= DOCUMENT_BYTES_MAX,
         "this format is limited to 16 MiB; split the file, or use JSON"
     );
+    ensure!(bytes <= FILE_BYTES_MAX, "a file is limited to 2 GiB; split it");
     Ok(())
 }
 
@@ -211,7 +254,7 @@ pub(super) fn is_export_of(entry: &Item, stored: &Item, format: FileFormat) -> b
             Document::of(entry).is_ok_and(|new| Document::of(stored).is_ok_and(|old| old == new))
         }
         FileFormat::Toml => {
-            toml::value_of(entry).is_ok_and(|new| toml::value_of(stored).is_ok_and(|old| old == new))
+            toml::text_of(entry).is_ok_and(|new| toml::text_of(stored).is_ok_and(|old| old == new))
         }
         FileFormat::Env | FileFormat::Properties => env::text_of(entry) == env::text_of(stored),
     }

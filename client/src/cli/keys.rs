@@ -57,3 +57,11 @@ pub(super) fn is_same(one: &Item, other: &Item) -> bool {
     (value(one), &one.value_base64, &one.content_type)
         == (value(other), &other.value_base64, &other.content_type)
 }
+
+/// Returns a value as the contents of a file: a string without its quotes, and any other value as it was stored.
+pub(super) fn file_bytes(item: &Item) -> Vec<u8> {
+    match &item.value {
+        Some(json) => item.json::<String>().unwrap_or_else(|_| json.get().to_owned()).into_bytes(),
+        None => item.value_base64.as_deref().and_then(balsa_wire::base64::decode).unwrap_or_default(),
+    }
+}

@@ -174,3 +174,9 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
     }
     Ok(())
 }
+
+pub(super) async fn increment(client: &Client, output: &Output, key: &str, by: i64) -> Result<(), CliError> {
+    let done = client.increment(key, by).await?;
+    output.print_receipt(&done, || done.value.to_string());
+    Ok(())
+}

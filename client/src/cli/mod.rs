@@ -27,6 +27,7 @@ mod complete;
 mod diff;
 mod difference;
 mod edit;
+mod exclude;
 mod export;
 mod formats;
 mod history;
@@ -38,6 +39,7 @@ mod locks;
 mod plan;
 mod range;
 mod revisions;
+mod source;
 mod sync;
 mod tree;
 mod txn;
@@ -207,6 +209,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
 
         Command::Get(args) => kv::get(&client()?, output, args).await?,
         Command::Put(args) => kv::put(&client()?, output, args).await?,
+        Command::Increment { key, by } => kv::increment(&client()?, output, &key, by).await?,
         Command::Delete(args) => kv::delete(&client()?, output, args).await?,
         Command::Range(args) => range::range(&client()?, output, args).await?,
         Command::Ls(args) => tree::ls(&client()?, output, args).await?,

@@ -352,7 +352,7 @@ impl Output {
                 lines += &format!("waits for {}\n", self.escaped(waiting));
             }
             if let Some(why) = &state.storage_full {
-                lines += &format!("full      writes that need space are refused: {why}\n");
+                lines += &format!("full      writes that need space are rejected: {why}\n");
             }
             lines + &member_table(&state.members, self.colours)
         })

@@ -5,14 +5,15 @@
 use super::args::{FileFormat, Hazard, SourceArgs};
 use super::batch::{self, Change};
 use super::error::CliError;
-use super::formats::{self, PLAIN_TEXT, Parsed};
-use super::input;
+use super::exclude::Exclusions;
+use super::formats::{self, PLAIN_TEXT};
 use super::keys::{self, Items, matching};
 use super::output::{Output, name};
-use crate::{Client, is_stdout};
+use super::source::{self, Source};
+use crate::Client;
 use balsa_wire::kv::Item;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::PathBuf;
 
 /// The treatment of keys that are not in the file, and of keys with a lease.
 #[derive(Clone, Copy)]
@@ -43,10 +44,11 @@ pub(super) struct Plan {
     pub(super) prefix: String,
     /// The revision at which the keys were read.
     pub(super) revision: u64,
-    /// The revisions of the keys without a lease at that time.
+    /// The revisions of the keys without a lease at that time, except for the excluded ones.
     pub(super) unleased: BTreeMap<String, u64>,
     pub(super) changes: Vec<Change>,
-    pub(super) is_file_empty: bool,
+    pub(super) excluded: Exclusions,
+    source_hazards: Vec<(Hazard, String)>,
 }
 
 impl Plan {
@@ -55,16 +57,27 @@ impl Plan {
         client: &Client,
         output: &Output,
         prefix: &str,
-        file: &Path,
+        files: &[PathBuf],
         source: &SourceArgs,
         mode: Mode,
     ) -> Result<Plan, CliError> {
-        let parsed = parse(file, source, mode)?;
+        let excluded = Exclusions::new(prefix, &source.exclude)?;
+        let Source { mut parsed, is_directory, hazards } = source::read(files, source, &excluded, mode)?;
         for (problem, keys) in &parsed.warnings {
             output.warn_about(keys.iter(), problem);
         }
-        let is_file_empty = parsed.items.is_empty();
+        let skipped: Vec<Item> =
+            parsed.items.extract_if(.., |entry| excluded.covers_name(&entry.key)).collect();
+        output.warn_about(
+            skipped.iter().map(|entry| &entry.key),
+            "in the file, but left alone because of --exclude",
+        );
         let (mut now, revision) = keys::read(client, prefix, None).await?;
+        now.retain(|key, _| !excluded.covers_key(key));
+        excluded.warn_about_unused(output);
+        if now.is_empty() && mode.leased == Leased::Untouched && !source.flatten && parsed.loses_order() {
+            output.note("the top-level names become separate keys, which are sorted by name; nested mappings keep their order");
+        }
         let unleased = now.values().filter(|item| item.lease.is_none());
         let unleased = unleased.map(|item| (item.key.clone(), item.revision)).collect();
         let (mut wanted, mut left_alone) = (Items::new(), Vec::new());
@@ -78,7 +91,10 @@ impl Plan {
                 left_alone.push(key);
                 continue;
             }
-            let item = stored_form(entry, now.get(&key), parsed.format, source.plain);
+            let item = match now.get(&key) {
+                Some(old) if is_directory && keys::file_bytes(old) == keys::file_bytes(&entry) => old.clone(),
+                old => stored_form(entry, old, parsed.format, source.plain),
+            };
             wanted.insert(key.clone(), Item { key, ..item });
         }
         if mode.leased == Leased::Untouched {
@@ -94,21 +110,51 @@ impl Plan {
             .filter(|change| change.value_bytes() > batch::TXN_BYTES_MAX)
             .map(|change| &change.key);
         output.warn_about(large, "larger than 1 MiB, the default limit of a value");
-        Ok(Plan { prefix: prefix.to_owned(), revision, unleased, changes, is_file_empty })
+        Ok(Plan { prefix: prefix.to_owned(), revision, unleased, changes, excluded, source_hazards: hazards })
     }
 
     pub(super) fn deleted(&self) -> impl Iterator<Item = &str> + Clone {
         self.changes.iter().filter(|change| change.new.is_none()).map(|change| change.key.as_str())
     }
 
+    /// Returns an unleased key that differs, at a revision or now, from when the plan was made.
+    pub(super) async fn first_changed_key(
+        &self,
+        client: &Client,
+        at: Option<u64>,
+    ) -> Result<Option<String>, CliError> {
+        if at == Some(0) {
+            return Ok(self.unleased.keys().next().cloned());
+        }
+        let range = client.range().prefix(&self.prefix).keys_only();
+        let items = at.into_iter().fold(range, |range, at| range.revision(at)).await?;
+        let unleased =
+            items.into_iter().filter(|item| item.lease.is_none() && !self.excluded.covers_key(&item.key));
+        let (now, then) =
+            (BTreeMap::from_iter(unleased.map(|item| (item.key, item.revision))), &self.unleased);
+        Ok(then.keys().chain(now.keys()).find(|key| then.get(*key) != now.get(*key)).cloned())
+    }
+
+    /// Fails unless the keys are those of the revision at which the differences were reviewed.
+    pub(super) async fn check_unchanged_since(&self, client: &Client, reviewed: u64) -> Result<(), CliError> {
+        let why = if reviewed > self.revision {
+            format!("this cluster is only at revision {}", self.revision)
+        } else {
+            match self.first_changed_key(client, Some(reviewed)).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(key)) => format!("`{key}` has changed since revision {reviewed}"),
+                Err(error) => format!("the keys cannot be compared with revision {reviewed}: {error}"),
+            }
+        };
+        Err(CliError::Failed(format!("{why}; nothing was written. Review `balsa diff --file` again")))
+    }
+
     /// Returns the reasons to suspect a mistake in the file.
     pub(super) fn hazards(&self) -> Vec<(Hazard, String)> {
-        let mut all = Vec::new();
+        let mut all = self.source_hazards.clone();
         let deleted = self.deleted().filter(|key| self.unleased.contains_key(*key)).count();
         let existing = self.unleased.len();
-        if self.is_file_empty {
-            all.push((Hazard::EmptyFile, "the file has no keys".to_owned()));
-        } else if 2 * deleted > existing {
+        if 2 * deleted > existing && all.iter().all(|(hazard, _)| *hazard != Hazard::EmptyFile) {
             all.push((
                 Hazard::MassDelete,
                 format!("this deletes {deleted} of the {existing} keys with the prefix"),
@@ -127,42 +173,6 @@ impl Plan {
             ));
         }
     }
-}
-
-fn parse(file: &Path, source: &SourceArgs, mode: Mode) -> Result<Parsed, CliError> {
-    let name = if is_stdout(file) { Path::new("standard input") } else { file }.display();
-    let text = input::open(file).map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
-    let parsed = formats::read(text, file, source.format, source.flatten)
-        .map_err(|error| CliError::Usage(format!("{name}: {}", describe(&error, mode.hide_values))))?;
-    let is_import = mode.leased != Leased::Untouched;
-    if parsed.items.is_empty() && mode.prune && is_import {
-        return Err(CliError::Usage("the file has no keys, so --prune would delete everything".to_owned()));
-    }
-    // The output of a failed command, such as `error: connection refused`, is valid YAML too.
-    if mode.prune
-        && parsed.format == FileFormat::Yaml
-        && source.format.or(formats::by_name(file)) != Some(parsed.format)
-    {
-        let when = if is_import { "with --prune, " } else { "" };
-        return Err(CliError::Usage(format!(
-            "{name} looks like YAML; {when}confirm that with --format yaml"
-        )));
-    }
-    Ok(parsed)
-}
-
-/// Describes an error in a file. Parsers quote what they reject, so with `hide_values` only the line's number is kept.
-fn describe(error: &anyhow::Error, hide_values: bool) -> String {
-    let text = format!("{error:#}");
-    if !hide_values {
-        return text;
-    }
-    let numbers = text
-        .split("line ")
-        .skip(1)
-        .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
-    let place = numbers.last().map(|line: u64| format!(" at line {line}")).unwrap_or_default();
-    format!("the file is invalid{place}; run without --hide-values to see why")
 }
 
 /// Returns the item to store for a file's entry. That is the old item if the entry is its export.

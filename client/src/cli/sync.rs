@@ -1,9 +1,12 @@
-//! `balsa sync`: keeps a file equal to the keys under a prefix, and runs a command after it has changed.
+//! `balsa sync`: keeps a file or directory equal to the keys under a prefix, and runs a command after it has changed.
 //!
 //! The file is rendered from one snapshot of a [`Mirror`]. Whatever fails after the start is retried with backoff.
 
+mod directory;
 mod hooks;
 mod render;
+
+pub(super) use directory::STATE_DIRECTORY;
 
 use super::args::SyncArgs;
 use super::child::by_signal;
@@ -13,7 +16,11 @@ use super::formats::Warnings;
 use super::output::Output;
 use super::signals::{Received, Signals};
 use crate::{Client, Mirror};
+use directory::{Directory, Files, has_contents};
 use hooks::Hooks;
+use render::Contents;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -29,7 +36,12 @@ const BURST_FACTOR: u32 = 10;
 
 /// Runs the command, and returns its exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Result<u8, CliError> {
-    if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
+    if args.is_directory() {
+        if args.raw || args.nested || args.format.is_some() {
+            let why = "is a directory, which gets one file for each key; name a file to use --raw, --nested or --format";
+            return Err(CliError::Usage(format!("{} {why}", args.file.display())));
+        }
+    } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
     }
     let (reload, hooks) = (Notify::new(), Hooks::new(output, &args)?);
@@ -163,10 +175,15 @@ impl FileSync<'_> {
             self.output.warn_about(keys.iter().filter(|key| known.binary_search(key).is_err()), problem);
         }
         self.warned = rendered.warnings;
-        if !std::fs::read(file).is_ok_and(|old| old == rendered.contents) {
-            self.hooks.check(&rendered.contents).await.map_err(|error| Setback::Passing(keeping(&error)))?;
-            export::replace(self.output, file, &rendered.contents).map_err(Setback::Setup)?;
-            self.is_command_due = true;
+        match &rendered.contents {
+            Contents::File(contents) if has_contents(file, contents, self.args.mode) => {}
+            Contents::File(contents) => {
+                self.hooks.check(contents).await.map_err(|error| Setback::Passing(keeping(&error)))?;
+                export::replace(self.output, file, contents, self.args.mode).map_err(Setback::Setup)?;
+                self.is_command_due = true;
+                self.warn_if_exposed(file, contents);
+            }
+            Contents::Directory(files) => self.update_directory(files).await?,
         }
         if self.is_command_due {
             if !self.args.once {
@@ -179,6 +196,34 @@ impl FileSync<'_> {
             self.is_command_due = false;
         }
         Ok(())
+    }
+
+    async fn update_directory(&mut self, files: &Files) -> Result<(), Setback> {
+        let SyncArgs { file: path, mode, .. } = self.args;
+        let failed = |error: anyhow::Error| {
+            Setback::Setup(CliError::Failed(format!("cannot update {}: {error:#}", path.display())))
+        };
+        let directory = Directory::open(path).map_err(failed)?;
+        if directory.has(files, *mode) {
+            return Ok(());
+        }
+        let staged = directory.stage(files, *mode).map_err(failed)?;
+        let rejected = |error| Setback::Passing(CliError::Failed(format!("{error}; keeping the directory")));
+        self.hooks.check_path(staged.path()).await.map_err(rejected)?;
+        self.is_command_due = true;
+        directory.switch_to(staged).map_err(failed)?;
+        files.iter().for_each(|(name, contents)| self.warn_if_exposed(&path.join(name), contents));
+        Ok(())
+    }
+
+    fn warn_if_exposed(&self, file: &Path, contents: &[u8]) {
+        if self.args.mode.is_none()
+            && String::from_utf8_lossy(contents).contains("PRIVATE KEY-----")
+            && file.metadata().is_ok_and(|file| file.mode() & 0o004 != 0)
+        {
+            let problem = "every user may read this private key; --mode 600 prevents that";
+            self.output.warn_about([file.display().to_string()].iter(), problem);
+        }
     }
 
     /// Waits until the keys have changed and settled, or until `end`, and reports outages meanwhile. Returns whether the keys have

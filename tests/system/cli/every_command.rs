@@ -49,6 +49,7 @@ const COMMANDS: &[(&str, &str, Kind)] = &[
     ("history", r#""$k""#, Read),
     ("history", r#"--prefix "$p""#, Read),
     ("import", r#""$p" file --prune"#, Write),
+    ("increment", r#""$k""#, Write),
     ("lease get", r#""$lease""#, Read),
     ("lease grant", "1m", Write),
     ("lease keepalive", r#""$lease""#, Receipt),

@@ -8,7 +8,20 @@ use std::fmt::Write as _;
 pub(in crate::cli) const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Keys",
-        &["put", "get", "delete", "ls", "range", "edit", "txn", "watch", "wait", "delete-prefix", "clear"],
+        &[
+            "put",
+            "get",
+            "delete",
+            "ls",
+            "range",
+            "edit",
+            "increment",
+            "txn",
+            "watch",
+            "wait",
+            "delete-prefix",
+            "clear",
+        ],
     ),
     ("Configuration files", &["apply", "diff", "sync", "export", "import"]),
     ("History", &["history", "undo", "compact"]),

@@ -176,6 +176,7 @@ impl Command {
             Command::Get(_)
                 | Command::Put(_)
                 | Command::Delete(_)
+                | Command::Increment { .. }
                 | Command::Range(_)
                 | Command::Ls(_)
                 | Command::History(HistoryArgs { key: Some(_), .. })
@@ -241,6 +242,8 @@ and keys. They are separated by tabs.")]
 Examples:
   balsa apply shop/ shop.yaml --flatten --dry-run    only show the differences
   balsa apply shop/ shop.yaml --flatten              write them, and print the command that undoes this
+  balsa apply shop/ base.yaml prod.yaml --exclude secrets/
+  balsa apply web/tls/ certificates/                 one key for each file
 
 Keys that are not in the file are deleted. Keys with a lease or a TTL are left alone. If another key with the prefix changes
 after it was read, nothing is written, and the exit code is 1. One revision holds 10,000 changes or about 3 MiB; below feature
@@ -257,7 +260,7 @@ With --file and --against, keys with a lease or a TTL are not compared.
 
 Exit codes: 0 no difference, 1 differences, 2 invalid arguments or file, 3 the keys could not be read.")]
     Diff(DiffArgs),
-    /// Revert one change, or restore keys to an earlier revision or time
+    /// Revert changes, or restore keys to an earlier revision or time
     #[command(after_help = "\
 Examples:
   balsa undo app/config                      write the previous value back, as a new revision
@@ -274,11 +277,12 @@ equal to a file, `balsa apply` is safer than --prune.
 Up to 10,000 changes or about 3 MiB are applied atomically. Below feature level 6, the limits are 128 changes and about 1 MiB, and
 each key that has a lease is written separately.")]
     Import(ImportArgs),
-    /// Keep a file equal to the keys with a prefix, and run a command after it has changed
+    /// Keep a file or directory equal to the keys with a prefix, and run a command after it has changed
     #[command(after_help = "\
 Examples:
   balsa sync app/ app.yaml --nested -- systemctl reload app
   balsa sync web/nginx.conf nginx.conf --raw --check 'nginx -t -c \"$1\"' -- nginx -s reload
+  balsa sync web/tls/ /etc/nginx/tls/ --mode 600 -- nginx -s reload
 
 The file is replaced atomically with the keys of one revision, and keeps its owner, group, mode and ACL. It stays as it is during
 an outage, while the prefix is empty or does not fit the format, and if the check fails.
@@ -348,6 +352,15 @@ In a pipe, `balsa get` prints JSON, and `balsa get --exact` prints a string exac
     /// Delete a key; it is not an error if the key does not exist
     #[command(aliases = ["rm", "del"])]
     Delete(DeleteArgs),
+    /// Add to a counter atomically, and print its new value
+    #[command(alias = "incr")]
+    Increment {
+        /// Key of the counter; a missing key counts as 0
+        key: String,
+        /// Amount to add, which may be negative
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        by: i64,
+    },
     /// Print a range of keys with their values, in key order
     Range(RangeArgs),
     /// Delete all keys with a prefix, in batches

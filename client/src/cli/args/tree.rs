@@ -60,9 +60,9 @@ pub struct DiffArgs {
     /// Read A as it was at this revision or time, such as 14:02 (UTC) or "1h ago"
     #[arg(long, visible_alias = "at", value_name = "WHEN")]
     pub revision: Option<Moment>,
-    /// Compare the keys with the prefix A with this file; `-` for standard input
+    /// Compare the keys with the prefix A with this file or directory; `-` for standard input. Repeat it for overlays
     #[arg(long, value_name = "FILE", conflicts_with_all = ["b", "revision", "against"])]
-    pub file: Option<PathBuf>,
+    pub file: Vec<PathBuf>,
     /// The interpretation of the file
     #[command(flatten)]
     pub source: SourceArgs,
@@ -165,6 +165,9 @@ pub struct SourceArgs {
     /// Store the field host of db, or the property db.host, as the key db/host. Lists stay whole
     #[arg(long)]
     pub flatten: bool,
+    /// Never write, delete or show this key or folder below the prefix; `*` matches any text. May be repeated
+    #[arg(long, value_name = "PATTERN")]
+    pub exclude: Vec<String>,
 }
 
 /// A likely mistake, which `balsa apply` rejects unless it is allowed.
@@ -181,6 +184,10 @@ pub enum Hazard {
     MassDelete,
     /// Writing in several revisions, between which readers see a mixture
     Batches,
+    /// A file with the markers of an unresolved merge conflict
+    ConflictMarkers,
+    /// A file that SOPS has encrypted
+    Encrypted,
 }
 
 /// Arguments of `balsa apply`.
@@ -188,8 +195,12 @@ pub enum Hazard {
 pub struct ApplyArgs {
     /// Prefix to prepend to each key in the file, such as shop/
     pub prefix: String,
-    /// File to read, in any format of `balsa import`; `-` for standard input
-    pub file: PathBuf,
+    /// File in any format of `balsa import`, or a directory; `-` for standard input. Further ones are merged over it
+    #[arg(required = true)]
+    pub file: Vec<PathBuf>,
+    /// Write only if the keys are unchanged since this revision, which `balsa diff --file` prints
+    #[arg(long, value_name = "N")]
+    pub if_revision: Option<u64>,
     /// The interpretation of the file
     #[command(flatten)]
     pub source: SourceArgs,
@@ -230,8 +241,11 @@ pub struct ImportArgs {
 pub struct SyncArgs {
     /// Follow the keys with this prefix; the prefix is removed from the keys in the file
     pub prefix: String,
-    /// File to keep current
+    /// File to keep current, or a directory with a final slash, which gets one file for each key
     pub file: PathBuf,
+    /// Permissions of the files in octal, such as 600 [default: as before, or by the umask]
+    #[arg(long, value_parser = mode)]
+    pub mode: Option<u32>,
     /// File format [default: by the file's extension, otherwise json]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
@@ -247,7 +261,7 @@ pub struct SyncArgs {
     /// Write the file and run the command once, then exit; exit code 1 if there are no keys or the command fails
     #[arg(long)]
     pub once: bool,
-    /// Shell command that must accept a new file, which is "$1", before it replaces the old one
+    /// Shell command that must accept a new file or directory, which is "$1", before it replaces the old one
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
     /// Stop the check, the command or the request after this time, and retry [default: 30s for a request; otherwise only warn]
@@ -268,6 +282,19 @@ pub struct SyncArgs {
     /// Command to run after the file has changed
     #[arg(last = true)]
     pub command: Vec<OsString>,
+}
+
+impl SyncArgs {
+    /// Returns whether each key becomes a file in a directory.
+    pub(in crate::cli) fn is_directory(&self) -> bool {
+        self.file.as_os_str().as_encoded_bytes().ends_with(b"/") || self.file.is_dir()
+    }
+}
+
+fn mode(text: &str) -> Result<u32, &'static str> {
+    let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).ok();
+    mode.filter(|mode| (0o400..=0o777).contains(mode))
+        .ok_or("expected an octal mode that lets the owner read, such as 600 or 0644")
 }
 
 /// Arguments of `balsa wait`.

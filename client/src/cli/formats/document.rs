@@ -1,14 +1,14 @@
-//! A parsed JSON value that keeps the digits of its numbers, which `serde_json::Value` would round.
+//! A parsed JSON value that keeps the order of its fields and the digits of its numbers, unlike `serde_json::Value`.
 
+use super::object::Fields;
 use super::{DEPTH_MAX, value_json};
 use anyhow::{Context as _, ensure};
 use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
 
 #[derive(PartialEq)]
 pub(super) enum Document {
-    Object(BTreeMap<String, Document>),
+    Object(Vec<(String, Document)>),
     List(Vec<Document>),
     Text(String),
     /// A number, `true`, `false` or `null`, as it was written.
@@ -25,7 +25,7 @@ impl Document {
         let inner = |value: &RawValue| Document::parse(value.get(), depth + 1);
         Ok(match json.bytes().next() {
             Some(b'{') => {
-                let fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(json)?.into_iter();
+                let fields = Fields::parse(json)?.values.into_iter();
                 Document::Object(
                     fields.map(|(name, value)| Ok((name, inner(value)?))).collect::<anyhow::Result<_>>()?,
                 )

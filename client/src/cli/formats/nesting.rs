@@ -10,6 +10,8 @@ use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, HashSet};
 
+const ORDER: &str =
+    "separate keys are sorted by name, so this mapping loses its order; without --flatten, it stays";
 const SLASH: &str = "the slash in this name becomes a level, so --nested gives another structure; without --flatten, it stays";
 
 /// Replaces each non-empty object with one item for each of its fields, recursively.
@@ -30,13 +32,18 @@ pub(super) fn flatten(
         FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => {}
     }
     let (mut level, mut leaves, mut key_bytes) = (items, Vec::new(), 0);
+    let mut reordered = Vec::new();
     for _ in 0..DEPTH_MAX {
         for item in std::mem::take(&mut level) {
             if !is_split(&item, format) {
                 leaves.push(item);
                 continue;
             }
-            for field in object::read(&value_json(&item))? {
+            let fields = object::read(&value_json(&item))?;
+            if !fields.is_sorted_by_key(|field| &field.key) {
+                reordered.push(item.key.clone());
+            }
+            for field in fields {
                 key_bytes += item.key.len() + field.key.len();
                 ensure!(key_bytes <= EXPANDED_BYTES_MAX, "the flattened keys exceed 64 MiB");
                 let key = format!("{}/{}", item.key, field.key);
@@ -46,6 +53,9 @@ pub(super) fn flatten(
         }
     }
     ensure!(level.is_empty(), "the depth is limited to {DEPTH_MAX} levels");
+    if !reordered.is_empty() {
+        warnings.insert(ORDER, reordered);
+    }
     ensure_distinct(leaves)
 }
 

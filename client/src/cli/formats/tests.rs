@@ -252,3 +252,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn many_warnings_below_a_long_name_do_not_repeat_it() {
+    let name = "é".repeat(10_000);
+    for (file, text) in [
+        ("a.yaml", format!("? {name}\n: [{}]", "no, ".repeat(100))),
+        ("a.toml", format!("'{name}' = [{}]", "2027-01-01, ".repeat(100))),
+        ("a.json", format!(r#"{{"{name}": {{{} "a": 1}}}}"#, r#""a": 1, "#.repeat(100))),
+    ] {
+        let paths = Vec::from_iter(
+            read(text.as_bytes(), Path::new(file), None, false).unwrap().warnings.into_values().flatten(),
+        );
+        assert!(paths.len() == 100 && paths.iter().all(|path| path.len() < 2 * PATH_BYTES_MAX), "{file}");
+    }
+}

@@ -1,12 +1,13 @@
 //! The `toml` file format. Dates and times become strings.
 
 use super::document::Document;
-use super::{DEPTH_MAX, Warnings};
+use super::{DEPTH_MAX, Warnings, child_path};
+use crate::cli::output::json;
 use crate::cli::value::json_item;
 use anyhow::{Context as _, anyhow, ensure};
 use balsa_wire::kv::Item;
-use serde_json::value::to_raw_value;
-use serde_json::{Number, Value as Json};
+use serde_json::Number;
+use serde_json::value::RawValue;
 use toml::{Table, Value};
 
 pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
@@ -14,7 +15,12 @@ pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     Ok(toml::to_string(&fields.collect::<anyhow::Result<Table>>()?)?)
 }
 
-pub(super) fn value_of(item: &Item) -> anyhow::Result<Value> {
+/// Returns a value as TOML. Two values have the same text if they differ only in ways that TOML cannot express.
+pub(super) fn text_of(item: &Item) -> anyhow::Result<String> {
+    write(&[Item { key: String::new(), ..item.clone() }])
+}
+
+fn value_of(item: &Item) -> anyhow::Result<Value> {
     to_toml(Document::of(item)?).with_context(|| {
         format!("`{}` contains null or a number that TOML cannot hold; use another format", item.key)
     })
@@ -44,9 +50,9 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
         )
     })?;
     let item = |(key, value): (String, Value)| {
-        warn_about_times(&key, &value, warnings);
+        warn_about_times(&child_path("", &key), &value, warnings);
         let value = to_json(value, 1).with_context(|| format!("`{key}`"))?;
-        Ok(json_item(key, to_raw_value(&value)?))
+        Ok(json_item(key, RawValue::from_string(value)?))
     };
     table.into_iter().map(item).collect()
 }
@@ -58,27 +64,30 @@ fn warn_about_times(path: &str, value: &Value, warnings: &mut Warnings) {
         }
         Value::Array(list) => list.iter().for_each(|value| warn_about_times(path, value, warnings)),
         Value::Table(table) => {
-            table
-                .iter()
-                .for_each(|(name, value)| warn_about_times(&format!("{path}/{name}"), value, warnings));
+            table.iter().for_each(|(name, value)| warn_about_times(&child_path(path, name), value, warnings));
         }
         _ => {}
     }
 }
 
-fn to_json(value: Value, depth: usize) -> anyhow::Result<Json> {
+fn to_json(value: Value, depth: usize) -> anyhow::Result<String> {
     ensure!(depth <= DEPTH_MAX, "the depth is limited to {DEPTH_MAX} levels");
-    match value {
-        Value::String(text) => Ok(text.into()),
-        Value::Integer(number) => Ok(number.into()),
-        Value::Float(number) => Number::from_f64(number)
-            .map(Json::Number)
-            .context("JSON cannot hold inf or nan; put it in quotes"),
-        Value::Boolean(flag) => Ok(flag.into()),
-        Value::Datetime(time) => Ok(time.to_string().into()),
-        Value::Array(list) => list.into_iter().map(|value| to_json(value, depth + 1)).collect(),
-        Value::Table(table) => {
-            table.into_iter().map(|(key, value)| Ok((key, to_json(value, depth + 1)?))).collect()
+    Ok(match value {
+        Value::String(text) => json(&text),
+        Value::Integer(number) => json(&number),
+        Value::Float(number) => {
+            json(&Number::from_f64(number).context("JSON cannot hold inf or nan; put it in quotes")?)
         }
-    }
+        Value::Boolean(flag) => json(&flag),
+        Value::Datetime(time) => json(&time.to_string()),
+        Value::Array(list) => {
+            let parts = list.into_iter().map(|value| to_json(value, depth + 1));
+            format!("[{}]", parts.collect::<anyhow::Result<Vec<_>>>()?.join(","))
+        }
+        Value::Table(table) => {
+            let parts =
+                table.into_iter().map(|(key, value)| Ok(json(&key) + ":" + &to_json(value, depth + 1)?));
+            format!("{{{}}}", parts.collect::<anyhow::Result<Vec<_>>>()?.join(","))
+        }
+    })
 }

@@ -1,7 +1,7 @@
 //! Finding the scalars that YAML 1.1 reads in another way than YAML 1.2. Helm, Spring, Ansible and PyYAML use 1.1.
 
 use super::document::Document;
-use super::{Warnings, yaml};
+use super::{PATH_BYTES_MAX, Warnings, child_path, yaml};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
@@ -49,7 +49,7 @@ pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
 /// Returns whether a value has a number that YAML 1.1 reads as a string, because its exponent lacks a dot or a sign.
 pub(super) fn has_bare_exponent(value: &Document) -> bool {
     match value {
-        Document::Object(fields) => fields.values().any(has_bare_exponent),
+        Document::Object(fields) => fields.iter().any(|(_, value)| has_bare_exponent(value)),
         Document::List(list) => list.iter().any(has_bare_exponent),
         Document::Text(_) => false,
         Document::Literal(text) => text.split_once(['e', 'E']).is_some_and(|(digits, exponent)| {
@@ -70,11 +70,11 @@ fn advance(open: &mut [Level], text: &str) {
 }
 
 fn path(open: &[Level], scalar: &str) -> String {
-    let part = |level: &Level| match level {
-        Level::Mapping(name) => format!("/{}", name.as_deref().unwrap_or(scalar)),
-        Level::List(index) => format!("[{index}]"),
-    };
-    open.iter().map(part).collect::<String>().split_off(1)
+    open.iter().fold(String::new(), |path, level| match level {
+        _ if path.len() > PATH_BYTES_MAX => path,
+        Level::Mapping(name) => child_path(&path, name.as_deref().unwrap_or(scalar)),
+        Level::List(index) => format!("{path}[{index}]"),
+    })
 }
 
 fn problem(scalar: &str) -> Option<&'static str> {

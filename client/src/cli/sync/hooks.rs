@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::fs::Permissions;
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::time::Duration;
 use tempfile::TempPath;
 use tokio::process::Command;
@@ -47,7 +48,9 @@ impl<'a> Hooks<'a> {
 
     /// Runs the check on a private copy of the new file. The copy is next to the file, so that relative includes work.
     pub(super) async fn check(&mut self, contents: &[u8]) -> Result<(), CliError> {
-        let Some(check) = &self.args.check else { return Ok(()) };
+        if self.args.check.is_none() {
+            return Ok(());
+        }
         let mut name = OsString::from(".new.");
         name.extend(self.args.file.file_name());
         let copy = std::path::absolute(self.args.file.with_file_name(name)).and_then(|path| {
@@ -56,15 +59,22 @@ impl<'a> Hooks<'a> {
             let mut copy = AtomicFile::create_private(&path)?;
             copy.write_all(contents)?;
             copy.finish()?;
-            if self.args.file.metadata().is_ok_and(|old| old.permissions().mode() & 0o100 != 0) {
+            let old_mode = self.args.file.metadata().ok().map(|old| old.permissions().mode());
+            if self.args.mode.or(old_mode).is_some_and(|mode| mode & 0o100 != 0) {
                 std::fs::set_permissions(&path, Permissions::from_mode(0o700))?;
             }
             TempPath::try_from_path(path)
         });
         let copy =
             copy.map_err(|error| CliError::Failed(format!("cannot write the file to check: {error}")))?;
+        self.check_path(&copy).await
+    }
+
+    /// Runs the check on a new file or directory.
+    pub(super) async fn check_path(&mut self, path: &Path) -> Result<(), CliError> {
+        let Some(check) = &self.args.check else { return Ok(()) };
         let mut command = Command::new("sh");
-        command.args(["-c", check, "sh"]).arg(&copy);
+        command.args(["-c", check, "sh"]).arg(path);
         self.run("the check of the new file", command).await
     }
 

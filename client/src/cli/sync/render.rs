@@ -1,15 +1,20 @@
-//! The contents of the file that `balsa sync` writes.
+//! The contents of the file or directory that `balsa sync` writes.
 
+use super::directory::Files;
 use crate::cli::args::{FileFormat, SyncArgs};
 use crate::cli::error::CliError;
 use crate::cli::formats::{self, Warnings};
 use crate::cli::keys;
 use crate::{Client, Snapshot};
-use balsa_wire::base64;
 use balsa_wire::kv::Item;
 
+pub(super) enum Contents {
+    File(Vec<u8>),
+    Directory(Files),
+}
+
 pub(super) struct Rendered {
-    pub(super) contents: Vec<u8>,
+    pub(super) contents: Contents,
     /// The entries that readers of the file would not get as they are stored, in key order.
     pub(super) warnings: Warnings,
 }
@@ -23,7 +28,7 @@ pub(super) async fn render(
     let SyncArgs { prefix, file, format, nested, raw, .. } = args;
     if *raw {
         let Some(item) = snapshot.items.get("") else { return Ok(None) };
-        let contents = bytes_of(client, item).await;
+        let contents = Contents::File(bytes_of(client, item).await);
         return Ok(Some(Rendered { contents, warnings: Warnings::new() }));
     }
     if snapshot.items.keys().any(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
@@ -38,35 +43,41 @@ pub(super) async fn render(
             "`{prefix}` is a key or a folder; use --raw for a key, or add a slash for a folder"
         )));
     }
-    if let Some(item) = items.iter().find(|item| item.value.is_none()) {
-        return Err(CliError::Failed(format!(
-            "the value of `{prefix}{}` is not text; only --raw can write it",
-            item.key
-        )));
-    }
     // Consul marks a folder with an empty value.
     items.retain(|item| {
         !((item.key.is_empty() || item.key.ends_with('/'))
             && item.json::<String>().is_ok_and(|text| text.is_empty()))
     });
+    if args.is_directory() {
+        let mut files = Files::new();
+        for Item { key: name, .. } in items {
+            let bytes = bytes_of(client, &snapshot.items[&name]).await;
+            files.insert(name, bytes);
+        }
+        return Ok((!files.is_empty())
+            .then(|| Rendered { contents: Contents::Directory(files), warnings: Warnings::new() }));
+    }
+    if let Some(item) = items.iter().find(|item| item.value.is_none()) {
+        return Err(CliError::Failed(format!(
+            "the value of `{prefix}{}` is not text; only --raw or a directory can hold it",
+            item.key
+        )));
+    }
     let format = format.or(formats::by_name(file)).unwrap_or(FileFormat::Json);
     let text =
         formats::write(&items, format, *nested).map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let warnings = formats::losses(&items, format);
-    Ok((!items.is_empty()).then(|| Rendered { contents: text.into_bytes(), warnings }))
+    Ok((!items.is_empty()).then(|| Rendered { contents: Contents::File(text.into_bytes()), warnings }))
 }
 
 /// Returns a string without its quotes, and any other value as it was stored.
 async fn bytes_of(client: &Client, item: &Item) -> Vec<u8> {
-    let Some(json) = &item.value else {
-        return item.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
-    };
     // A watch event turns a carriage return between the parts of a JSON value into a line feed.
-    if json.get().contains("\n\n")
+    if item.value.as_ref().is_some_and(|json| json.get().contains("\n\n"))
         && let Ok(Some(stored)) = client.get(&item.key).raw().await
         && stored.revision == item.revision
     {
         return stored.bytes.into();
     }
-    item.json::<String>().unwrap_or_else(|_| json.get().to_owned()).into_bytes()
+    keys::file_bytes(item)
 }

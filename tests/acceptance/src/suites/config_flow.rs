@@ -1,6 +1,8 @@
 //! The `config-flow` test: applies versions of a large file, with leader kills and a competing `apply`, while `balsa sync` and a
 //! watcher follow. All keys of a version have the same value, so a mixture of versions is easy to see.
 
+mod certificates;
+
 use balsa_client::{Client, WatchEvent};
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};
@@ -79,10 +81,12 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
             format!("sync delivered `{line}`")
         })?;
     }
+    let handshakes = certificates::rotate(&lab, &mut cluster, rounds).await?;
     let Figures { conflicts, undos, kills } = figures;
     Ok(format!(
         "{rounds} applies of {KEYS} keys, {kills} leader kills, {conflicts} conflicts, {undos} undos; no mixture in {revisions} \
-         revisions and {} files; other writes p99 {p99:.0?} (target {P99_TARGET:?})",
+         revisions and {} files; other writes p99 {p99:.0?} (target {P99_TARGET:?}); {rounds} rotations of a \
+         certificate, {handshakes} handshakes",
         delivered.lines().count()
     ))
 }

@@ -1,0 +1,109 @@
+//! Configuration repositories: directories, overlays, excluded keys and reviewed revisions.
+
+use super::values::Store;
+use balsa_harness::failure::Outcome;
+use balsa_harness::random::Random;
+use std::collections::BTreeMap;
+
+/// Runs a script in which `fails TEXT ARGUMENT…` expects an error with that text. Returns its output and its messages.
+async fn scenario(script: &str) -> Outcome<(String, String)> {
+    let prelude = r#"fails() { if said=$($balsa "${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then echo "$*: $said" >&2; exit 1; fi; }"#;
+    Store::start(&[]).await?.sh(&format!("{prelude}\n{script}"), "").await
+}
+
+#[tokio::test]
+async fn a_tree_comes_back_byte_for_byte_or_a_message_names_the_entry() -> Outcome<()> {
+    let script = r#"mkdir -p in/{.git,a/b,hollow}; touch in/.git/HEAD in/empty; printf '\xff\0' >in/a/b/binary
+        printf '\xef\xbb\xbf{"a": 1}\r\n' >in/.dot.json; ln -s a in/alias; printf '"x"' >'in/a/%2F ?é'
+        $balsa apply t/ in >&2; $balsa sync t/ out/ --once --mode 640
+        diff -r -x .git -x .balsa -x hollow in out; $balsa diff t/ --file out; stat -Lc %a out/empty out/a
+        touch secret; ln -s ../secret in/leak; fails leak apply t/ in; $balsa diff t/ --file in --exclude leak
+        rm in/leak; mkfifo in/pipe; fails pipe apply t/ in; rm in/pipe; ln -s . in/loop; fails loop apply t/ in"#;
+    let (modes, said) = scenario(script).await?;
+    assert_eq!(modes, "640\n750\n");
+    assert!(["`.git`", "`hollow`", "`alias`"].iter().all(|name| said.contains(name)), "{said}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_key_leaves_the_directory_or_replaces_a_foreign_file() -> Outcome<()> {
+    let script = r#"$balsa put t/sub/own 1 >&2; $balsa sync t/ out/ --once; echo mine | tee out/top >out/sub/inner
+        for name in ../escape sub/../../escape /escape .balsa/current top sub/inner sub; do
+          $balsa put t/$name 2 >&2; fails $name sync t/ out --once; $balsa delete t/$name >&2
+        done
+        cat out/top out/sub/*; find . -name escape"#;
+    assert_eq!(scenario(script).await?.0, "mine\nmine\n1");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_directory_has_the_last_accepted_keys_and_all_foreign_files() -> Outcome<()> {
+    let (store, mut random) = (Store::start(&[]).await?, Random::new(98));
+    let (mut synced, mut foreign) = (BTreeMap::new(), BTreeMap::new());
+    for round in 0..25 {
+        let names =
+            ["a", "b", "c/d", "c/e/f", "g/h"].into_iter().filter(|name| *name == "a" || random.chance(500));
+        let keys: BTreeMap<_, _> = names.map(|name| (name.to_owned(), round)).collect();
+        store.save(serde_json::to_vec(&keys).unwrap())?;
+        let check = *random.pick(&["true", "true", "true", "false", "kill -9 $PPID"]);
+        let sync = r#"$balsa import t/ file --prune; $balsa sync t/ out/ --once --check ": \$1; $1" || [ "$1" != true ]"#;
+        store.sh(sync, check).await?;
+        if check == "true" {
+            synced = keys;
+        }
+        if let Some(beside) = synced.keys().find(|_| random.chance(150)) {
+            store.sh(&format!("echo {round} >new; mv new out/{beside}.local"), "").await?;
+            foreign.insert(format!("{beside}.local"), round);
+        }
+        let (found, _) = store
+            .sh("cd out; (($(ls .balsa | wc -l) <= 3)); grep -R --exclude-dir .balsa . || [ $? = 1 ]", "")
+            .await?;
+        let found = found
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .map(|(name, value)| (name.to_owned(), value.parse().unwrap()));
+        assert_eq!(
+            BTreeMap::from_iter(found),
+            BTreeMap::from_iter(synced.clone().into_iter().chain(foreign.clone()))
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn overlays_are_merged_in_order_and_excluded_keys_are_left_alone() -> Outcome<()> {
+    let script = r#"echo 'db: {port: 1, host: a, tags: [1, 2], old: 1}' >base.yaml
+        echo '{"db": {"tags": [3], "old": null, "host": "b"}, "secrets/x": 1}' >prod.json; printf '[db]\nport = 2' >site.toml
+        $balsa put s/secrets/x hunter2 >&2; $balsa put s/a.key hunter2 >&2
+        $balsa apply s/ base.yaml prod.json site.toml --exclude s/secrets/ --exclude '*.key' --exclude typo >&2
+        $balsa get s/db; $balsa get s/secrets/x; $balsa get s/a.key; fails empty apply s/ base.yaml --exclude ''"#;
+    let (values, said) = scenario(script).await?;
+    assert_eq!(values, "{\"port\":2,\"host\":\"b\",\"tags\":[3]}\n\"hunter2\"\n\"hunter2\"\n");
+    assert!(!said.contains("hunter2") && said.contains("`typo`"), "{said}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_the_reviewed_keys_are_replaced() -> Outcome<()> {
+    let script = r#"review() { reviewed=$($balsa diff s/ --file f.env --exclude own 2>&1 | grep -o -- '--if-revision.*' || true); [ "$reviewed" ]; }
+        echo A=1 >f.env; review; $balsa put s/own 1; $balsa put other 1; $balsa apply s/ f.env --exclude own $reviewed
+        for change in 'put s/B 1' 'put s/B 2' 'delete s/B'; do
+          echo A=2 >f.env; review; $balsa $change; fails 's/B` has changed' apply s/ f.env --exclude own $reviewed
+        done
+        fails 'only at revision' apply s/ f.env --if-revision 99"#;
+    scenario(script).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_file_keeps_its_order_and_an_unfinished_one_is_named() -> Outcome<()> {
+    let script = r#"echo 'r: {b: 1, a: 2}' >f.yaml; printf '[r]\na = 2\nb = 1' >f.toml
+        for format in yaml toml yaml; do $balsa apply s/ f.$format >&2; $balsa export s/ --format $format | tr -dc ab; done
+        $balsa apply flat/ f.yaml --flatten >&2; echo '{"r": [{"x": 1, "x": 2}]}' | $balsa apply s/ - >&2
+        printf '<<<<<<< HEAD\na=1\n=======\na=2\n>>>>>>> main\n' | tee f.properties >f.json
+        fails 'merge conflict' apply s/ f.properties; fails 'merge conflict' apply s/ f.json --hide-values
+        printf 'r: ENC[AES256_GCM,data:x]\nsops: {}' >f.yaml; fails SOPS apply s/ f.yaml"#;
+    let (orders, said) = scenario(script).await?;
+    assert_eq!(orders, "baabba");
+    assert!(said.contains("loses its order") && said.contains("`r/x`: set more than once"), "{said}");
+    Ok(())
+}
