@@ -73,7 +73,7 @@ semver:
 ci:
     .ci/run
 
-# Verify a commit with every suite (about two hours); try --list
+# Verify a commit with every suite; --list estimates the duration
 [group('verify')]
 gate *args:
     .ci/gate "$@"

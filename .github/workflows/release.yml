@@ -57,6 +57,8 @@ jobs:
             check "$chart" appVersion 's/^appVersion: //p'
           done
           check deploy/Dockerfile "version label" 's/.*image\.version="\(.*\)".*/\1/p'
+          check client/python/pyproject.toml version 's/^version = "\(.*\)"/\1/p'
+          check client/typescript/package.json version 's/^  "version": "\(.*\)",/\1/p'
           check CHANGELOG.md "newest heading" '/^## /{s///p;q}'
           echo "version=$version" >>"$GITHUB_OUTPUT"
           exit "$status"
