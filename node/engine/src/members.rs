@@ -450,7 +450,9 @@ impl<T: Tickets> Engine<T> {
         self.members.progress_sent_ms = self.now_ms;
         // Followers before version 0.4 never request the commit index, and any single append may be lost.
         self.raft.announce_commit();
-        let time = Some(LeaderTime { term: self.raft.term().0, time_ms: self.clock.stamp(self.now_ms) });
+        // A leader with a damaged store renews no lease, so its time does not count.
+        let time = (!self.is_damaged())
+            .then(|| LeaderTime { term: self.raft.term().0, time_ms: self.clock.stamp(self.now_ms) });
         self.note_leader_time(time);
         let standing = |member: &directory::Member| self.observed_progress(NodeId(member.id));
         let members: Vec<MemberProgress> = self.directory.members.iter().filter_map(standing).collect();

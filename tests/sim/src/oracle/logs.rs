@@ -15,8 +15,7 @@ use std::collections::{BTreeMap, HashMap};
 #[derive(Debug, Default)]
 pub struct Logs {
     entries: HashMap<(Index, Term), Appended>,
-    /// For each term: the leader's clock when it began to lead, and the newest timestamp in its log, in ms.
-    begun: HashMap<Term, (u64, Option<u64>)>,
+    tenures: BTreeMap<Term, Tenure>,
     /// The payloads of all appended membership entries, by index and term.
     memberships: BTreeMap<(Index, Term), Bytes>,
 }
@@ -27,8 +26,24 @@ struct Appended {
     hash: u64,
     /// The term of the preceding log entry, if known.
     before: Option<Term>,
-    /// The newest timestamp up to this entry, in ms; `None` if earlier entries are unknown.
-    stamp_ms: Option<u64>,
+    /// The term and the timestamp of the newest command up to this entry; `None` if earlier entries are unknown.
+    stamp: Option<(Term, u64)>,
+}
+
+/// The interval in which a node was the leader of a term, by its own clock.
+#[derive(Debug, Clone, Copy)]
+struct Tenure {
+    since_ms: u64,
+    until_ms: u64,
+    /// The highest cluster time that is valid at `since_ms`, if known.
+    base_ms: Option<u64>,
+}
+
+impl Tenure {
+    /// Returns the highest cluster time that the leader can have reached.
+    fn reached_ms(&self) -> Option<u64> {
+        Some(self.base_ms? + (self.until_ms - self.since_ms) + 1)
+    }
 }
 
 impl Logs {
@@ -48,8 +63,8 @@ impl Logs {
             let known = match self.entries.get(&name) {
                 Some(known) => *known,
                 None => {
-                    let stamp_ms = self.check_timestamp(node, clock_ms, before, entry)?;
-                    let new = Appended { hash, before, stamp_ms };
+                    let stamp = self.check_timestamp(node, clock_ms, before, entry)?;
+                    let new = Appended { hash, before, stamp };
                     self.entries.insert(name, new);
                     new
                 }
@@ -71,36 +86,50 @@ impl Logs {
         Ok(())
     }
 
-    /// Checks the timestamp of a leader's new entry: cluster time must continue from the newest timestamp in its log, no
-    /// faster than its own clock since it became leader. Returns the newest timestamp.
+    /// Records that the leader of `term` still leads while its clock reads `clock_ms`.
+    pub fn leads(&mut self, term: Term, clock_ms: u64) {
+        self.tenures.entry(term).and_modify(|tenure| tenure.until_ms = clock_ms);
+    }
+
+    /// Checks the timestamp of a leader's new entry, and returns the newest one. Cluster time must continue from a time that the
+    /// leaders since the log's last command have reached, and no faster than this leader's clock.
     fn check_timestamp(
         &mut self,
         leader: NodeId,
         clock_ms: u64,
         before: Option<Term>,
         entry: &Entry,
-    ) -> Result<Option<u64>, Violation> {
-        let last = before.and_then(|term| self.entries.get(&(Index(entry.index.0 - 1), term)));
-        let last_ms = last.and_then(|last| last.stamp_ms);
-        let (since_ms, base_ms) = *self.begun.entry(entry.term).or_insert((clock_ms, last_ms));
+    ) -> Result<Option<(Term, u64)>, Violation> {
+        let last = before.and_then(|term| self.entries.get(&(Index(entry.index.0 - 1), term))?.stamp);
+        let base_ms = last.and_then(|(term, last_ms)| {
+            self.tenures
+                .range(term..entry.term)
+                .try_fold(last_ms, |ms, (_, earlier)| Some(ms.max(earlier.reached_ms()?)))
+        });
+        let tenure = self.tenures.entry(entry.term).or_insert(Tenure {
+            since_ms: clock_ms,
+            until_ms: clock_ms,
+            base_ms,
+        });
+        tenure.until_ms = clock_ms;
         if entry.kind != EntryKind::Command {
-            return Ok(last_ms);
+            return Ok(last);
         }
         let stamp_ms = command::stamp_of(&entry.data);
-        if let Some(base_ms) = base_ms
-            && stamp_ms > base_ms + (clock_ms - since_ms) + 1
-        {
+        if tenure.reached_ms().is_some_and(|reached_ms| stamp_ms > reached_ms) {
             violated!(
-                "cluster time: {leader}, which has led term {} for {} ms, stamps {stamp_ms} ms at {}, but its log began with {base_ms}",
-                entry.term,
-                clock_ms - since_ms,
-                entry.index
+                "cluster time: {leader} stamps {stamp_ms} ms at {}, but term {} has {tenure:?}",
+                entry.index,
+                entry.term
             );
         }
-        if let Some(last_ms) = last_ms.filter(|last_ms| *last_ms > stamp_ms) {
+        if let Some((_, last_ms)) = last.filter(|(_, last_ms)| *last_ms > stamp_ms) {
             violated!("cluster time: {leader} stamps {stamp_ms} ms at {}, after {last_ms}", entry.index);
         }
-        Ok(Some(stamp_ms))
+        if last.is_none_or(|(term, _)| term != entry.term) {
+            (tenure.since_ms, tenure.base_ms) = (clock_ms, Some(stamp_ms));
+        }
+        Ok(Some((entry.term, stamp_ms)))
     }
 
     /// Checks that a node uses the newest membership in its log, committed or not.

@@ -87,6 +87,9 @@ impl World {
         // The nodes' wall clocks differ by hours, and each steps back by ten seconds once a minute.
         let unix_ms = slot as u64 * 5_400_000 + now_ms - now_ms / 60_000 * 10_000;
         self.process(slot).engine.set_wall_clock(unix_ms);
+        if let Some(raft) = self.nodes[slot].raft().filter(|raft| raft.is_leader()) {
+            self.oracle.logs.leads(raft.term(), now_ms);
+        }
         self.process(slot).engine.handle(now_ms, event);
         self.turn(slot)
     }
