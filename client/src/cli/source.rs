@@ -8,9 +8,33 @@ use super::error::CliError;
 use super::exclude::Exclusions;
 use super::formats::{self, Parsed};
 use super::input;
-use super::plan::{Leased, Mode};
 use crate::is_stdout;
 use std::path::{Path, PathBuf};
+
+/// The treatment of keys that are not in the file, and of keys with a lease.
+#[derive(Clone, Copy)]
+pub(super) struct Mode {
+    /// Whether keys that are not in the file are deleted.
+    pub(super) prune: bool,
+    pub(super) leased: Leased,
+    /// Whether errors must not quote the file.
+    pub(super) hide_values: bool,
+}
+
+/// The treatment of keys with a lease or a TTL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leased {
+    /// They are written and pruned like other keys.
+    Included,
+    /// They are not pruned, and the file's entries that had a lease are left out.
+    Skipped,
+    /// They are not written either.
+    Untouched,
+}
+
+impl Mode {
+    pub(super) const APPLY: Mode = Mode { prune: true, leased: Leased::Untouched, hide_values: false };
+}
 
 /// The merged contents of all files.
 pub(super) struct Source {

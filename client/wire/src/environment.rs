@@ -11,6 +11,7 @@ const PREFIX: &str = "BALSA_";
 /// test in the node compares its settings with this list.
 const KNOWN: [&str; 86] = [
     "ADVERTISE",
+    "ALLOWED_ORIGINS",
     "BACKUP_BYTES_PER_SECOND",
     "BACKUP_INTERVAL_MS",
     "BACKUP_KEY",

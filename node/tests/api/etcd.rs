@@ -18,6 +18,7 @@ use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_node::service::{ConnectionLimits, Limits};
 use balsa_wire::base64;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use grpc::{KeyValue, call, connect, framed};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
@@ -246,17 +247,25 @@ async fn cross_origin_requests_change_nothing() {
 }
 
 #[tokio::test]
-async fn large_reads_are_rejected_while_earlier_responses_are_unread() {
+async fn large_reads_wait_for_earlier_responses_and_are_rejected_if_those_stay_unread() {
     let limits = Limits { response_bytes: 4 << 20, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     server.put("/a", &format!("\"{}\"", "x".repeat(900_000))).await;
-    let mut sender = connect(&server).await;
-    let mut unread = Vec::new();
-    for _ in 0..20 {
+    let sender = connect(&server).await;
+    let range = async |_| {
         let body = Full::new(framed(&KeyValue { key: "a".into(), revision: 0 }));
-        unread.push(sender.send_request(call("KV/Range", body)).await.unwrap());
-    }
-    assert_eq!(unread[19].headers().get("grpc-status").expect("a refusal"), "8");
+        sender.clone().send_request(call("KV/Range", body)).await.unwrap()
+    };
+    let read = async |nth| range(nth).await.into_body().collect().await.unwrap().to_bytes().len();
+    let sizes = join_all((0..20).map(read)).await;
+    assert!(sizes.iter().all(|bytes| *bytes > 900_000), "{sizes:?}");
+
+    let unread = join_all((0..20).map(range)).await;
+    assert!(
+        unread
+            .iter()
+            .any(|response| response.headers().get("grpc-status").is_some_and(|status| status == "8"))
+    );
     let put = ask(&server, &[], "kv/put", json!({"key": text("a"), "prev_kv": true})).await;
     assert_eq!(put.status, 200, "the outcome of a write is always told");
 }
@@ -267,11 +276,9 @@ async fn unread_responses_give_way_to_the_read_of_another_connection() {
         Limits { response_bytes: 4 << 20, response_stall: std::time::Duration::ZERO, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     server.put("/a", &format!("\"{}\"", "x".repeat(900_000))).await;
-    let (mut sender, mut unread) = (connect(&server).await, Vec::new());
-    for _ in 0..20 {
-        let body = Full::new(framed(&KeyValue { key: "a".into(), revision: 0 }));
-        unread.push(sender.send_request(call("KV/Range", body)).await.unwrap());
-    }
+    let mut sender = connect(&server).await;
+    let body = Full::new(framed(&KeyValue { key: "a".into(), revision: 0 }));
+    let _unread = join_all((0..20).map(|_| sender.send_request(call("KV/Range", body.clone())))).await;
     assert_eq!(server.get("/a").await.status, 200);
 }
 

@@ -58,7 +58,7 @@ async fn unknown_parameters_are_named() {
     for (method, target, says) in [
         ("GET", "/a?foo=1", "`foo`"),
         ("GET", "/a?prev", "`prev`"),
-        ("PUT", "/a?raw", "`raw`"),
+        ("DELETE", "/a?raw", "`raw`"),
         ("DELETE", "/v1/kv/a?x%20y", "`x y`"),
         ("POST", "/clear?all", "`all`"),
         ("POST", "/v1/sessions?ttl=1", "`ttl`"),

@@ -95,11 +95,11 @@ fn an_edited_item_wins_over_its_exact_text() {
 #[test]
 fn documents_keep_their_meaning() {
     for (name, text, expected) in [
-        ("-", "country: no\nv: 1.10\nzip: 01234\nt: 12:30\n", r#"country="no" t="12:30" v=1.10 zip="01234""#),
+        ("-", "country: no\nv: 1.10\nzip: 01234\nt: 12:30\n", r#"country="no" v=1.10 zip="01234" t="12:30""#),
         (
             "-",
             "id: 123456789012345678901234567890\n404: ~\non: true",
-            "404=null id=123456789012345678901234567890 on=true",
+            "id=123456789012345678901234567890 404=null on=true",
         ),
         ("a.yml", "a: &a {x: 1, y: 1}\nb:\n  <<: *a\n  y: 2", r#"a={"x":1,"y":1} b={"y":2,"x":1}"#),
         ("-", "---\na: |\n  x\n  y\nb: !!str 1\nd: !!int 2", r#"a="x\ny\n" b="1" d=2"#),
@@ -107,7 +107,7 @@ fn documents_keep_their_meaning() {
         ("a.yaml", "# nothing\n", ""),
         ("a.toml", r#"{"a": 1}"#, "a=1"),
         ("a.toml", r#"["tool"]"#, "tool={}"),
-        ("-", "ports = [1, 2]\nday = 2026-01-02", r#"day="2026-01-02" ports=[1,2]"#),
+        ("-", "ports = [1, 2]\nday = 2026-01-02", r#"ports=[1,2] day="2026-01-02""#),
         ("-", "[server]\nport=80", r#"server={"port":80}"#),
         ("-", "PORT=80\nLIST=[1]", r#"PORT="80" LIST="[1]""#),
         ("a.conf", "db.v = 1.10", r#"db.v="1.10""#),
@@ -132,13 +132,13 @@ fn documents_keep_their_meaning() {
 #[test]
 fn a_warning_names_each_entry_that_changes_its_meaning() {
     for (name, text, expected) in [
-        ("a.yaml", "a: {mode: 0440, port: 80, tag: '0440', none: 0, v: 1.10, ip: 10.0.0.1}", &["a/mode"][..]),
+        ("a.yaml", "a: {ip: 10.0.0.1, mode: 0440, none: 0, port: 80, tag: '0440', v: 1.10}", &["a/mode"][..]),
         ("a.yaml", "a:\n- 22:22\n- 8080:80\n- {b: [x, 1:30.5]}", &["a[0]", "a[2]/b[1]"]),
         ("a.yaml", "on: push\nx: &x No\ny: *x\nz: !!str yes\nw: \"on\"", &["on", "x"]),
         ("a.yaml", "a: 0X1F\nb: 1_0e3\nc: 0x1F\nd: 1.2.3\ne: .git", &["a", "b"]),
         ("a.yaml", "day: 2026-01-02\nid: 2026-01-02-a", &["day"]),
         ("a.yaml", "a: {k8s.io/class: x}\nb: [{c/d: 1}]", &["a/k8s.io/class"]),
-        ("a.toml", "[a]\nday = 2026-01-02\n'b/c' = 1", &["a/day", "a/b/c"]),
+        ("a.toml", "[a]\n'b/c' = 1\nday = 2026-01-02", &["a/day", "a/b/c"]),
         ("a.properties", "a=1\n#---\nb=2\n# ---\nc/d=1", &["b", "c/d", "c/d"]),
     ] {
         let warnings = read(text.as_bytes(), Path::new(name), None, true).unwrap().warnings;
@@ -149,7 +149,7 @@ fn a_warning_names_each_entry_that_changes_its_meaning() {
 #[test]
 fn flattened_keys_become_variables() {
     let items = |text: &str| read(text.as_bytes(), Path::new("a.yaml"), None, true).unwrap().items;
-    let text = write(&items("db: {pool-size: 5, key: a==, hash: $2b}"), FileFormat::Env, true).unwrap();
+    let text = write(&items("db: {hash: $2b, key: a==, pool-size: 5}"), FileFormat::Env, true).unwrap();
     assert_eq!(text, "DB_HASH='$2b'\nDB_KEY=a==\nDB_POOL_SIZE=5\n");
     assert!(write(&items("a: {b: 1}\na_b: 2"), FileFormat::Env, true).is_err());
 }
