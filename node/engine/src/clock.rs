@@ -140,7 +140,8 @@ impl ClusterClock {
                 leading.newest_ms = leading.at(now_ms).max(logged_ms);
                 leading.newest_ms
             }
-            None => logged_ms,
+            // A new leader may propose before it has started this clock.
+            None => self.known_ms(),
         }
     }
 
@@ -190,6 +191,7 @@ mod tests {
             clock.announce(0, LeaderTime { term: 2, time_ms: 50_000 });
             clock.note_command_of(term);
             clock.logged(10, Index(2), 2_000);
+            assert_eq!(clock.stamp(900), expected_ms, "a lease with an earlier stamp would expire early");
             clock.start_leading(900);
             assert_eq!(clock.stamp(900), expected_ms);
         }
