@@ -20,6 +20,9 @@ use balsa_raft::membership::Change;
 use balsa_raft::{Entry, Index, MembershipError, NodeId, Term};
 use std::collections::VecDeque;
 
+/// How long a leadership transfer waits for a node that was told to take over, in ms.
+const HANDOVER_WAIT_MS: u64 = 2_000;
+
 /// The sender of an administrative request (a membership change or leadership transfer), who receives the response.
 enum Requester<T: Tickets> {
     /// A caller on this node. `failure` is the error to report if the administrative request times out while waiting
@@ -65,6 +68,8 @@ pub(super) struct AdminRequests<T: Tickets> {
     /// Administrative requests that are waiting for a leadership transfer. `Some` holds a request to submit to the new
     /// leader afterwards.
     transferring: Vec<(Requester<T>, Option<AdminRequest>)>,
+    /// The time at which this node last told another to take over, until the outcome has been reported.
+    handover_ms: Option<u64>,
 }
 
 /// The maximum number of pending administrative requests.
@@ -116,6 +121,7 @@ impl<T: Tickets> AdminRequests<T> {
             forwarded: ForwardedRequests::new(last_id),
             appended: PendingEntries::new(),
             transferring: Vec::new(),
+            handover_ms: None,
         }
     }
 }
@@ -455,6 +461,11 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
+    /// Records that another node was told to take over. It may do so even after the transfer has timed out.
+    pub(super) fn note_handover(&mut self) {
+        self.admins.handover_ms = Some(self.now_ms);
+    }
+
     /// Fails the administrative requests and leadership transfers that have timed out.
     pub(super) fn expire_admins(&mut self) {
         let now = self.now_ms;
@@ -477,9 +488,15 @@ impl<T: Tickets> Engine<T> {
             self.reply_to_admin(requester, AdminResult::Unknown);
         }
         if !self.raft.is_transferring() && self.raft.is_leader() {
+            let is_unanswered =
+                self.admins.handover_ms.take_if(|sent_ms| *sent_ms + HANDOVER_WAIT_MS <= now).is_some();
             for (requester, request) in std::mem::take(&mut self.admins.transferring) {
                 match request {
                     Some(request) => self.reply_busy(requester, request),
+                    None if self.admins.handover_ms.is_some() => {
+                        self.admins.transferring.push((requester, None))
+                    }
+                    None if is_unanswered => self.reply_to_admin(requester, AdminResult::Unknown),
                     None => {
                         let why = "the other node did not take over within an election timeout".to_string();
                         self.reply_to_admin(requester, AdminResult::Rejected(why));
@@ -539,7 +556,7 @@ fn to_response(result: AdminResult) -> Result<AdminReply, AdminError> {
         AdminResult::NoSuchMember(id) => Err(AdminError::NoSuchMember(id)),
         AdminResult::Busy => Err(AdminError::Busy),
         AdminResult::Unknown => {
-            Err(AdminError::Unknown { why: "leadership was lost while the change was pending" })
+            Err(AdminError::Unknown { why: "the change was not confirmed in time, or leadership was lost" })
         }
     }
 }

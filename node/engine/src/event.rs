@@ -63,6 +63,8 @@ pub enum Event<T: Tickets> {
         /// The decoded message.
         message: PeerMessage,
     },
+    /// A part of a long message has arrived from the peer.
+    Receiving(NodeId),
     /// This node's outbound stream to the peer has opened.
     Connected(NodeId),
     /// This node's outbound stream to the peer has closed.

@@ -293,6 +293,10 @@ impl<T: Tickets> Engine<T> {
             Event::Read { ticket, deadline_ms } => self.handle_read(ticket, deadline_ms),
             Event::Admin { ticket, request, deadline_ms } => self.handle_admin(ticket, request, deadline_ms),
             Event::Message { from, message } => self.handle_message(from, message),
+            Event::Receiving(peer) => {
+                self.heard_from(peer);
+                self.raft.handle_partial_message(peer);
+            }
             Event::Connected(peer) => {
                 self.connected.insert(peer);
                 self.awaiting_first_message.insert(peer);
@@ -658,6 +662,9 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn send_all(&mut self, messages: Vec<balsa_raft::message::Message>) {
+        if messages.iter().any(|message| matches!(message.body, Body::TimeoutNow { .. })) {
+            self.note_handover();
+        }
         let send = |message: balsa_raft::message::Message| Effect::Send {
             to: message.to,
             message: PeerMessage::Raft(message),

@@ -1,4 +1,4 @@
-//! Flow control for the writes of this node's clients, which bounds the queues to the quorum by their delay.
+//! Flow control for the writes that this node forwards or proposes, which bounds the queues to the quorum by their delay.
 //!
 //! The log is one queue, so a lease renewal cannot overtake a write that has been proposed. Ordinary writes therefore wait here,
 //! where it can. The *window* is the number of bytes that may be in flight. It equals the bytes that were committed within the

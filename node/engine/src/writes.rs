@@ -17,6 +17,9 @@ use balsa_store::command::{self, Command, Operation, Priority};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
+/// How long a forwarded write waits for the leader's window, in ms. It is rejected before the follower's default timeout.
+const FORWARD_WAIT_MS: u64 = 3_000;
+
 /// A write from a local client that is waiting for a leader or has been forwarded to one.
 pub(super) struct PendingWrite<T: Tickets> {
     pub(super) ticket: T::Write,
@@ -40,6 +43,12 @@ impl<T: Tickets> PendingWrite<T> {
     }
 }
 
+/// A write that waits for the window.
+enum Queued<T: Tickets> {
+    Local(PendingWrite<T>),
+    Forwarded { from: NodeId, id: u64, command: Bytes, deadline_ms: u64 },
+}
+
 /// A write that this node appended to its log as leader.
 struct Proposed<T: Tickets> {
     origin: Origin<T>,
@@ -54,7 +63,7 @@ pub(super) struct Writes<T: Tickets> {
     proposed: PendingEntries<Proposed<T>>,
     forwarded: ForwardedRequests<PendingWrite<T>>,
     window: Window,
-    backlog: Backlog<PendingWrite<T>>,
+    backlog: Backlog<Queued<T>>,
 }
 
 impl<T: Tickets> Writes<T> {
@@ -113,7 +122,10 @@ impl<T: Tickets> Engine<T> {
             && self.writes.window.is_open(self.now_ms)
             && let Some(write) = self.writes.backlog.pop()
         {
-            self.send_write(write);
+            match write {
+                Queued::Local(write) => self.send_write(write),
+                Queued::Forwarded { from, id, command, .. } => self.propose_forwarded(from, id, command),
+            }
         }
         if self.writes.waiting.is_empty() || !self.writes.forwarded.may_retry(self.route_to_leader()) {
             return;
@@ -125,13 +137,20 @@ impl<T: Tickets> Engine<T> {
 
     /// Sends a write, unless it must wait for the window.
     fn dispatch_write(&mut self, write: PendingWrite<T>) {
-        let Writes { window, backlog, .. } = &mut self.writes;
-        if window.is_open(self.now_ms) && backlog.is_empty() || command::priority_of(&write.command).is_some()
-        {
+        if self.fits_window(&write.command) {
             self.send_write(write);
         } else {
-            backlog.push(command::caller_of(&write.command), write.command.len(), write);
+            self.writes.backlog.push(
+                command::caller_of(&write.command),
+                write.command.len(),
+                Queued::Local(write),
+            );
         }
+    }
+
+    fn fits_window(&mut self, command: &Bytes) -> bool {
+        self.writes.window.is_open(self.now_ms) && self.writes.backlog.is_empty()
+            || command::priority_of(command).is_some()
     }
 
     /// Starts a new window after a change of term or leader, and repeats the renewals that a former leader has not confirmed.
@@ -223,8 +242,17 @@ impl<T: Tickets> Engine<T> {
         self.propose_stamped(command::encode(&command)).ok().map(|(_, index)| index)
     }
 
-    /// Proposes a write that a follower forwarded, or responds with the reason for rejecting it.
+    /// Admits a write that a follower forwarded. It shares the leader's window, and the followers' windows bound how many wait.
     pub(super) fn handle_forward(&mut self, from: NodeId, id: u64, command: Bytes) {
+        if !self.raft.is_leader() || self.fits_window(&command) {
+            return self.propose_forwarded(from, id, command);
+        }
+        let (caller, deadline_ms) = (command::caller_of(&command), self.now_ms + FORWARD_WAIT_MS);
+        self.writes.backlog.push(caller, command.len(), Queued::Forwarded { from, id, command, deadline_ms });
+    }
+
+    /// Proposes a write that a follower forwarded, or responds with the reason for rejecting it.
+    fn propose_forwarded(&mut self, from: NodeId, id: u64, command: Bytes) {
         if self.lacks_level(&command) {
             // The forwarded write needs a higher feature level than this leader has applied. Either the level must
             // still be raised, or the follower has already applied the entry that raises it. In both cases the follower
@@ -240,10 +268,11 @@ impl<T: Tickets> Engine<T> {
         let proposed = if self.is_throttled_for_space(&command) || self.is_throttled_for_snapshots(&command) {
             Err(ProposeError::Overloaded)
         } else {
-            self.propose_stamped(command)
+            self.propose_stamped(command.clone())
         };
         let rejection = match proposed {
             Ok((term, index)) => {
+                self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), command.len());
                 let deadline_ms = self.now_ms + self.config.forwarded_ttl_ms;
                 let origin = Origin::Peer { node: from, id };
                 let proposed = Proposed { origin, deadline_ms, maybe_applied: false };
@@ -370,10 +399,23 @@ impl<T: Tickets> Engine<T> {
                 }
             }
         }
-        for write in self.writes.backlog.take_if(|write| write.deadline_ms <= now) {
-            let error = Unavailable::Overloaded { what: "earlier writes are still being replicated" };
-            let error = write.failure(error.into());
-            self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
+        let is_late = |write: &Queued<T>| match write {
+            Queued::Local(PendingWrite { deadline_ms, .. }) | Queued::Forwarded { deadline_ms, .. } => {
+                *deadline_ms <= now
+            }
+        };
+        for write in self.writes.backlog.take_if(is_late) {
+            self.effects.push(match write {
+                Queued::Local(write) => {
+                    let error = Unavailable::Overloaded { what: "earlier writes are still being replicated" };
+                    let error = write.failure(error.into());
+                    Effect::ReplyWrite(write.ticket, Err(error))
+                }
+                Queued::Forwarded { from, id, .. } => Effect::Send {
+                    to: from,
+                    message: PeerMessage::ForwardReply { id, result: ForwardResult::Overloaded },
+                },
+            });
         }
         for write in self.writes.forwarded.take_if(|_, write| write.deadline_ms <= now) {
             let error = WriteError::Unknown {

@@ -163,6 +163,11 @@ struct Header {
 }
 
 impl Decoder {
+    /// Returns whether a frame has begun, and is not complete yet.
+    pub(crate) fn has_partial_frame(&self) -> bool {
+        !self.partial.is_empty()
+    }
+
     /// Creates a decoder for a message or bulk stream, which accepts payloads of up to `frame_bytes_max` bytes.
     pub fn new(lane: LaneKind, frame_bytes_max: usize) -> Decoder {
         Decoder { kind: kind_of(lane), frame_bytes_max, partial: BytesMut::new(), failed: None }

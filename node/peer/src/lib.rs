@@ -71,6 +71,11 @@ pub trait Inbox: Clone + Send + Sync + 'static {
         frames: Vec<Bytes>,
     ) -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 
+    /// Reports, now and then, that the bytes of an incomplete frame keep arriving on a peer's message stream.
+    fn receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Reports that a peer has accepted this node's outbound message stream, so messages can now be sent to it.
     fn connected(&self, peer: NodeId) -> impl Future<Output = ()> + Send;
 

@@ -41,6 +41,8 @@ use tracing::{debug, info, warn};
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// The number of bytes after which the frames read so far are delivered to their consumer (the inbox) as one batch.
 const GATHER_BYTES: usize = 1 << 20;
+/// The shortest interval between two reports about an incomplete frame.
+const PARTIAL_FRAME_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -293,6 +295,7 @@ impl<I: Inbox> Server<I> {
         let mut reader = FrameReader::new(body, Decoder::new(admission.lane, self.config.frame_bytes_max));
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
         let mut last = Instant::now();
+        let mut reported = last;
         let mut watchdog = pin!(sleep(silence));
         loop {
             let gathered = tokio::select! {
@@ -311,7 +314,10 @@ impl<I: Inbox> Server<I> {
                 Ok(frames) => frames,
                 Err(end) => return end,
             };
-            if !frames.is_empty() {
+            let is_slow_frame =
+                || reader.decoder.has_partial_frame() && reported.elapsed() >= PARTIAL_FRAME_INTERVAL;
+            if !frames.is_empty() || is_slow_frame() {
+                reported = Instant::now();
                 admission.received.count(&frames);
                 tokio::select! {
                     biased;
@@ -330,6 +336,11 @@ impl<I: Inbox> Server<I> {
 
     async fn deliver(&self, admission: &Admission, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         match admission.lane {
+            LaneKind::Bulk if frames.is_empty() => Ok(()),
+            LaneKind::Message if frames.is_empty() => {
+                self.inbox.receiving(admission.from).await;
+                Ok(())
+            }
             LaneKind::Message => self.inbox.message(admission.from, frames).await,
             LaneKind::Bulk => self.inbox.bulk(admission.from, frames).await,
         }

@@ -54,6 +54,8 @@ pub(crate) struct Progress {
     /// Whether an append is due even without new entries, to announce the commit index or to detect whether the appends in
     /// flight were lost. Only sending an append clears it.
     empty_append_due: bool,
+    /// Whether a large probe is unanswered. Its retries are empty, because copies of it would congest a slow link.
+    has_large_probe: bool,
     /// The last index and size in bytes of each unacknowledged append.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
@@ -80,6 +82,8 @@ enum State {
 /// The number of retry intervals to wait before probing a follower that was sent a snapshot. Installing a large
 /// snapshot takes time, and an early probe would be rejected and trigger another snapshot.
 const SNAPSHOT_RETRY_FACTOR: u64 = 100;
+/// The size from which the entries of a probe are sent only once.
+const LARGE_PROBE_BYTES: usize = 16 << 10;
 
 /// The kind of append message that the leader should send to a follower next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,6 +114,7 @@ impl Progress {
             state: State::Probe { waiting: false },
             moved_at: now,
             empty_append_due: false,
+            has_large_probe: false,
             inflight: VecDeque::new(),
             inflight_bytes: 0,
             gathering_after: None,
@@ -130,6 +135,7 @@ impl Progress {
     pub(crate) fn sending(&self, last: Index, window: Window, now: u64) -> Sending {
         let gathers = self.gathering_after.is_some_and(|(_, left_at)| left_at == now);
         match self.state {
+            State::Probe { waiting: false } if self.has_large_probe => Sending::Empty,
             State::Probe { waiting: false } => Sending::Entries,
             State::Replicate if self.next <= last && !gathers && !self.is_full(window) => Sending::Entries,
             State::Replicate if self.empty_append_due => Sending::Empty,
@@ -155,6 +161,7 @@ impl Progress {
         match &mut self.state {
             State::Probe { waiting } => {
                 *waiting = true;
+                self.has_large_probe |= bytes >= LARGE_PROBE_BYTES;
                 self.moved_at = now;
             }
             State::Replicate if last >= self.next => {
@@ -302,6 +309,7 @@ impl Progress {
     fn clear_inflight(&mut self) {
         self.inflight.clear();
         self.inflight_bytes = 0;
+        self.has_large_probe = false;
         self.gathering_after = None;
     }
 }
@@ -419,5 +427,18 @@ mod tests {
         assert_eq!(current(&peer), [7], "the probe");
         peer.become_snapshot();
         assert_eq!(current(&peer), []);
+    }
+
+    #[test]
+    fn a_large_probe_is_retried_without_its_entries() {
+        let window = Window { max_messages: 4, max_bytes: 1 << 20 };
+        for (bytes, retry) in [(100, Sending::Entries), (1 << 20, Sending::Empty)] {
+            let mut progress = Progress::new(Index(5), true, 0);
+            progress.sent(Index(9), bytes, Index::ZERO, 0);
+            progress.retry_if_overdue(5, 5);
+            assert_eq!(progress.sending(Index(9), window, 5), retry);
+            progress.accepted(Index(4), Index::ZERO, 6);
+            assert_eq!(progress.sending(Index(9), window, 6), Sending::Entries);
+        }
     }
 }

@@ -39,6 +39,10 @@ impl Inbox for EngineInbox {
         Ok(())
     }
 
+    async fn receiving(&self, from: NodeId) {
+        let _ = self.inputs.send(Arrival::Event(Event::Receiving(from))).await;
+    }
+
     async fn connected(&self, peer: NodeId) {
         let _ = self.inputs.send(Arrival::Event(Event::Connected(peer))).await;
     }

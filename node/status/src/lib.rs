@@ -210,8 +210,9 @@ fn faults(status: &Status) -> Vec<(Topic, String)> {
     };
     let acknowledging = voters.filter(acknowledges).count();
     if status.leader.is_none() {
+        let quorum = if all == 0 { "most".to_owned() } else { format!("{needed} of {all}") };
         let text = format!(
-            "no leader: this node serves no writes until {needed} of {all} voters run and reach each other; see `balsa status`"
+            "no leader: this node serves no writes until {quorum} voters run and reach each other; see `balsa status`"
         );
         found.push((Topic::NoLeader, text));
     } else if all > 0 && acknowledging < needed {

@@ -218,6 +218,19 @@ impl Raft {
         }
     }
 
+    /// Reports that a long message from `from` is arriving. Heartbeats wait behind it on a slow link, so it counts as one, except
+    /// that it confirms no read.
+    pub fn handle_partial_message(&mut self, from: NodeId) {
+        if let RoleState::Leader(leader) = &mut self.role {
+            if let Some(peer) = leader.peers.get_mut(&from) {
+                peer.heard(self.now);
+            }
+        } else if self.leader == Some(from) && !self.is_suspended {
+            self.follow(from);
+            self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
+        }
+    }
+
     /// Reports that the connection to `peer` has been re-established.
     pub fn handle_connection_restored(&mut self, peer: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role

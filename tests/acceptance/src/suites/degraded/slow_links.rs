@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 /// The lease outlasts the longest timeout of a request, but not the burst's transmission.
 const TTL: Duration = Duration::from_secs(10);
-const BYTES_PER_SECOND: u32 = 2_500_000;
-const BURST_WRITES: usize = 120;
-const VALUE_BYTES: usize = 250_000;
+const BYTES_PER_SECOND: u32 = 1_500_000;
+const BURST_WRITES: usize = 30;
+/// One value takes longer to cross a link than the shortest election timeout.
+const VALUE_BYTES: usize = 1_000_000;
 
 /// Runs each combination of a cluster size and a round-trip time, and returns their number.
 pub(super) async fn run(quick: bool) -> Outcome<usize> {
