@@ -16,6 +16,9 @@ use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
 use std::collections::VecDeque;
 
+/// How often a write is repeated because excluded keys have changed.
+const ATTEMPTS_MAX: u32 = 10;
+
 pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> Result<(), CliError> {
     let check = |hazards: Vec<(Hazard, String)>| match hazards
         .iter()
@@ -184,20 +187,29 @@ impl<'a> Job<'a> {
     async fn write(&self, part: &[&Change], previous: Option<u64>) -> Result<u64, CliError> {
         let Job { writer, plan, is_guarded, .. } = self;
         let written = if writer.has_bulk {
-            let unchanged =
-                Unchanged { prefix: plan.prefix.clone(), since: previous.unwrap_or(plan.revision) };
-            match writer.bulk(part, is_guarded.then_some(unchanged)).await {
-                // The cluster's condition includes the excluded keys. If only they have changed, the command checks the others itself.
-                Ok(None)
-                    if *is_guarded
-                        && !plan.excluded.is_empty()
-                        && (previous.is_some()
-                            || plan.first_changed_key(writer.client, None).await?.is_none()) =>
-                {
-                    writer.bulk(part, None).await
+            let unchanged = |since| is_guarded.then(|| Unchanged { prefix: plan.prefix.clone(), since });
+            let mut written = writer.bulk(part, unchanged(previous.unwrap_or(plan.revision))).await;
+            // The cluster's condition includes the excluded keys. If only they have changed, it is repeated with a newer revision.
+            // The last attempt relies on `check_afterwards` instead, so that a busy neighbour cannot prevent the write.
+            for attempt in 1..=ATTEMPTS_MAX {
+                if !matches!(written, Ok(None)) || !is_guarded || plan.excluded.is_empty() {
+                    break;
                 }
-                written => written,
+                let now = writer
+                    .client
+                    .range()
+                    .prefix(&plan.prefix)
+                    .keys_only()
+                    .limit(1)
+                    .page()
+                    .await?
+                    .map_or(0, |page| page.revision);
+                if previous.is_none() && plan.first_changed_key(writer.client, Some(now)).await?.is_some() {
+                    break;
+                }
+                written = writer.bulk(part, unchanged(now).filter(|_| attempt < ATTEMPTS_MAX)).await;
             }
+            written
         } else if *is_guarded && previous.is_none() {
             if let Some(key) = self.plan.first_changed_key(self.writer.client, None).await? {
                 return Err(self.conflict(Some(key)));

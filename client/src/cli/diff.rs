@@ -3,6 +3,7 @@
 use super::args::DiffArgs;
 use super::args::prefix::DELIMITER;
 use super::error::CliError;
+use super::exclude::Exclusions;
 use super::keys::{self, Items};
 use super::output::Output;
 use super::plan::Plan;
@@ -103,9 +104,13 @@ async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> 
         return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
     }
     let at = revisions::resolve_if_given(clients[0], output, args.revision, &args.a).await?;
-    let sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
+    let mut sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
     if sides.iter().all(Items::is_empty) {
         output.note("warning: neither side has such a key; the name of a folder ends with a slash");
+    }
+    for prefix in [&args.a, other] {
+        let excluded = Exclusions::new(prefix, &args.source.exclude)?;
+        sides.iter_mut().for_each(|side| side.retain(|name, _| !excluded.covers_name(name)));
     }
     Ok(sides)
 }

@@ -13,7 +13,7 @@ pub(super) struct Exclusions {
 
 struct Exclusion {
     text: String,
-    glob: Option<Pattern>,
+    globs: Vec<Pattern>,
     has_matched: Cell<bool>,
 }
 
@@ -21,11 +21,9 @@ impl Exclusions {
     pub(super) fn new(prefix: &str, patterns: &[String]) -> Result<Exclusions, CliError> {
         let parse = |typed: &String| match typed.trim_start_matches("./").trim_matches('/') {
             "" => Err(CliError::Usage("--exclude is empty; is a variable unset?".to_owned())),
-            text => Ok(Exclusion {
-                text: text.to_owned(),
-                glob: Pattern::new(text).ok(),
-                has_matched: Cell::new(false),
-            }),
+            text => {
+                Ok(Exclusion { text: text.to_owned(), globs: globs(text), has_matched: Cell::new(false) })
+            }
         };
         Ok(Exclusions {
             prefix: prefix.to_owned(),
@@ -40,8 +38,8 @@ impl Exclusions {
     /// Returns whether a pattern matches a name below the prefix or one of its folders. A pattern may repeat the prefix.
     pub(super) fn covers_name(&self, name: &str) -> bool {
         let (prefix, mut is_covered) = (self.prefix.trim_start_matches('/'), false);
-        for Exclusion { text, glob, has_matched } in &self.patterns {
-            let matches = |path: &str| text == path || glob.as_ref().is_some_and(|glob| glob.matches(path));
+        for Exclusion { text, globs, has_matched } in &self.patterns {
+            let matches = |path: &str| globs.iter().any(|glob| glob.matches(path));
             let mut paths = name.match_indices('/').map(|(end, _)| &name[..end]).chain([name]);
             if paths.any(|path| {
                 matches(path.trim_start_matches('/'))
@@ -62,4 +60,12 @@ impl Exclusions {
         let unused = self.patterns.iter().filter(|pattern| !pattern.has_matched.get());
         output.warn_about(unused.map(|pattern| &pattern.text), "this --exclude matches no key");
     }
+}
+
+/// Returns both meanings of a pattern: that of a shell, and that in which only `*` is special.
+fn globs(text: &str) -> Vec<Pattern> {
+    let mut characters = Vec::from_iter(text.chars());
+    characters.dedup_by(|one, other| (*one, *other) == ('*', '*'));
+    let literal = Vec::from_iter(String::from_iter(characters).split('*').map(Pattern::escape)).join("*");
+    [text, &literal].into_iter().flat_map(Pattern::new).collect()
 }

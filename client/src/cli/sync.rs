@@ -211,7 +211,7 @@ impl FileSync<'_> {
         let rejected = |error| Setback::Passing(CliError::Failed(format!("{error}; keeping the directory")));
         self.hooks.check_path(staged.path()).await.map_err(rejected)?;
         self.is_command_due = true;
-        directory.switch_to(staged).map_err(failed)?;
+        directory.switch_to(staged, *mode).map_err(failed)?;
         files.iter().for_each(|(name, contents)| self.warn_if_exposed(&path.join(name), contents));
         Ok(())
     }

@@ -107,3 +107,23 @@ async fn a_file_keeps_its_order_and_an_unfinished_one_is_named() -> Outcome<()> 
     assert!(said.contains("loses its order") && said.contains("`r/x`: set more than once"), "{said}");
     Ok(())
 }
+
+#[tokio::test]
+async fn an_update_keeps_concurrent_changes_of_others_and_leaves_no_readable_copy() -> Outcome<()> {
+    let script = r#"$balsa put t/d/key 1 >&2; $balsa sync t/ out/ --once --mode 644; mkdir out/d/cache; touch out/d/gone
+        fails check sync t/ out/ --once --mode 600 --check 'touch "$1/log"; false'
+        $balsa sync t/ out/ --once --mode 600 --check 'touch "$1/log" out/d/new; rm out/d/gone'
+        ls out/d/; find out -name log -o -name key -perm -004"#;
+    assert_eq!(scenario(script).await?.0, "cache\nkey\nnew\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_spelling_or_link_reveals_an_excluded_key() -> Outcome<()> {
+    let script = r#"mkdir -p in/own; echo 1 >in/a; $balsa apply s/ in; $balsa apply t/ in; $balsa put 's/users[0]/x.key' hunter2
+        for pattern in '**.key' '**/x.key' 'users**' 'users[0]/*' 'users???'; do
+          $balsa diff s/ --file in --exclude "$pattern"; $balsa diff s/ t/ --exclude "$pattern"
+        done
+        ln -s own in/link; fails 'excluded file' apply t/ in --exclude own"#;
+    scenario(script).await.map(drop)
+}

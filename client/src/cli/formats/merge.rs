@@ -30,8 +30,11 @@ fn merge_fields(base: Vec<Item>, overlay: Vec<Item>, depth: usize) -> anyhow::Re
         *field = match json_of(&item) {
             Some("null") => None,
             Some(new) if new.starts_with('{') => {
-                let merged = merge_fields(object::read(old)?, object::read(new)?, depth + 1)?;
-                Some(json_item(item.key, RawValue::from_string(object::join(&merged))?))
+                let (old, new, key) = (object::read(old)?, object::read(new)?, item.key.clone());
+                // Otherwise, each level would keep a copy of all deeper ones.
+                drop((field.take(), item));
+                let merged = merge_fields(old, new, depth + 1)?;
+                Some(json_item(key, RawValue::from_string(object::join(&merged))?))
             }
             _ => Some(item),
         };

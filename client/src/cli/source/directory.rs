@@ -51,17 +51,13 @@ pub(super) fn read(
             bytes <= BYTES_MAX && count <= ENTRIES_MAX,
             "`{name}` exceeds a directory's limit of 256 MiB or 200,000 entries"
         );
-        let contents = contents_of(&entry, &resolved, warn)
+        let contents = contents_of(&entry, &resolved, excluded, warn)
             .with_context(|| format!("cannot store `{name}` (--exclude leaves it out)"))?;
         let Some(contents) = contents else { continue };
+        let found = unfinished::find(&String::from_utf8_lossy(&contents));
+        hazards.extend(found.map(|(hazard, why)| (hazard, format!("{}: {why}", entry.path().display()))));
         let (value, value_base64, content_type) = match std::str::from_utf8(&contents) {
-            Ok(text) => {
-                hazards.extend(
-                    unfinished::find(text)
-                        .map(|(hazard, why)| (hazard, format!("{}: {why}", entry.path().display()))),
-                );
-                (Some(to_raw_value(text)?), None, PLAIN_TEXT)
-            }
+            Ok(text) => (Some(to_raw_value(text)?), None, PLAIN_TEXT),
             Err(_) => (None, Some(base64::encode(&contents)), "application/octet-stream"),
         };
         items.push(Item {
@@ -78,14 +74,17 @@ pub(super) fn read(
 fn contents_of(
     entry: &DirEntry,
     root: &Path,
+    excluded: &Exclusions,
     mut warn: impl FnMut(&'static str),
 ) -> anyhow::Result<Option<Vec<u8>>> {
     ensure!(entry.file_name().to_str().is_some(), "its name is not UTF-8");
-    if entry.path_is_symlink() {
-        // A link in a pull request must not publish the secrets of the machine that applies it.
-        let target = entry.path().canonicalize()?;
-        let target = target.strip_prefix(root).ok().filter(|target| target.iter().all(|part| part != ".git"));
-        if !target.context("it links out of the directory")?.starts_with(STATE_DIRECTORY) {
+    // A link in a pull request must not publish the secrets of the machine that applies it.
+    let target = entry.path().canonicalize()?;
+    let target = target.strip_prefix(root).ok().filter(|target| target.iter().all(|part| part != ".git"));
+    let target = target.context("it links out of the directory")?;
+    if !target.starts_with(STATE_DIRECTORY) {
+        ensure!(!excluded.covers_name(&target.to_string_lossy()), "it links to an excluded file");
+        if entry.path_is_symlink() {
             warn("this link is stored as a copy of its target");
         }
     }

@@ -7,7 +7,7 @@
 //! .balsa/version-x7Kq2a/written.json
 //! ```
 //!
-//! Invariant: a file is deleted only if its version's manifest lists it, or if it has another hard link. The manifest is written
+//! Invariant: a published file is deleted only if its version's manifest lists it, or if it has another hard link. The manifest is written
 //! first, so the next update cleans up after a crash at any point.
 
 use crate::file_access;
@@ -115,16 +115,45 @@ impl Directory {
         )?;
         let old = |name: &Path| self.current.as_ref().map(|current| current.0.join(name));
         for (name, contents) in files {
-            let write = |path: PathBuf| write_file(&path, contents, old(Path::new(name)), mode);
+            let write = |path: PathBuf| match old(Path::new(name)) {
+                Some(old)
+                    if !old.is_symlink()
+                        && has_contents(&old, contents, mode)
+                        && fs::hard_link(&old, &path).is_ok() =>
+                {
+                    Ok(())
+                }
+                old => write_file(&path, contents, old, mode),
+            };
             staged.version.prepare(Path::new(name)).and_then(write).with_context(|| format!("`{name}`"))?;
         }
-        for (name, entry) in self.current.iter().flat_map(Version::foreign_files) {
-            let linked = staged.version.prepare(&name).and_then(|path| fs::hard_link(entry.path(), path));
+        self.carry_foreign_files(&staged.version)?;
+        self.finish(&staged.version, mode)?;
+        Ok(staged)
+    }
+
+    /// Gives a new version exactly the files and empty directories that others have added to the current one.
+    fn carry_foreign_files(&self, new: &Version) -> anyhow::Result<()> {
+        let written = new.written();
+        new.remove_files(|name| !written.contains(name));
+        let Some(current) = &self.current else { return Ok(()) };
+        for (name, entry) in current.foreign_files() {
+            let linked = new.prepare(&name).and_then(|path| fs::hard_link(entry.path(), path));
             linked.with_context(|| in_the_way(&name))?;
         }
-        for (name, entry) in staged.version.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
+        for (name, entry) in current.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
+            if entry.path().read_dir()?.next().is_none() {
+                fs::create_dir_all(new.0.join(&name)).with_context(|| in_the_way(&name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the permissions of a new version's directories, and syncs them.
+    fn finish(&self, new: &Version, mode: Option<u32>) -> io::Result<()> {
+        for (name, entry) in new.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
             let folder = File::open(entry.path())?;
-            copy_access(old(&name), &folder)?;
+            copy_access(self.current.as_ref().map(|current| current.0.join(name)), &folder)?;
             if entry.depth() == 0 {
                 set_directory_mode(entry.path(), TRAVERSABLE)?;
             } else if let Some(mode) = mode {
@@ -132,14 +161,16 @@ impl Directory {
             }
             folder.sync_all()?;
         }
-        set_directory_mode(&home, TRAVERSABLE)?;
-        File::open(&home)?.sync_all()?;
-        self.state.sync_all()?;
-        Ok(staged)
+        set_directory_mode(new.home(), TRAVERSABLE)?;
+        File::open(new.home())?.sync_all()?;
+        self.state.sync_all()
     }
 
     /// Makes a version current. The previous one stays until the next update, for readers that are just opening its files.
-    pub(super) fn switch_to(self, mut staged: Staged) -> anyhow::Result<()> {
+    pub(super) fn switch_to(self, mut staged: Staged, mode: Option<u32>) -> anyhow::Result<()> {
+        // Other programs may have changed their files during the check.
+        self.carry_foreign_files(&staged.version)?;
+        self.finish(&staged.version, mode)?;
         for entry in staged.path().read_dir()? {
             let name = PathBuf::from(entry?.file_name());
             if !self.is_own_link(&name) {
@@ -156,7 +187,7 @@ impl Directory {
         staged.is_current = true;
         self.remove_dangling_links()?;
         self.state.sync_all()?;
-        self.current.iter().for_each(Version::unlink_carried_files);
+        self.current.iter().for_each(|previous| previous.retire(&staged.version, mode));
         Ok(())
     }
 
@@ -190,6 +221,10 @@ impl Directory {
 }
 
 impl Version {
+    fn home(&self) -> &Path {
+        self.0.parent().expect("the files are in a subdirectory")
+    }
+
     /// Returns the paths in the manifest.
     fn written(&self) -> BTreeSet<PathBuf> {
         serde_json::from_slice(&fs::read(self.0.with_file_name(MANIFEST)).unwrap_or_default())
@@ -222,20 +257,46 @@ impl Version {
         }
     }
 
-    /// Deletes as much of the version as the invariant allows. Errors are ignored, because the next update tries again.
+    /// Moves the foreign files that were written during the switch to the successor, and removes the files that have another mode.
+    fn retire(&self, successor: &Version, mode: Option<u32>) {
+        self.unlink_carried_files();
+        let (modified, taken) = (
+            |path: &Path| path.symlink_metadata().and_then(|file| file.modified()).ok(),
+            successor.written(),
+        );
+        for (name, entry) in self.foreign_files() {
+            if !taken.contains(&name) && modified(entry.path()) > modified(&successor.0.join(&name)) {
+                let _ = successor.prepare(&name).and_then(|path| fs::rename(entry.path(), path)); // or else it stays here
+            }
+        }
+        if let Some(mode) = mode {
+            let written = self.written();
+            self.remove_files(|name| {
+                written.contains(name)
+                    && self.0.join(name).metadata().is_ok_and(|file| file.mode() & 0o777 != mode)
+            });
+        }
+    }
+
+    /// Removes some files, and all empty subdirectories. Errors are ignored, because the next update tries again.
+    fn remove_files(&self, is_unwanted: impl Fn(&Path) -> bool) {
+        for (name, entry) in self.entries().filter(|(_, entry)| entry.depth() > 0) {
+            if entry.file_type().is_dir() {
+                let _ = fs::remove_dir(entry.path());
+            } else if is_unwanted(&name) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    /// Deletes as much of the version as the invariant allows.
     fn delete(&self) {
         self.unlink_carried_files();
         let written = self.written();
-        for (name, entry) in self.entries() {
-            let _ = if written.contains(&name) {
-                fs::remove_file(entry.path())
-            } else {
-                fs::remove_dir(entry.path())
-            };
-        }
-        if !self.0.exists() {
+        self.remove_files(|name| written.contains(name));
+        if fs::remove_dir(&self.0).is_ok() || !self.0.exists() {
             let _ = fs::remove_file(self.0.with_file_name(MANIFEST));
-            let _ = self.0.parent().map(fs::remove_dir);
+            let _ = fs::remove_dir(self.home());
         }
     }
 }
@@ -249,6 +310,7 @@ impl Staged {
 impl Drop for Staged {
     fn drop(&mut self) {
         if !self.is_current {
+            self.version.remove_files(|_| true);
             self.version.delete();
         }
     }
