@@ -29,6 +29,7 @@ impl KeyIndex {
         waste: usize,
     ) -> Result<Option<Arc<KeyTable>>, StoreError> {
         let mut tables = self.tables();
+        tables.was_read = true;
         if tables.base.is_none() {
             return Ok(None);
         }
@@ -98,17 +99,16 @@ impl KeyIndex {
             Ok(change.filter(|change| change.is_live(point.clear)).map(Resolved::into_row))
         });
         let rows: Vec<_> = rows.collect::<Result<_, StoreError>>()?;
-        Ok(Some(from.with(point, keys.into_iter().zip(rows))))
+        Ok(Some(from.clone().with(point, keys.into_iter().zip(rows))))
     }
 
     /// Returns whether the base table is missing or has missed a flush, although `live_keys` keys would probably fit.
     pub(crate) fn needs_building(&self, layers: &Layers, live_keys: u64) -> bool {
         let tables = self.tables();
         let keys_max = tables.overflowed_at.map_or(BYTES_MAX / ENTRY_BYTES_MIN, |keys| keys / 4 * 3);
-        tables
-            .base
-            .as_ref()
-            .map_or(live_keys < keys_max as u64, |base| base.point.revision < layers.flushed_revision)
+        tables.base.as_ref().map_or(!tables.is_advancing && live_keys < keys_max as u64, |base| {
+            base.point.revision < layers.flushed_revision
+        })
     }
 
     /// Builds the table at `point`, if necessary by scanning all keys.

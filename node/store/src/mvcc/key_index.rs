@@ -34,12 +34,18 @@ pub(super) struct Tables {
     pub(super) insufficient: usize,
     /// The number of keys with which the index last exceeded its limit.
     pub(super) overflowed_at: Option<usize>,
+    /// Whether a reader has used the index since the last flush.
+    pub(super) was_read: bool,
+    /// Whether a flush has taken the base table, and is about to set its successor.
+    pub(super) is_advancing: bool,
 }
 
 impl KeyIndex {
     /// Returns the table at or near the last flush.
     pub(crate) fn base(&self) -> Option<Arc<KeyTable>> {
-        self.tables().base.clone()
+        let mut tables = self.tables();
+        tables.was_read = true;
+        tables.base.clone()
     }
 
     /// Advances the base table by a flush, given the newest change of each flushed key in ascending order.
@@ -49,7 +55,8 @@ impl KeyIndex {
         point: ReadPoint,
         changes: impl Iterator<Item = (&'a [u8], Option<KeyRow>)>,
     ) {
-        let from = match self.base() {
+        let mut tables = self.tables();
+        let from = match tables.base.clone() {
             Some(base) if base.point.revision >= point.revision => return,
             _ if before.live_keys == 0 || point.clear > before.position.revision => {
                 Arc::new(KeyTable::empty(point))
@@ -57,7 +64,12 @@ impl KeyIndex {
             Some(base) if base.point.revision >= before.position.revision => base,
             _ => return,
         };
-        self.set_base(Arc::new(from.with(point, changes)));
+        // Keeping the old table for readers doubles the memory, so that is done only if there are any.
+        if !tables.was_read {
+            (tables.base, tables.is_advancing) = (None, true);
+        }
+        drop(tables);
+        self.set_base(Arc::new(Arc::unwrap_or_clone(from).with(point, changes)));
     }
 
     /// Replaces the base table with a newer one, or drops the index if that is too large.

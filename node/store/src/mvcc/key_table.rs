@@ -15,7 +15,10 @@ use crate::format::rows::{self, KeyRange, KeyRow};
 
 /// The size at which a leaf is closed.
 const LEAF_BYTES: usize = 8 << 10;
+/// The number of outdated leaves that are dropped together.
+const DROPPED_LEAVES: usize = 16;
 
+#[derive(Clone)]
 pub(crate) struct KeyTable {
     pub(crate) point: ReadPoint,
     /// The leaves in key order, each with the rank of its first key. No leaf is empty.
@@ -85,22 +88,26 @@ impl KeyTable {
         Ok((leaf.data.slice_ref(key), rows::decode(key, leaf.data.slice_ref(row))?))
     }
 
-    /// Returns the table at `point`, given the keys that differ in ascending order. `None` removes a key.
+    /// Returns the table at `point`, given the keys that differ in ascending order. `None` removes a key. The old leaves are dropped
+    /// along the way, so that the new ones can reuse their memory.
     pub(crate) fn with<'a>(
-        &self,
+        mut self,
         point: ReadPoint,
         changes: impl Iterator<Item = (&'a [u8], Option<KeyRow>)>,
     ) -> KeyTable {
         let (mut builder, mut copied) = (Builder::new(point), 0);
         for (key, row) in changes {
             let rank = self.partition_point(|other| other < key);
-            builder.copy(self, copied..rank);
+            builder.copy(&self, copied..rank);
             copied = rank + usize::from(rank < self.len && self.key(rank) == key);
             if let Some(row) = row {
                 builder.push(key, &row);
             }
+            if self.leaves.get(DROPPED_LEAVES).is_some_and(|(first, _)| *first < copied) {
+                self.leaves.drain(..self.leaf_of(copied - 1));
+            }
         }
-        builder.copy(self, copied..self.len);
+        builder.copy(&self, copied..self.len);
         builder.finish()
     }
 
@@ -200,10 +207,24 @@ mod tests {
             .with(point, keys.iter().map(|key| (key.as_bytes(), Some(KeyRow::default()))));
         assert!(table.leaves.len() > 40);
         for key in keys.iter().filter(|key| !key.ends_with("00")) {
-            let next = table.with(point, [(key.as_bytes(), None)].into_iter());
+            let next = table.clone().with(point, [(key.as_bytes(), None)].into_iter());
             assert!(next.leaves.iter().filter(|(_, leaf)| Arc::strong_count(leaf) == 1).count() <= 2);
             table = next;
         }
         assert_eq!((table.len(), table.leaves.len()), (20, 1));
+    }
+
+    #[test]
+    fn old_leaves_are_freed_while_the_new_table_is_built() {
+        let (point, row) = (ReadPoint { revision: 1, clear: 0 }, Some(KeyRow::default()));
+        let keys: Vec<String> = (0..4_000).map(|key| format!("{key:0200}")).collect();
+        let all = keys.iter().map(|key| (key.as_bytes(), row.clone()));
+        let even = KeyTable::empty(point).with(point, all.clone().step_by(2));
+        let (first, mut was_freed) = (Arc::downgrade(&even.leaves[0].1), false);
+        let table =
+            even.with(point, all.skip(1).step_by(2).inspect(|_| was_freed = first.strong_count() == 0));
+        assert!(
+            was_freed && (0..table.len()).map(|rank| table.key(rank)).eq(keys.iter().map(String::as_bytes))
+        );
     }
 }
