@@ -2,11 +2,12 @@
 //!
 //! A timeout tuned for a local network causes needless elections on slow links or an overloaded disk. If a vote takes
 //! longer than the timeout, no election ever succeeds. Each node therefore adjusts its timeout, between
-//! [`crate::Config::election_ticks`] and [`crate::Config::election_stretch_max`] times that value, from three signals:
+//! [`crate::Config::election_ticks`] and [`crate::Config::election_stretch_max`] times that value, from four signals:
 //! - *Silences*: gaps between messages from the node's leader or, on a leader, from a follower. The longest recent gap
 //!   counts, because a single long gap is enough to cause an election.
 //! - *Disk latency*: a vote waits for a log write, and a leader steps down if a write takes an election timeout. The
 //!   median counts, so that one stall does not delay the detection of the next (hazard 13).
+//! - *Round trips* of pre-votes: the votes and a new leader's first responses take as long.
 //! - *Late responses*: a response that arrives after a candidate or leader has timed out doubles the timeout.
 //!
 //! Delays longer than the maximum timeout are ignored, because no allowed timeout would cover them. Nodes adapt
@@ -125,7 +126,8 @@ impl AdaptiveTimeout {
         }
     }
 
-    fn record_delay(&mut self, now: u64, ticks: u64) {
+    /// Records a delay that the election timeout must cover.
+    pub(crate) fn record_delay(&mut self, now: u64, ticks: u64) {
         if ticks <= u64::from(self.max_ticks) {
             let needed = u32::try_from(ticks).unwrap_or(self.max_ticks).saturating_mul(MARGIN);
             let window = self.window(now);

@@ -108,6 +108,7 @@ impl Raft {
         if let RoleState::PreCandidate(candidacy) = &mut self.role
             && current
         {
+            self.adaptive_timeout.record_delay(self.now, self.elapsed.into());
             candidacy.votes.insert(from, granted);
             self.count_votes();
         }

@@ -225,8 +225,9 @@ impl Raft {
             if let Some(peer) = leader.peers.get_mut(&from) {
                 peer.heard(self.now);
             }
-        } else if self.leader == Some(from) && !self.is_suspended {
-            self.follow(from);
+        } else if self.leader.or(self.hard_state.vote) == Some(from) && !self.is_suspended {
+            // Even a new leader's first message can be long, so the candidate that got this node's vote counts too.
+            self.reset_election_timer();
             self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
         }
     }

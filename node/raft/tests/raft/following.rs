@@ -148,3 +148,33 @@ fn a_leader_counts_as_alive_only_while_connected() {
         assert!(is_alive(Raft::handle_connection_restored));
     }
 }
+
+#[test]
+fn a_long_message_counts_as_a_heartbeat_only_from_the_leader_or_the_chosen_candidate() {
+    let vote = Body::Vote { last_index: Index(1), last_term: Term(1), transfer: false };
+    for first in [Body::Heartbeat { commit: Index::ZERO, context: 7 }, vote] {
+        for (sender, role) in [(LEADER, Role::Follower), (THIRD, Role::PreCandidate)] {
+            let mut raft = started(&three());
+            responses(&mut raft, LEADER, 2, first.clone());
+            for _ in 0..1_000 {
+                raft.tick();
+                raft.handle_partial_message(sender);
+            }
+            let replied =
+                raft.take_ready().send.iter().any(|sent| sent.body == Body::HeartbeatReply { context: 0 });
+            assert_eq!((raft.role(), replied), (role, sender == LEADER));
+        }
+    }
+}
+
+#[test]
+fn the_election_timeout_covers_the_round_trip_of_a_pre_vote() {
+    let mut raft = started(&three());
+    while raft.role() != Role::PreCandidate {
+        raft.tick();
+    }
+    let round_trip = raft.status().election_timeout_ticks - 1;
+    (0..round_trip).for_each(|_| raft.tick());
+    responses(&mut raft, THIRD, 3, Body::PreVoteReply { granted: true });
+    assert_eq!(raft.status().election_timeout_ticks, 2 * round_trip);
+}
