@@ -6,6 +6,7 @@ facts.py kinds <JSON       JSON values, one a line, with the kind of each value 
 """
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -20,7 +21,8 @@ def lists_commands(heading: str) -> bool:
 def flags(command: list[str]) -> Iterator[str]:
     """The facts in the help of a command and those below it."""
     name = " ".join(command)
-    text = subprocess.run([*command, "--help"], capture_output=True, text=True, check=True).stdout
+    unwrapped = {**os.environ, "COLUMNS": "10000"}
+    text = subprocess.run([*command, "--help"], env=unwrapped, input="", capture_output=True, text=True, check=True).stdout
     section = flag = ""
     for line in text.splitlines():
         words = line.split()
