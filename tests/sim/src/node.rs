@@ -269,7 +269,7 @@ impl SimNode {
                 log_hold_bytes: settings.log_hold_bytes,
                 log_archive_bytes: settings.log_archive_bytes,
                 disk_headroom_bytes: settings.disk_headroom_bytes,
-                quota_bytes: 0,
+                quota_bytes: settings.quota_bytes,
                 max_snapshots: 1,
                 alive_ms: 600,
                 stalled_sync_ms: u64::from(raft.election_ticks * raft.election_stretch_max) * TICK_MS / 2,
@@ -381,6 +381,8 @@ pub struct Settings {
     pub store: StoreConfig,
     /// The disk headroom in bytes; see [`BootConfig::disk_headroom_bytes`].
     pub disk_headroom_bytes: u64,
+    /// The size limit of the store, or 0; see [`EngineConfig::quota_bytes`].
+    pub quota_bytes: u64,
     /// The log size below which no old entries are dropped; see [`EngineConfig::log_margin_bytes`].
     pub log_margin_bytes: usize,
     /// The log size up to which a leader retains entries for live followers; see [`EngineConfig::log_hold_bytes`].

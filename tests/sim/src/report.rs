@@ -6,7 +6,7 @@ use std::fmt;
 
 /// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is counted where
 /// it occurs.
-pub const SITUATIONS: [&str; 77] = [
+pub const SITUATIONS: [&str; 81] = [
     "election won",
     "election won while joint",
     "joint phase",
@@ -35,6 +35,10 @@ pub const SITUATIONS: [&str; 77] = [
     "lock released",
     "lease, lock or transaction refused",
     "role changed",
+    "prefix rule changed",
+    "prefix at its quota",
+    "store at its quota",
+    "write waits for a compaction",
     "write forbidden on arrival",
     "write forbidden when applied",
     "session expired",

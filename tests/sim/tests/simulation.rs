@@ -9,6 +9,8 @@ const SECONDS: u64 = 900;
 const SEEDS: std::ops::Range<u64> = 501..517;
 /// Only one run in ten loses a chunk of a snapshot.
 const SEED_WITH_CUT_SNAPSHOT: u64 = 13;
+/// Compaction usually keeps the store below its quota.
+const SEED_WITH_FULL_STORE: u64 = 35;
 
 fn run(seed: u64, seconds: u64) -> Report {
     let report = run_hour(seed, &Options { length: seconds * SECOND, ..Options::default() });
@@ -39,7 +41,7 @@ fn run_all(seeds: impl IntoIterator<Item = u64>, seconds: u64) -> Vec<Report> {
 #[test]
 fn nothing_is_violated_under_faults() {
     let mut total = Report::default();
-    for report in run_all(SEEDS.chain([SEED_WITH_CUT_SNAPSHOT]), SECONDS) {
+    for report in run_all(SEEDS.chain([SEED_WITH_CUT_SNAPSHOT, SEED_WITH_FULL_STORE]), SECONDS) {
         assert!(report.operations > 100, "too few operations: {report}");
         total.add(&report);
     }
@@ -59,6 +61,9 @@ fn nothing_is_violated_under_faults() {
         "disk wiped",
         "power lost in a write",
         "message lost",
+        "prefix at its quota",
+        "store at its quota",
+        "write waits for a compaction",
         "events on a shared stream",
         "progress on a shared stream",
     ] {

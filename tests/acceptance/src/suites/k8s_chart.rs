@@ -22,7 +22,7 @@ name: shop
 version: 1.0.0
 dependencies: [{name: balsa, version: '*', condition: balsa.enabled}]
 ";
-/// The values that docs/operating/kubernetes.md gives for OpenShift.
+/// The values that docs/reference/kubernetes.md gives for OpenShift.
 const OPENSHIFT: &[&str] = &[
     "podSecurityContext.runAsUser=null",
     "podSecurityContext.runAsGroup=null",

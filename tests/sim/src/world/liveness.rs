@@ -104,6 +104,19 @@ impl World {
         self.nodes[slot].lifecycle == Lifecycle::Running && self.survive_without(&absent)
     }
 
+    /// Under a quota, pauses the clients until their recorded replies have expired, which alone may fill the store.
+    pub(super) fn wait_for_space(&mut self) -> Result<(), Violation> {
+        if self.settings.quota_bytes > 0 {
+            let StoreConfig { reply_ttl_ms, session_ttl_ms, .. } = self.settings.store;
+            self.quiet = true;
+            self.run_until(
+                self.now + OPERATION_DEADLINE + reply_ttl_ms.max(session_ttl_ms) * MILLI + HEALED_WITHIN,
+            )?;
+            self.quiet = false;
+        }
+        Ok(())
+    }
+
     /// Requires that each client completes a write and a linearizable read that it starts now.
     pub(super) fn must_progress(&mut self) -> Result<(), Violation> {
         let deadline = self.now + HEALED_WITHIN;

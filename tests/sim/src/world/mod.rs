@@ -240,6 +240,7 @@ impl World {
         self.begin_run()?;
         self.run_until(length)?;
         self.heal()?;
+        self.wait_for_space()?;
         self.must_progress()?;
         self.heal_rest()?;
         self.must_agree()?;

@@ -6,7 +6,7 @@ use balsa_client::Cause;
 use balsa_client::retry::{Attempt, EndpointFault, Step};
 use balsa_client::session::Session;
 use balsa_client::wire::problem::{Code, Outcome, Problem};
-use balsa_engine::request::ReadError;
+use balsa_engine::request::{ReadError, Unavailable};
 use balsa_status::error::{classify_write, read_code};
 use balsa_store::View;
 use balsa_store::command::{Command, Forbidden};
@@ -215,8 +215,15 @@ impl World {
         let reply = match response {
             Ok(reply) => reply,
             Err(error) => {
-                if matches!(error, WriteError::Overwritten) {
-                    self.report.saw("write overwritten");
+                match &error {
+                    WriteError::Overwritten => self.report.saw("write overwritten"),
+                    WriteError::StorageFull { why } if why.contains("quota") => {
+                        self.report.saw("store at its quota")
+                    }
+                    WriteError::Unavailable(Unavailable::Overloaded { what }) if what.contains("history") => {
+                        self.report.saw("write waits for a compaction")
+                    }
+                    _ => {}
                 }
                 if attempts == 1 {
                     self.oracle.write_failed(operation, &error)?;
@@ -253,6 +260,8 @@ impl World {
             Some(CommandResult::PreconditionFailed(_)) => self.report.saw("precondition failed"),
             Some(CommandResult::Forbidden(_)) => self.report.saw("write forbidden when applied"),
             Some(CommandResult::AccessChanged(_)) => self.report.saw("role changed"),
+            Some(CommandResult::PrefixRuleChanged(_)) => self.report.saw("prefix rule changed"),
+            Some(CommandResult::QuotaExceeded(_)) => self.report.saw("prefix at its quota"),
             Some(response) if response.is_rejection() => {
                 self.report.saw("lease, lock or transaction refused")
             }
@@ -283,8 +292,7 @@ impl World {
         let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
         let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
         let operation = in_flight.operation;
-        let damaged =
-            self.nodes[slot].is_faulty().then_some(balsa_engine::request::Unavailable::Damaged.into());
+        let damaged = self.nodes[slot].is_faulty().then_some(Unavailable::Damaged.into());
         if let Some(error) = confirmed.err().or(damaged) {
             self.report.saw("read not confirmed");
             return self.attempt_ended(client, AttemptError::Failed(read_code(&error), Outcome::NotApplied));

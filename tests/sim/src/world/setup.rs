@@ -17,6 +17,10 @@ impl World {
             // The production values, without which no cluster works at these latencies.
             (settings.election_stretch_max, settings.max_inflight_appends) = (4, 64);
         }
+        if seed.is_multiple_of(7) {
+            // The keys and their kept history fit, but the rest of the history does not.
+            settings.quota_bytes = *random.pick(&[32 << 10, 48 << 10]);
+        }
         let ids: Vec<NodeId> = (0..count).map(|_| NodeId(random.draw() | 1)).collect();
         let mut nodes: Vec<SimNode> = (0..SLOTS.max(count)).map(|_| SimNode::blank()).collect();
         for (node, id) in nodes.iter_mut().zip(&ids) {
@@ -98,6 +102,7 @@ fn draw_settings(random: &mut Random) -> Settings {
             ..StoreConfig::default()
         },
         disk_headroom_bytes: *random.pick(&[0, 0, 32 << 10]),
+        quota_bytes: 0,
         log_margin_bytes: *random.pick(&[0, 4 << 10, 16 << 10, 256 << 10]),
         starts_at_highest_level: random.chance(500),
         log_hold_bytes: *random.pick(&[0, 64 << 10, 1 << 20]),
