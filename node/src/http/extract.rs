@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+const OPERATION: HeaderName = HeaderName::from_static(header::OPERATION);
 const TIMEOUT_MS: HeaderName = HeaderName::from_static(header::TIMEOUT_MS);
 
 /// The axum state of a route's handlers and middleware.
@@ -92,7 +93,7 @@ impl FromRequestParts<RouteState> for RequestHead {
 impl RequestHead {
     /// Returns the command that the client has named for the audit log.
     pub(super) fn operation(&self) -> Option<&'static str> {
-        let named = self.headers.get(balsa_wire::header::OPERATION)?;
+        let named = self.headers.get(OPERATION)?;
         ["import", "apply"].into_iter().find(|name| named == name)
     }
 

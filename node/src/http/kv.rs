@@ -85,11 +85,23 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         Evaluation::Send if query.raw || accepts_raw(&head.headers) => raw_response(&value),
         Evaluation::Send => {
             let ttl_ms = leases::remaining_ms_of(context, &view, value.lease);
-            Json(Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms)).into_response()
+            sized_json(&Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms), key.len() + value.value.len())?
         }
     };
     Ok((Revision(view.revision()), Etag(value.revision), AppliedAge(age_ms), VARY_ACCEPT, response)
         .into_response())
+}
+
+/// Returns a JSON response with `data_bytes` of keys and values. Unlike [`Json`], it allocates the body and the headers only once.
+fn sized_json(body: &impl Serialize, data_bytes: usize) -> Result<Response, Error> {
+    const FIELD_BYTES: usize = 160;
+    const HEADERS: usize = 9;
+    let mut bytes = Vec::with_capacity(FIELD_BYTES + data_bytes);
+    serde_json::to_writer(&mut bytes, body).map_err(|_| Error::UnexpectedReply)?;
+    let mut response = Response::new(Body::from(bytes));
+    *response.headers_mut() = HeaderMap::with_capacity(HEADERS);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    Ok(response)
 }
 
 /// Returns a hint for a missing key whose name other systems use for their health checks.
@@ -150,8 +162,8 @@ pub(super) async fn put(
         context.audit_batch(operation, done.revision);
     }
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
-    let response = PutResponse { key, revision: done.revision, prev };
-    Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), Json(response)).into_response())
+    let response = sized_json(&PutResponse { key, revision: done.revision, prev }, key.len())?;
+    Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), response).into_response())
 }
 
 /// Handles `POST /v1/increment/{key}`, which adds to a counter.

@@ -16,6 +16,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use tracing::Instrument;
 
 /// A response extension that marks a POST that changed nothing, so that its response may be rejected like that of a
@@ -31,8 +32,20 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     request.extensions_mut().insert(Arc::clone(&trace));
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let span = trace.span(method.as_str(), route.label());
+    let is_write = !matches!(method, Method::GET | Method::HEAD);
+    let challenge = service.basic_challenge(request.headers(), trace.connection);
+    let unread = receive::recover_unread(&mut request);
 
-    let (mut response, error) = run(&service, &trace, request, next).instrument(span.clone()).await;
+    let mut response = next.run(request).instrument(span.clone()).await;
+
+    // The two rare steps are boxed so that they do not enlarge every request's future.
+    if response.body().size_hint().exact().is_some_and(|bytes| bytes >= LARGE_BYTES as u64) {
+        response = Box::pin(track_size(&service, &trace, response, is_write)).await.into_response();
+    }
+    let error = response.extensions_mut().remove::<Arc<HttpError>>();
+    if let Some(error) = &error {
+        response = Box::pin(finish_error(response, error, is_write, challenge, unread)).await;
+    }
 
     let _entered = span.enter();
     if let Some(bytes) = response.body().size_hint().exact() {
@@ -61,20 +74,14 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     response
 }
 
-/// Runs a request's handler and post-processes its response. For an error response, also returns the error that caused
-/// it.
-async fn run(
-    service: &Service,
-    trace: &RequestTrace,
-    mut request: Request,
-    next: Next,
-) -> (Response, Option<Arc<HttpError>>) {
-    let is_write = !matches!(*request.method(), Method::GET | Method::HEAD);
-    let challenge = service.basic_challenge(request.headers(), trace.connection);
-    let unread = receive::recover_unread(&mut request);
-    let response = next.run(request).await;
-    let mut response = track_size(service, trace, response, is_write).await.into_response();
-    let Some(error) = response.extensions_mut().remove::<Arc<HttpError>>() else { return (response, None) };
+/// Adds the outcome and headers to an error response, and discards the rest of the request's body.
+async fn finish_error(
+    mut response: Response,
+    error: &HttpError,
+    is_write: bool,
+    challenge: Option<HeaderValue>,
+    unread: Option<oneshot::Receiver<Body>>,
+) -> Response {
     if is_write {
         response = error.to_response(Some(error.outcome()));
     }
@@ -90,7 +97,7 @@ async fn run(
     {
         receive::drain(rest).await;
     }
-    (response, Some(error))
+    response
 }
 
 /// Counts a large response body against the node's memory budget for responses until the client has read it.
@@ -100,9 +107,6 @@ async fn track_size(
     response: Response,
     is_write: bool,
 ) -> Result<Response, HttpError> {
-    if response.body().size_hint().exact().is_none_or(|bytes| bytes < LARGE_BYTES as u64) {
-        return Ok(response);
-    }
     let has_written = is_write && response.extensions().get::<ReadOnly>().is_none();
     let (parts, body) = response.into_parts();
     // A body of known size is a single buffer, so collecting it neither waits nor copies.

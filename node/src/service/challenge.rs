@@ -12,9 +12,9 @@ impl Service {
         connection: ConnectionInfo,
     ) -> Option<HeaderValue> {
         // Over plain HTTP, browsers omit the first header. They send the second for a page, and the console sends the third.
-        let is_browser = ["sec-fetch-site", "upgrade-insecure-requests", "x-requested-with"]
-            .iter()
-            .any(|name| request.contains_key(*name));
+        let is_browser = request.keys().any(|name| {
+            matches!(name.as_str(), "sec-fetch-site" | "upgrade-insecure-requests" | "x-requested-with")
+        });
         (!is_browser && self.accepts_secrets(connection))
             .then(|| HeaderValue::from_static("Basic realm=\"Balsa\""))
     }

@@ -13,6 +13,7 @@ use balsa_engine::status::{Phase, Status};
 use balsa_store::access::{ALL, ANONYMOUS, Scope};
 use balsa_store::command::{Permission, Value};
 use balsa_store::{HistoryError, LeaseInfo, View};
+use futures_util::TryFutureExt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -443,7 +444,10 @@ impl RequestContext {
 }
 
 /// Waits for a request to the engine, and fails if the engine has not replied shortly after the deadline.
-pub(super) async fn within_grace<T>(deadline: Instant, request: impl Future<Output = T>) -> Result<T, Error> {
-    let latest = tokio::time::Instant::from_std(deadline + GRACE);
-    tokio::time::timeout_at(latest, request).await.map_err(|_| Error::EngineTimeout)
+/// As an `async fn`, this would store `request` twice in every request's future.
+pub(super) fn within_grace<T>(
+    deadline: Instant,
+    request: impl Future<Output = T>,
+) -> impl Future<Output = Result<T, Error>> {
+    tokio::time::timeout_at((deadline + GRACE).into(), request).map_err(|_| Error::EngineTimeout)
 }

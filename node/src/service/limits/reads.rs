@@ -167,7 +167,8 @@ impl Permits {
         deadline: Instant,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = tokio::time::timeout_at(deadline.into(), self.permit(holder)).await;
+        // Boxed so that this path does not enlarge the future of every small read.
+        let permit = Box::pin(tokio::time::timeout_at(deadline.into(), self.permit(holder))).await;
         let reading = permit.map_err(|_| Error::ReadsOverloaded)?.read(read);
         reading.await.map_err(|panicked| Error::Store(panicked.to_string()))
     }
