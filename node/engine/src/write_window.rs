@@ -4,7 +4,7 @@
 //! where it can. The *window* is the number of bytes that may be in flight. It equals the bytes that were committed within the
 //! last target latency, so by Little's law it grows while writes are faster than that, and shrinks while they are slower.
 
-use balsa_raft::Index;
+use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The smallest window. The write that fills a window may exceed it.
@@ -15,6 +15,8 @@ const QUEUE_DELAY_MS: u64 = 200;
 const LOST_MS: u64 = 5_000;
 /// A principal's writes up to this size do not wait behind its larger ones.
 const SMALL_BYTES: usize = 16 << 10;
+/// The bytes of small writes that may be in flight even if large ones have filled the window.
+const SMALL_RESERVE_BYTES: usize = 32 << 10;
 
 /// The identity of a write in flight. It increases under each leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -29,32 +31,44 @@ struct Sample {
     bytes: usize,
 }
 
+impl Sample {
+    fn small_bytes(self) -> usize {
+        if self.bytes <= SMALL_BYTES { self.bytes } else { 0 }
+    }
+}
+
 /// The writes in flight under one leader. A write stays in flight even if its client has timed out.
 #[derive(Default)]
 pub(super) struct Window {
     sent: VecDeque<(FlightId, Sample)>,
     sent_bytes: usize,
+    /// The part of `sent_bytes` that belongs to small writes.
+    small_bytes: usize,
     committed: VecDeque<Sample>,
     committed_bytes: usize,
     lowest_latency_ms: Option<u64>,
 }
 
 impl Window {
-    /// Returns whether another write may be sent.
-    pub(super) fn is_open(&mut self, now_ms: u64) -> bool {
+    /// Returns whether a write of this size may be sent.
+    pub(super) fn admits(&mut self, now_ms: u64, bytes: usize) -> bool {
         let target_ms = self.lowest_latency_ms.unwrap_or_default() + QUEUE_DELAY_MS;
         while let Some(old) = self.committed.pop_front_if(|sample| sample.at_ms + target_ms <= now_ms) {
             self.committed_bytes -= old.bytes;
         }
         while let Some((_, lost)) = self.sent.pop_front_if(|(_, sample)| sample.at_ms + LOST_MS <= now_ms) {
             self.sent_bytes -= lost.bytes;
+            self.small_bytes -= lost.small_bytes();
         }
         self.sent_bytes < self.committed_bytes.max(WINDOW_BYTES_MIN)
+            || bytes <= SMALL_BYTES && self.small_bytes < SMALL_RESERVE_BYTES
     }
 
     pub(super) fn record_sent(&mut self, now_ms: u64, id: FlightId, bytes: usize) {
-        self.sent.push_back((id, Sample { at_ms: now_ms, bytes }));
+        let sample = Sample { at_ms: now_ms, bytes };
+        self.sent.push_back((id, sample));
         self.sent_bytes += bytes;
+        self.small_bytes += sample.small_bytes();
     }
 
     pub(super) fn record_committed(&mut self, now_ms: u64, id: FlightId) {
@@ -71,6 +85,7 @@ impl Window {
     fn remove(&mut self, id: FlightId) -> Option<Sample> {
         let (_, sample) = self.sent.remove(self.sent.binary_search_by_key(&id, |(id, _)| *id).ok()?)?;
         self.sent_bytes -= sample.bytes;
+        self.small_bytes -= sample.small_bytes();
         Some(sample)
     }
 }
@@ -78,16 +93,24 @@ impl Window {
 /// The writes that wait for the window, in self-clocked fair queueing: each flow gets the same number of bytes.
 pub(super) struct Backlog<W> {
     /// The writes by their virtual finish time, in bytes, and their order of arrival.
-    writes: BTreeMap<(u64, u64), W>,
+    writes: BTreeMap<(u64, u64), Waiting<W>>,
     /// The virtual finish time of each flow's newest write.
     flows: BTreeMap<Flow, u64>,
     virtual_time: u64,
     arrivals: u64,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Waiting<W> {
+    flow: Flow,
+    bytes: usize,
+    write: W,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Flow {
     principal: String,
+    /// The node that received the writes. A follower forwards only a few at a time, which must not wait behind all of the leader's.
+    node: NodeId,
     is_small: bool,
 }
 
@@ -104,31 +127,52 @@ impl<W> Backlog<W> {
         self.writes.is_empty()
     }
 
-    pub(super) fn push(&mut self, principal: String, bytes: usize, write: W) {
+    pub(super) fn push(&mut self, principal: String, node: NodeId, bytes: usize, write: W) {
         if self.is_empty() {
             self.flows.clear();
         }
-        let finish = self.flows.entry(Flow { principal, is_small: bytes <= SMALL_BYTES }).or_default();
+        let flow = Flow { principal, node, is_small: bytes <= SMALL_BYTES };
+        let finish = self.flows.entry(flow.clone()).or_default();
         *finish = self.virtual_time.max(*finish) + bytes as u64;
         self.arrivals += 1;
-        self.writes.insert((*finish, self.arrivals), write);
+        self.writes.insert((*finish, self.arrivals), Waiting { flow, bytes, write });
     }
 
-    pub(super) fn pop(&mut self) -> Option<W> {
-        let ((finish, _), write) = self.writes.pop_first()?;
-        self.virtual_time = finish;
-        Some(write)
+    /// Removes the next write, if `admits` accepts its size.
+    pub(super) fn pop_if(&mut self, admits: impl FnOnce(usize) -> bool) -> Option<W> {
+        let ((finish, _), next) =
+            self.writes.first_entry().filter(|next| admits(next.get().bytes))?.remove_entry();
+        self.virtual_time = self.virtual_time.max(finish);
+        Some(next.write)
     }
 
-    /// Removes and returns the writes that match a predicate.
-    pub(super) fn take_if(&mut self, mut is_over: impl FnMut(&W) -> bool) -> Vec<W> {
-        self.writes.extract_if(.., |_, write| is_over(write)).map(|(_, write)| write).collect()
+    /// Removes and returns the writes that match a predicate. Their flows are not charged for them, because a flow whose writes
+    /// time out would otherwise fall ever further behind.
+    pub(super) fn take_if(&mut self, is_over: impl Fn(&W) -> bool) -> Vec<W> {
+        if !self.writes.values().any(|waiting| is_over(&waiting.write)) {
+            return Vec::new();
+        }
+        let (mut taken, mut refunds) = (Vec::new(), BTreeMap::new());
+        for ((finish, arrival), waiting) in std::mem::take(&mut self.writes) {
+            if is_over(&waiting.write) {
+                *refunds.entry(waiting.flow).or_insert(0) += waiting.bytes as u64;
+                taken.push(waiting.write);
+            } else {
+                self.writes.insert((finish - refunds.get(&waiting.flow).unwrap_or(&0), arrival), waiting);
+            }
+        }
+        for (flow, refund) in refunds {
+            self.flows.entry(flow).and_modify(|finish| *finish -= refund);
+        }
+        taken
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LARGE: usize = 2 * SMALL_BYTES;
 
     #[test]
     fn an_endless_burst_uses_the_link_and_keeps_its_queue_short() {
@@ -141,7 +185,7 @@ mod tests {
                     while let Some((_, id)) = link.pop_front_if(|(due_ms, _)| *due_ms <= now_ms) {
                         window.record_committed(now_ms, id);
                     }
-                    while window.is_open(now_ms) {
+                    while window.admits(now_ms, bytes as usize) {
                         (free_ms, sent) = (now_ms.max(free_ms) + write_ms, sent + 1);
                         window.record_sent(now_ms, FlightId::Forwarded(sent), bytes as usize);
                         link.push_back((free_ms + round_trip_ms, FlightId::Forwarded(sent)));
@@ -160,14 +204,37 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_delays_neither_other_principals_nor_small_writes() {
-        let mut backlog = Backlog::new();
-        let large = 2 * SMALL_BYTES;
-        for (nth, (name, bytes)) in
-            [("a", large), ("a", large), ("a", large), ("b", large), ("a", 1)].into_iter().enumerate()
-        {
-            backlog.push(name.to_owned(), bytes, nth);
+    fn a_bounded_amount_of_small_writes_passes_a_full_window() {
+        let mut window = Window::default();
+        for (id, bytes) in (1..).zip([2 * WINDOW_BYTES_MIN, SMALL_BYTES, SMALL_BYTES]) {
+            assert!(window.admits(0, bytes));
+            window.record_sent(0, FlightId::Forwarded(id), bytes);
         }
-        assert_eq!(Vec::from_iter(std::iter::from_fn(|| backlog.pop())), [4, 0, 3, 1, 2]);
+        assert!(!window.admits(0, 1));
+        window.record_committed(0, FlightId::Forwarded(2));
+        assert!(window.admits(0, 1) && !window.admits(0, LARGE));
+    }
+
+    #[test]
+    fn a_burst_delays_no_other_principal_or_node_and_no_small_write() {
+        let mut backlog = Backlog::new();
+        let writes = [("a", 1, LARGE), ("a", 1, LARGE), ("b", 1, LARGE), ("a", 2, LARGE), ("a", 1, 1)];
+        for (nth, (name, node, bytes)) in writes.into_iter().enumerate() {
+            backlog.push(name.to_owned(), NodeId(node), bytes, nth);
+        }
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| backlog.pop_if(|_| true))), [4, 0, 2, 3, 1]);
+    }
+
+    #[test]
+    fn a_flow_keeps_its_share_however_many_of_its_writes_time_out() {
+        let (mut backlog, mut served) = (Backlog::new(), [0, 0]);
+        for now in 0..100 {
+            for flow in [0, 1, 1, 1, 1, 1] {
+                backlog.push(flow.to_string(), NodeId(1), LARGE, (flow, now));
+            }
+            backlog.take_if(|(_, since)| since + 3 < now);
+            served[backlog.pop_if(|_| true).unwrap().0] += 1;
+        }
+        assert_eq!(served, [50, 50]);
     }
 }

@@ -118,9 +118,8 @@ impl<T: Tickets> Engine<T> {
 
     /// Sends the writes that fit into the window, and retries the waiting writes if a leader is reachable.
     pub(super) fn dispatch_waiting_writes(&mut self) {
-        while !self.writes.backlog.is_empty()
-            && self.writes.window.is_open(self.now_ms)
-            && let Some(write) = self.writes.backlog.pop()
+        while let Some(write) =
+            self.writes.backlog.pop_if(|bytes| self.writes.window.admits(self.now_ms, bytes))
         {
             match write {
                 Queued::Local(write) => self.send_write(write),
@@ -142,6 +141,7 @@ impl<T: Tickets> Engine<T> {
         } else {
             self.writes.backlog.push(
                 command::caller_of(&write.command),
+                self.config.id,
                 write.command.len(),
                 Queued::Local(write),
             );
@@ -149,7 +149,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn fits_window(&mut self, command: &Bytes) -> bool {
-        self.writes.window.is_open(self.now_ms) && self.writes.backlog.is_empty()
+        self.writes.window.admits(self.now_ms, command.len()) && self.writes.backlog.is_empty()
             || command::priority_of(command).is_some()
     }
 
@@ -248,7 +248,12 @@ impl<T: Tickets> Engine<T> {
             return self.propose_forwarded(from, id, command);
         }
         let (caller, deadline_ms) = (command::caller_of(&command), self.now_ms + FORWARD_WAIT_MS);
-        self.writes.backlog.push(caller, command.len(), Queued::Forwarded { from, id, command, deadline_ms });
+        self.writes.backlog.push(
+            caller,
+            from,
+            command.len(),
+            Queued::Forwarded { from, id, command, deadline_ms },
+        );
     }
 
     /// Proposes a write that a follower forwarded, or responds with the reason for rejecting it.

@@ -71,7 +71,7 @@ pub trait Inbox: Clone + Send + Sync + 'static {
         frames: Vec<Bytes>,
     ) -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 
-    /// Reports, now and then, that the bytes of an incomplete frame keep arriving on a peer's message stream.
+    /// Reports, now and then for a few seconds, that the bytes of an incomplete frame keep arriving on a peer's message stream.
     fn receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
         async {}
     }

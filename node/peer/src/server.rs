@@ -43,6 +43,8 @@ const CONTROL_BYTES_MAX: usize = 1 << 20;
 const GATHER_BYTES: usize = 1 << 20;
 /// The shortest interval between two reports about an incomplete frame.
 const PARTIAL_FRAME_INTERVAL: Duration = Duration::from_millis(50);
+/// How long an incomplete frame counts as a sign of life. A leader whose link is even slower must be replaced.
+const PARTIAL_FRAME_TIME_MAX: Duration = Duration::from_secs(3);
 /// The delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -296,6 +298,7 @@ impl<I: Inbox> Server<I> {
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
         let mut last = Instant::now();
         let mut reported = last;
+        let mut partial_since = None;
         let mut watchdog = pin!(sleep(silence));
         loop {
             let gathered = tokio::select! {
@@ -314,9 +317,12 @@ impl<I: Inbox> Server<I> {
                 Ok(frames) => frames,
                 Err(end) => return end,
             };
-            let is_slow_frame =
-                || reader.decoder.has_partial_frame() && reported.elapsed() >= PARTIAL_FRAME_INTERVAL;
-            if !frames.is_empty() || is_slow_frame() {
+            // The incomplete frame is a new one if others have ended.
+            let earlier = partial_since.filter(|_| frames.is_empty());
+            partial_since = reader.decoder.has_partial_frame().then(|| earlier.unwrap_or_else(Instant::now));
+            let is_slow_frame = partial_since.is_some_and(|since| since.elapsed() < PARTIAL_FRAME_TIME_MAX)
+                && reported.elapsed() >= PARTIAL_FRAME_INTERVAL;
+            if !frames.is_empty() || is_slow_frame {
                 reported = Instant::now();
                 admission.received.count(&frames);
                 tokio::select! {
