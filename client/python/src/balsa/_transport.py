@@ -265,7 +265,8 @@ class Transport:
         if limit >= 1.2 and call.kind is not Kind.WAIT:
             # The node's own timeout comes first, so that its response states the outcome.
             headers["balsa-timeout-ms"] = str(round((limit - 0.2) * 1000))
-        timeouts = {"connect": limit / 2, "write": limit, "read": limit}
+        # Half of a short attempt is less than one round trip on a slow link.
+        timeouts = {"connect": max(limit / 2, min(limit, 1)), "write": limit, "read": limit}
         try:
             url = httpx.URL(endpoint + call.path, params=query) if query else endpoint + call.path
             request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
