@@ -180,8 +180,8 @@ impl Import {
     /// Writes the imported state to `target`, where it takes effect with `Store::install_snapshot`. `read` returns the key
     /// and value at a location that was passed to [`Sorter::put`].
     ///
-    /// The state is at `position`, and all its history is compacted. Leases have their full TTL and no owner, so the first
-    /// caller that renews one becomes its owner.
+    /// The state is at `position`, and all its history is compacted. Leases have their full TTL and no owner. Below level 7,
+    /// the first caller that renews one becomes its owner.
     ///
     /// # Panics
     /// If a key is longer than 32 KiB.

@@ -227,4 +227,17 @@ mod tests {
             was_freed && (0..table.len()).map(|rank| table.key(rank)).eq(keys.iter().map(String::as_bytes))
         );
     }
+
+    #[test]
+    fn freeing_old_leaves_loses_no_key_wherever_the_change_is() {
+        let (point, row) = (ReadPoint { revision: 1, clear: 0 }, Some(KeyRow::default()));
+        let keys: Vec<String> = (0..200).map(|key| format!("{key:02000}")).collect();
+        let all = keys.iter().map(|key| (key.as_bytes(), row.clone()));
+        let old = KeyTable::empty(point).with(point, all.clone());
+        assert!(old.leaves.len() > 2 * DROPPED_LEAVES);
+        for change in all {
+            let table = old.clone().with(point, [change].into_iter());
+            assert!((0..table.len()).map(|rank| table.key(rank)).eq(keys.iter().map(String::as_bytes)));
+        }
+    }
 }

@@ -3,15 +3,14 @@
 
 use std::cell::Cell;
 
-use balsa_store::command::{Operation, SetFeatureLevel};
-use balsa_store::{FEATURE_LEVEL, MemoryRows};
+use balsa_store::FEATURE_LEVEL;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use crate::common::histories::{Step, any_step, any_step_with_rules};
 use crate::common::real_disk::RealDisk;
-use crate::common::rig::{MemoryDisk, Rig};
-use crate::common::{command, small_config};
+use crate::common::rig::Rig;
+use crate::common::small_config;
 
 #[test]
 fn a_store_in_memory_matches_the_model() {
@@ -35,8 +34,7 @@ fn check_histories(step: impl Strategy<Value = Step>, level: u32, cases: u32) {
     let operations = Cell::new(0u64);
     let tried = TestRunner::new(config).run(&prop::collection::vec(step, 1..160), |steps| {
         balsa_store::shrink_pages([1, 2, 3, usize::MAX][steps.len() % 4]);
-        let mut rig = Rig::new(small_config(), MemoryDisk(MemoryRows::new()));
-        rig.apply(0, &command(Operation::SetFeatureLevel(SetFeatureLevel { level })));
+        let mut rig = Rig::at_level(small_config(), level);
         for step in steps {
             operations.set(operations.get() + u64::from(matches!(step, Step::Apply { .. })));
             rig.step(step);

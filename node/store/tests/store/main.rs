@@ -14,9 +14,11 @@ mod kill;
 mod leases;
 mod life;
 mod prefixes;
+mod quotas;
 mod recovery;
 mod revision_jump;
 mod row_stores;
+mod shares;
 #[cfg(target_os = "linux")]
 mod small_disk;
 mod torture;

@@ -1,16 +1,15 @@
 //! Examples of prefix rules, for the behaviour that the model leaves open: budgets, lookups by time, and restores.
 
-use std::ops::Bound::Included;
+use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
 use balsa_store::command::{
-    self, AcquireLock, Command, CommandResult, CompactKept, Operation, PrefixRule, Provenance, PutPrefixRule,
-    SetFeatureLevel, Txn, TxnOp, TxnOpKind,
+    self, Command, CompactKept, Operation, PrefixRule, Provenance, PutPrefixRule, SetFeatureLevel,
 };
-use balsa_store::{FEATURE_LEVEL, MemoryRows, Store, StoreConfig, View};
+use balsa_store::row_store::RowStore;
+use balsa_store::{FEATURE_LEVEL, MemoryRows, Scan, Store, StoreConfig, View};
 
-use crate::common::rig::{MemoryDisk, Rig};
-use crate::common::{compact, put, text, with_key};
+use crate::common::{clear, compact, delete, put, text};
 
 const KEY: &str = "shop/a";
 
@@ -139,36 +138,133 @@ fn only_overwritten_values_count_as_churn() {
 }
 
 #[test]
-fn values_in_recorded_replies_and_lock_requests_are_limited_by_the_quota() {
-    let mut rig = Rig::new(StoreConfig::default(), MemoryDisk(MemoryRows::new()));
-    let mut run = |command: Command| rig.apply(0, &command).result.unwrap();
-    let (value, rule) =
-        ("x".repeat(990), Some(PrefixRule { max_bytes: Some(3000), ..PrefixRule::default() }));
-    run(Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level: FEATURE_LEVEL })));
-    run(Command::of(Operation::PutPrefixRule(PutPrefixRule { prefix: text("shop/"), rule })));
-    run(Command::of(put("shared", &value)));
-
-    let then =
-        [TxnOpKind::Get(text("shared")), TxnOpKind::Delete(text(KEY))].map(|kind| TxnOp { kind: Some(kind) });
-    let txn = |then: &[TxnOp]| Operation::Txn(Txn { then: then.to_vec(), ..Txn::default() });
-    let lock = |value: &str| {
-        let (name, key, value) = (text("lock"), text(KEY), text(value));
-        Command::of(Operation::AcquireLock(AcquireLock {
-            name,
-            key,
-            value,
-            ttl_ms: 9,
-            wait_ms: 9,
-            ..AcquireLock::default()
-        }))
-    };
-    for nth in 1..=4 {
-        assert_eq!(
-            matches!(run(with_key(&nth.to_string(), "f", txn(&then))), CommandResult::ReplyTableFull(_)),
-            nth == 4
-        );
-        assert_eq!(matches!(run(lock(&value)), CommandResult::QuotaExceeded(_)), nth == 4);
+fn churn_counts_keys_and_deleted_values() {
+    let mut store = store_that_keeps(1);
+    let (key, value) = ("k".repeat(4000), "x".repeat(6000));
+    apply(&mut store, put(&key, &value));
+    sweep(&mut store);
+    assert_eq!(store.leader_hints().half_of_churn, None);
+    for nth in 1..=8 {
+        // The new keys make the flushes larger than their churn.
+        apply(&mut store, put(&nth.to_string(), &value.repeat(3)));
+        apply(&mut store, if nth % 2 == 1 { delete(&key) } else { put(&key, &value) });
+        sweep(&mut store);
+        assert_eq!(store.leader_hints().churn_bytes / 10_000, u64::div_ceil(nth, 2), "flush {nth}");
     }
-    assert!(!matches!(run(with_key("small", "f", txn(&then[1..]))), CommandResult::ReplyTableFull(_)));
-    assert!(matches!(run(lock(&value[..256])), CommandResult::LockQueued(_)));
+}
+
+#[test]
+fn no_churn_is_lost_when_old_flushes_are_merged() {
+    let mut store = store_that_keeps(1);
+    let (mut replaced, mut previous) = (0, 0);
+    for size in 1..=70 {
+        apply(&mut store, put("a", &"x".repeat(size * 10_000)));
+        sweep(&mut store);
+        (replaced, previous) = (replaced + previous, size as u64);
+        assert_eq!(store.leader_hints().churn_bytes / 10_000, replaced, "flush {size}");
+    }
+}
+
+#[test]
+fn an_unfinished_undo_delays_the_trim_of_the_revisions_that_it_needs() {
+    let mut store = store_that_keeps(1);
+    (0..5).for_each(|_| apply(&mut store, put(KEY, "x")));
+    apply(&mut store, compact(3));
+    sweep(&mut store);
+    for (reverts, trim) in [(4, Some(3)), (3, None), (2, None)] {
+        let provenance = Some(Provenance { reverts: Some(reverts), ..Provenance::default() });
+        let batch = Command { provenance, ..Command::of(put(KEY, "y")) };
+        store.apply(store.applied_index() + 1, &command::encode(&batch)).unwrap();
+        assert_eq!(store.leader_hints().trim.map(|trim| trim.revision), trim, "from {reverts}");
+    }
+}
+
+#[test]
+fn a_time_finds_the_floor_of_a_kept_history_and_nothing_before_it() {
+    let mut store = store_that_keeps(1 << 20);
+    (0..6).for_each(|_| apply(&mut store, put(KEY, "x")));
+    let trim = || Operation::CompactKept(CompactKept { id: 2, revision: 2 });
+    // A new leader may repeat the trim.
+    [trim(), compact(5), trim()].into_iter().for_each(|operation| apply(&mut store, operation));
+    sweep(&mut store);
+    let found = [1999, 2000, 2999, 3000, 5000]
+        .map(|unix_ms| kept_view(&store).revision_at(unix_ms).unwrap().map(|stamp| stamp.revision));
+    assert_eq!(found, [None, Some(2), Some(2), Some(3), Some(5)]);
+}
+
+#[test]
+fn a_kept_history_is_charged_once_for_each_cleared_value() {
+    let mut store = store_that_keeps(1 << 20);
+    apply(&mut store, put(KEY, &"x".repeat(10_000)));
+    for revision in [2, 3] {
+        apply(&mut store, clear());
+        apply(&mut store, compact(revision));
+        sweep(&mut store);
+        assert_eq!(kept_bytes(&store) / 10_000, 1, "after the clear at {revision}");
+    }
+}
+
+#[test]
+fn one_page_of_a_kept_history_spans_any_number_of_other_changes() {
+    /// More revisions than a page of the common history covers.
+    const OTHERS: u64 = 250_000;
+    let mut store = store_that_keeps(1 << 20);
+    apply(&mut store, put(KEY, "x"));
+    (0..OTHERS).for_each(|_| apply(&mut store, put("other", "x")));
+    apply(&mut store, compact(OTHERS));
+    sweep(&mut store);
+    let keys = (Included(KEY.as_bytes()), Included(KEY.as_bytes()));
+    let page = kept_view(&store).summaries(0, OTHERS, keys, 10, |_| true).unwrap();
+    assert_eq!((page.items.len(), page.next), (1, None));
+}
+
+#[test]
+fn a_wrong_clock_casts_doubt_for_as_long_as_its_revisions_are_kept() {
+    let mut store = store_that_keeps(1 << 20);
+    for minute in [10, 5, 11, 12, 13] {
+        apply_at(&mut store, Some(minute * 60_000), put(KEY, "x"));
+    }
+    apply(&mut store, compact(4));
+    let view = kept_view(&store);
+    assert!(view.is_in_doubt(&view.stamp(1).unwrap().unwrap(), 14 * 60_000).unwrap());
+}
+
+#[test]
+fn a_time_finds_the_last_change_of_its_millisecond_where_the_common_history_starts() {
+    let mut store = store_that_keeps(1 << 20);
+    [1000, 2000, 2000].into_iter().for_each(|unix_ms| apply_at(&mut store, Some(unix_ms), put(KEY, "x")));
+    apply(&mut store, compact(2));
+    assert_eq!(kept_view(&store).revision_at(2000).unwrap().unwrap().revision, 3);
+}
+
+#[test]
+fn repeated_scans_of_a_kept_history_read_no_swept_row_of_another_key() {
+    let mut store = store_that_keeps(1 << 20);
+    apply(&mut store, put(KEY, "x"));
+    for nth in 0..100 {
+        apply(&mut store, put("other", "x"));
+        apply(&mut store, put(&format!("shop/{nth}"), "x"));
+    }
+    apply(&mut store, compact(190));
+    sweep(&mut store);
+    let scan = || Scan::new(Included(b"shop/"), Excluded(b"shop0"));
+    for _ in 0..50 {
+        assert_eq!(kept_view(&store).page_at(3, scan(), 10, usize::MAX).unwrap().items.len(), 2);
+    }
+}
+
+#[test]
+fn a_sweep_and_a_rewind_discard_the_stamps_of_unreadable_revisions() {
+    let open = |rows: &MemoryRows| Store::open(Arc::new(rows.clone()), StoreConfig::default()).unwrap();
+    let stamp_blocks = |rows: &MemoryRows| rows.snapshot().scan(Included(b"w"), Excluded(b"x")).count();
+    let (rows, rewound_rows) = (MemoryRows::new(), MemoryRows::new());
+    let (mut store, mut rewound) = (open(&rows), open(&rewound_rows));
+    apply(&mut store, Operation::SetFeatureLevel(SetFeatureLevel { level: FEATURE_LEVEL }));
+    for operation in [put(KEY, "1"), put(KEY, "2"), put(KEY, "3"), put(KEY, "4"), compact(3)] {
+        apply(&mut store, operation);
+        sweep(&mut store);
+    }
+    let (staged, _) = store.reader().view().rewind(3, rewound.begin_install().unwrap()).unwrap();
+    rewound.install_snapshot(staged).unwrap();
+    assert_eq!((stamp_blocks(&rows), stamp_blocks(&rewound_rows)), (2, 0));
 }

@@ -67,6 +67,14 @@ pub(crate) struct Rig<D: Disk> {
     held: Vec<(View, Model)>,
 }
 
+impl Rig<MemoryDisk> {
+    pub(crate) fn at_level(config: StoreConfig, level: u32) -> Self {
+        let mut rig = Rig::new(config, MemoryDisk(MemoryRows::new()));
+        rig.run(Operation::SetFeatureLevel(command::SetFeatureLevel { level }));
+        rig
+    }
+}
+
 impl<D: Disk> Rig<D> {
     pub(crate) fn new(config: StoreConfig, mut disk: D) -> Self {
         let store = Store::open(disk.open(), config.clone()).unwrap();
@@ -96,6 +104,17 @@ impl<D: Disk> Rig<D> {
         self.store.as_mut().unwrap()
     }
 
+    pub(crate) fn run(&mut self, operation: Operation) -> CommandResult {
+        self.apply(0, &Command::of(operation)).result.unwrap()
+    }
+
+    /// Publishes the applied state, and returns a view of it.
+    pub(crate) fn view(&mut self) -> View {
+        self.store().publish();
+        self.published = self.model.clone();
+        self.store().reader().view()
+    }
+
     pub(crate) fn step(&mut self, step: Step) {
         match step {
             Step::Apply { after_ms, mut command } => {
@@ -116,11 +135,7 @@ impl<D: Disk> Rig<D> {
                 self.store().apply_empty(index);
                 self.unflushed.apply_empty(index);
             }
-            Step::Publish => {
-                self.store().publish();
-                self.published = self.model.clone();
-                check_quotas(&self.store().reader().view(), &self.model);
-            }
+            Step::Publish => check_quotas(&self.view(), &self.model),
             Step::Hold => {
                 let view = self.store().reader().view();
                 self.held.push((view, self.published.clone()));
