@@ -37,6 +37,7 @@ mod reservation;
 mod state;
 mod store_size;
 mod stream_meter;
+mod table_space;
 mod telemetry;
 mod watch;
 mod write;

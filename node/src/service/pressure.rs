@@ -82,6 +82,7 @@ impl RequestContext {
         let has_shares = view.position().level() >= SHARES_LEVEL;
         let mut findings =
             Vec::from_iter(view.crowded_tables().iter().map(|table| describe(table.clone(), has_shares)));
+        findings.extend(self.service.crowded_table_space(view).map(|table| describe(table, true)));
         findings.extend(self.service.crowded_budgets().map(|budget| {
             let (finding, slot) = (describe(budget, true), self.status().slot);
             Finding { slots: vec![slot], sentence: format!("Slot {slot}: {}", finding.sentence), ..finding }
@@ -94,7 +95,12 @@ impl RequestContext {
         findings.extend(filling.iter().rev().take(NAMED_PREFIXES).map(|quota| {
             let prefix = String::from_utf8_lossy(&quota.prefix);
             let sentence = format!("`{}` uses {}% of its quota.", prefix.escape_debug(), used_percent(quota));
-            finding("BalsaQuotaFilling", sentence, "See all limits and their use", "prefix list")
+            finding(
+                "BalsaQuotaFilling",
+                sentence,
+                "Delete keys, or raise the limit. See all limits and their use",
+                "prefix list",
+            )
         }));
         findings
     }

@@ -42,9 +42,8 @@ impl Service {
         self.metrics
             .quota_used_percent
             .set(gauge(view.quotas().iter().map(used_percent).max().unwrap_or_default()));
-        self.metrics
-            .limits_near
-            .set(gauge((view.crowded_tables().len() + self.crowded_budgets().count()) as u64));
+        let crowded = self.crowded_budgets().chain(self.crowded_table_space(&view)).count();
+        self.metrics.limits_near.set(gauge((view.crowded_tables().len() + crowded) as u64));
         &self.metrics
     }
 }

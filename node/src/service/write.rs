@@ -150,7 +150,10 @@ impl RequestContext {
     /// Proposes a command, and proposes it again after a rejection that this node can resolve.
     async fn execute(&self, command: &mut Command) -> Result<(CommandResult, bool), Error> {
         loop {
-            let reply = self.propose(command).await?;
+            let reply = match self.table_space_rejection(command) {
+                None => self.propose(command).await?,
+                result => Reply { result, ..Reply::default() },
+            };
             match reply.result.ok_or(Error::UnexpectedReply)? {
                 CommandResult::Forbidden(missing) => {
                     if !Box::pin(self.reauthorize(command)).await? {

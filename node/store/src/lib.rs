@@ -109,3 +109,4 @@ pub use tables::lease_table::LeaseKind;
 pub use tables::prefixes::{KeptHistory, PrefixRules, PrefixState};
 pub use tables::quotas::{Footprint, QuotaUse};
 pub use tables::shares::CrowdedTable;
+pub use tables::space::{Table, TableSpace};

@@ -24,6 +24,7 @@ use crate::tables::lease_table::LeaseTable;
 use crate::tables::prefixes::{KeptHistory, PrefixRules};
 use crate::tables::quotas::Accounts;
 use crate::tables::shares::CrowdedTable;
+use crate::tables::space::TableSpace;
 
 /// Statistics of the store, exported as metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -64,6 +65,7 @@ pub(crate) struct Published {
     pub(crate) counts: Arc<CountCache>,
     pub(crate) prefixes: Arc<PrefixRules>,
     pub(crate) accounts: Arc<Accounts>,
+    pub(crate) table_space: Arc<TableSpace>,
     pub(crate) crowded: Vec<CrowdedTable>,
     /// Set in the result of [`View::with_kept_history`].
     pub(crate) kept: Option<KeptHistory>,
@@ -144,6 +146,11 @@ impl View {
     /// Returns the tables that are near or above their limits.
     pub fn crowded_tables(&self) -> &[CrowdedTable] {
         &self.state.crowded
+    }
+
+    /// Returns the principals' current space in the tables, which may be newer than this view.
+    pub fn table_space(&self) -> &TableSpace {
+        &self.state.table_space
     }
 
     /// Returns the value of a key, or `None` if it does not exist.

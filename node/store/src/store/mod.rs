@@ -60,6 +60,7 @@ use crate::tables::prefixes::PrefixRules;
 use crate::tables::quotas::Accounts;
 use crate::tables::replies::{Admission, Replies};
 use crate::tables::sessions::{SessionLimits, Sessions};
+use crate::tables::space::TableSpace;
 use crate::tables::system_rows::{SystemRows, SystemTables};
 
 /// The replicated state machine: the keyspace, the system tables and their persistence.
@@ -83,6 +84,7 @@ pub struct Store {
     access: Arc<Access>,
     prefixes: Arc<PrefixRules>,
     accounts: Arc<Accounts>,
+    table_space: Arc<TableSpace>,
     counts: Arc<CountCache>,
     ages: RevisionAges,
     /// The next step in trimming the kept prefixes to their budgets.
@@ -159,6 +161,7 @@ impl Store {
         let access = Arc::new(Access::open(snapshot)?);
         let prefixes = Arc::new(PrefixRules::open(snapshot)?);
         let accounts = Arc::new(Accounts::open(snapshot)?);
+        let table_space = Arc::new(TableSpace::new(&leases, &replies, &sessions));
         let layers = Layers {
             active: Arc::default(),
             frozen: None,
@@ -178,6 +181,7 @@ impl Store {
             stats: Stats::default(),
             prefixes: Arc::clone(&prefixes),
             accounts: Arc::clone(&accounts),
+            table_space: Arc::clone(&table_space),
             crowded: Vec::new(),
             kept: None,
         }));
@@ -196,6 +200,7 @@ impl Store {
             access,
             prefixes,
             accounts,
+            table_space,
             counts,
             ages: RevisionAges::default(),
             trim: None,
@@ -423,6 +428,7 @@ impl Store {
             access: Arc::clone(&self.access),
             prefixes: Arc::clone(&self.prefixes),
             accounts: Arc::clone(&self.accounts),
+            table_space: Arc::clone(&self.table_space),
             counts: Arc::clone(&self.counts),
             kept: None,
         }

@@ -41,12 +41,12 @@ pub(crate) struct Leases {
     lease_of: HashMap<Bytes, u64>,
     order: Deadlines,
     lock_of: HashMap<u64, Bytes>,
-    leases: Tally,
+    pub(super) leases: Tally,
     /// The attached keys, by the owner of their lease.
     keys: Tally,
-    requests: Tally,
+    pub(super) requests: Tally,
     /// The size of the lock requests, in bytes.
-    request_bytes: Tally,
+    pub(super) request_bytes: Tally,
     /// The tokens of lock requests that were queued, granted or removed since the last call of
     /// `take_changed_lock_requests`.
     moved_places: Vec<u64>,

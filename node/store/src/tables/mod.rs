@@ -14,3 +14,4 @@ pub(crate) mod leases;
 
 pub(crate) mod prefixes;
 pub(crate) mod quotas;
+pub(crate) mod space;

@@ -81,7 +81,7 @@ pub(crate) fn owner_of(key: &[u8]) -> &str {
 pub(crate) struct Replies {
     ttl_ms: u64,
     limit: usize,
-    tally: ReplyTally,
+    pub(super) tally: ReplyTally,
     recorded_ms: HashMap<Arc<[u8]>, u64>,
     /// The idempotency keys, ordered by the time of recording, which never runs backwards in the log.
     order: VecDeque<(u64, Arc<[u8]>)>,

@@ -36,7 +36,7 @@ pub(crate) struct Sessions {
     sessions: BTreeMap<u64, Session>,
     /// All sessions in expiry order, as pairs of the time of last use and the session's number.
     order: BTreeSet<(u64, u64)>,
-    replies: ReplyTally,
+    pub(super) replies: ReplyTally,
     /// The number of open sessions, by the name of the caller that opened them.
     by_owner: Tally,
 }

@@ -5,6 +5,9 @@
 //! evicted.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use crate::level::SHARES_LEVEL;
 
@@ -32,12 +35,25 @@ pub struct CrowdedTable {
     pub held: usize,
 }
 
-/// An amount for each principal.
+/// An amount for each principal, none of which is 0. Clones share the amounts.
+#[derive(Clone, Default)]
+pub(crate) struct Amounts(Arc<RwLock<BTreeMap<Box<str>, usize>>>);
+
+impl Amounts {
+    pub(crate) fn of(&self, owner: &str) -> usize {
+        self.0.read().get(owner).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn owners(&self) -> Vec<String> {
+        self.0.read().keys().map(ToString::to_string).collect()
+    }
+}
+
+/// The principals' amounts, and their total.
 #[derive(Default)]
 pub(crate) struct Tally {
     total: usize,
-    /// No amount is 0.
-    by_owner: BTreeMap<Box<str>, usize>,
+    pub(super) by_owner: Amounts,
 }
 
 impl Tally {
@@ -46,24 +62,26 @@ impl Tally {
     }
 
     pub(crate) fn of(&self, owner: &str) -> usize {
-        self.by_owner.get(owner).copied().unwrap_or_default()
+        self.by_owner.of(owner)
     }
 
     pub(crate) fn add(&mut self, owner: &str, amount: usize) {
         self.total += amount;
-        if let Some(held) = self.by_owner.get_mut(owner) {
+        let mut by_owner = self.by_owner.0.write();
+        if let Some(held) = by_owner.get_mut(owner) {
             *held += amount;
         } else if amount > 0 {
-            self.by_owner.insert(owner.into(), amount);
+            by_owner.insert(owner.into(), amount);
         }
     }
 
     pub(crate) fn remove(&mut self, owner: &str, amount: usize) {
         self.total -= amount;
-        if let Some(held) = self.by_owner.get_mut(owner) {
+        let mut by_owner = self.by_owner.0.write();
+        if let Some(held) = by_owner.get_mut(owner) {
             *held -= amount;
             if *held == 0 {
-                self.by_owner.remove(owner);
+                by_owner.remove(owner);
             }
         }
     }
@@ -79,7 +97,8 @@ impl Tally {
         if self.total.saturating_mul(100) < limit.saturating_mul(CROWDED_PERCENT) {
             return None;
         }
-        let (heaviest, &held) = self.by_owner.iter().max_by_key(|(_, held)| **held)?;
+        let by_owner = self.by_owner.0.read();
+        let (heaviest, &held) = by_owner.iter().max_by_key(|(_, held)| **held)?;
         Some(CrowdedTable { what, limit, heaviest: heaviest.to_string(), held })
     }
 }
@@ -109,6 +128,6 @@ mod tests {
         let crowded = CrowdedTable { what: "locks", limit: 100, heaviest: "b".into(), held: 69 };
         assert_eq!(tally.crowding("locks", 100), Some(crowded));
         tally.remove("c", 1);
-        assert_eq!((tally.crowding("locks", 100), tally.by_owner.len()), (None, 2));
+        assert_eq!((tally.crowding("locks", 100), tally.by_owner.owners().len()), (None, 2));
     }
 }

@@ -8,7 +8,7 @@ use balsa_store::command::{
     KeepLease, OpenSession, Operation, Permission, Priority, Put, PutRole, Role, Rule,
 };
 use balsa_store::import::{ImportedAccess, Sorter};
-use balsa_store::{FEATURE_LEVEL, MemoryRows, SHARES_LEVEL, Store, StoreConfig, StoreError};
+use balsa_store::{FEATURE_LEVEL, MemoryRows, SHARES_LEVEL, Store, StoreConfig, StoreError, Table};
 
 use crate::common::rig::{MemoryDisk, Rig};
 use crate::common::{put, small_config, text, with_key, with_session};
@@ -100,6 +100,38 @@ fn a_share_of_bytes_admits_exactly_half_of_the_rest() {
             !fits,
             "{name} {bytes}"
         );
+    }
+}
+
+#[test]
+fn readers_see_the_space_of_each_owner_in_each_table_after_a_restart() {
+    let mut rig = Rig::at_level(StoreConfig::default(), FEATURE_LEVEL);
+    run_as(&mut rig, "web", Operation::OpenSession(OpenSession {}));
+    let session = rig.store().applied_index();
+    let lock = Operation::AcquireLock(AcquireLock {
+        name: text("lock"),
+        ttl_ms: 9,
+        wait_ms: 9,
+        ..AcquireLock::default()
+    });
+    for nth in 1..=2 {
+        rig.apply(0, &by("web", with_session(session, nth, 0, lock.clone())));
+    }
+    rig.apply(0, &by("web", with_key("\0web\0k", "f", lock)));
+    rig.restart();
+    let view = rig.view();
+    for (table, bytes) in [
+        (Table::Leases, 192),
+        (Table::Locks, 780),
+        (Table::IdempotencyKeys, 512),
+        (Table::SessionReplies, 1024),
+    ] {
+        assert_eq!(
+            ["web", "db"].map(|owner| view.table_space().bytes_of(table, owner)),
+            [bytes, 0],
+            "{table:?}"
+        );
+        assert_eq!(view.table_space().owners(table), ["web"]);
     }
 }
 

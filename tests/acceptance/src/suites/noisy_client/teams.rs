@@ -62,7 +62,7 @@ async fn scenario(cluster: &Cluster, work: &Path, quota_bytes: usize, quick: boo
         let _held = a.exhaust_node().await?;
         b.work(&lock, |rounds| rounds == QUIET_ROUNDS).await?;
         let status = sh("balsa status 2>&1").await?;
-        for what in [if quick { "sessions" } else { "leases" }, "watchers", "connections"] {
+        for what in [if quick { "sessions" } else { "leases" }, "lock", "watchers", "connections"] {
             ensure(status.lines().any(|line| line.contains(what) && line.contains("`a`")), || {
                 format!("{what}: {status}")
             })?;
@@ -232,7 +232,9 @@ impl Team {
         let session = &self.call(&Call::new("POST /v1/sessions", Value::Null)).await?["session"];
         self.exhaust("reply_table_full", 9_000, |_| Call::new("POST /v1/sessions", Value::Null)).await?;
         if quick {
-            return Ok(());
+            // In this small store, the space for locks runs out long before their number.
+            let lock = |nth| Call::new(format!("POST /v1/locks/a/{nth:04000}"), json!({"ttl": "1h"}));
+            return self.exhaust("table_full", 1_900, lock).await;
         }
         self.exhaust("reply_table_full", 95_000, |nth| {
             Call::put("a/state", "balsa-session", format!("{session}:{nth}:1"))
