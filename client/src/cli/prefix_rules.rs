@@ -15,13 +15,17 @@ pub(super) async fn run(client: &Client, output: &Output, command: PrefixCommand
     match command {
         PrefixCommand::List => print_list(output, Prefixes { prefixes: client.prefixes().await? }),
         PrefixCommand::Put { prefix, max_bytes, max_keys, keep_history } => {
-            let old =
-                client.prefixes().await?.into_iter().find(|old| old.prefix == prefix).unwrap_or_default();
-            let mut rule = PrefixRule::default();
-            // A folder's own quota replaces the inherited one, so copy the other limit.
-            if !old.inherited || max_bytes.or(max_keys).is_some() {
-                rule.max_bytes = max_bytes.map_or(old.max_bytes, |limit| limit.0);
-                rule.max_keys = max_keys.map_or(old.max_keys, |limit| limit.0);
+            let all = client.prefixes().await?;
+            let status_of =
+                |prefix: &str| all.iter().find(|status| status.prefix == prefix).cloned().unwrap_or_default();
+            let (old, mut rule) = (status_of(&prefix), PrefixRule::default());
+            let has_own_quota = !old.inherited && old.max_bytes.or(old.max_keys).is_some();
+            if has_own_quota || max_bytes.or(max_keys).is_some() {
+                // A folder's own quota replaces the inherited one, so copy the other limit, even if the folder is still empty.
+                let is_folder = prefix.bytes().skip(1).filter(|byte| *byte == b'/').count() == 1;
+                let quota = status_of(if is_folder && !has_own_quota { EACH_FOLDER } else { &prefix });
+                rule.max_bytes = max_bytes.map_or(quota.max_bytes, |limit| limit.0);
+                rule.max_keys = max_keys.map_or(quota.max_keys, |limit| limit.0);
             }
             rule.keep_history = keep_history.map_or(old.keep_history, |limit| limit.0);
             if rule == PrefixRule::default() {

@@ -101,6 +101,15 @@ pub(super) async fn list(
     }
     if let Some(revision) = compacted {
         output.note(&format!("the changes up to revision {revision} were compacted"));
+        // A node before 0.5 has no rules.
+        for status in client.prefixes().await.unwrap_or_default() {
+            if status.prefix.starts_with(prefix)
+                && status.oldest_revision.is_some_and(|oldest| oldest < revision)
+            {
+                let name = output.escaped(&status.prefix);
+                output.note(&format!("`{name}` keeps earlier changes; to see them, name it with --prefix"));
+            }
+        }
     } else if shown == 0 {
         output.note("there are no such changes");
     }

@@ -42,12 +42,12 @@ pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result
             if let [Some(size), Some(keys)] = quota_use(output, &status)
                 && status.keys.is_some()
             {
-                output.note(&format!("quota of `{name}`: size {size}, keys {keys}"));
+                output.note(&format!("`{name}` has a quota, and uses {keys} keys and a size of {size}"));
             }
             if let Some(kept) =
                 status.kept_bytes.filter(|kept| *kept > 0 && status.prefix.len() > prefix.len())
             {
-                output.note(&format!("kept history of `{name}`, in addition: size {}", bytes(output, kept)));
+                output.note(&format!("`{name}` also keeps a history with a size of {}", bytes(output, kept)));
             }
         }
         if usage.more {

@@ -12,6 +12,8 @@ async fn a_kept_prefix_survives_a_clear_and_a_compaction_until_it_is_purged() ->
         $balsa put other 1; $balsa clear --yes; $balsa put other 2; $balsa compact 5; $balsa backup file";
     let (_, note) = store.sh(script, "").await?;
     assert!(note.contains("`shop/` keeps its earlier history"), "{note}");
+    let (_, note) = store.sh("$balsa history --deletes", "").await?;
+    assert!(note.contains("`shop/` keeps earlier changes"), "{note}");
     for read in [
         "get shop/a --at 1",
         "get shop/a --at $($balsa history --prefix shop/ | tail -1 | cut -f2)",
@@ -53,6 +55,21 @@ async fn no_command_writes_a_part_of_what_exceeds_a_quota() -> Outcome<()> {
     store.sh("$balsa prefix put shop/ --max-keys 12000 && $balsa undo --prefix shop/ --to 3", "").await?;
     let (status, _) = store.sh("$balsa status 2>&1", "").await?;
     assert!(status.contains("`shop/` uses 100% of its quota"), "{status}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn changing_one_limit_of_a_folder_keeps_the_other_inherited_one() -> Outcome<()> {
+    let store = Store::start(&[]).await?;
+    let script = "$balsa prefix put '*/' --max-bytes 20 --max-keys 1 && $balsa put used/a 1 && $balsa prefix put kept/ --keep-history 1MiB";
+    store.sh(script, "").await?;
+    for folder in ["used/", "empty/", "kept/", "/etcd/"] {
+        let script = format!(
+            "$balsa prefix put {folder} --max-keys 9 && ! $balsa put {folder}b more-than-twenty-bytes"
+        );
+        let (_, error) = store.sh(&script, "").await?;
+        assert!(error.contains("20 bytes"), "{folder}: {error}");
+    }
     Ok(())
 }
 
