@@ -1,7 +1,7 @@
 //! Members in different regions: every node serves reads and writes, and a burst of large writes costs no lease.
 
 use super::holders::Holders;
-use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT};
+use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::{Outcome, ensure};
 use balsa_harness::http::{Request, send};
 use balsa_harness::nemesis::link::LinkState;
@@ -27,7 +27,32 @@ pub(super) async fn run(quick: bool) -> Outcome<usize> {
             "  {size} members, round trips of {round_trip_ms} ms: {written} large writes, no lease lost"
         );
     }
+    let cluster = Cluster::start_in(Network::make(3).await?, Disks::Normal, 3, &[]).await?;
+    cluster.explain(replace_trickling_leader(&cluster).await)?;
     Ok(cases.len())
+}
+
+/// Checks that the followers replace a leader that would take 50 s to send them one value.
+async fn replace_trickling_leader(cluster: &Cluster) -> Outcome<()> {
+    let mut followers = cluster.running();
+    let leader = cluster.wait_for_leader(&followers).await?;
+    followers.retain(|node| *node != leader);
+    for follower in &followers {
+        cluster
+            .network()?
+            .link(leader, *follower)
+            .set(LinkState { bytes_per_second: Some(20_000), ..LinkState::default() });
+    }
+    let put = cluster.request(leader, Request::put("/large", &large_body())).await;
+    ensure(!put.is_ok_and(|response| response.is_success()), || "the links are not slow".into())?;
+    eventually("a write at a follower", TTL, async || {
+        Ok(cluster.request_ok(followers[0], Request::put("/small", r#"{"value":1}"#)).await.ok().map(drop))
+    })
+    .await
+}
+
+fn large_body() -> String {
+    format!(r#"{{"value":"{}"}}"#, "x".repeat(VALUE_BYTES))
 }
 
 async fn run_on(cluster: &Cluster, round_trip: Duration) -> Outcome<usize> {
@@ -44,8 +69,7 @@ async fn run_on(cluster: &Cluster, round_trip: Duration) -> Outcome<usize> {
         cluster.request_ok(*node, Request::put("/small", r#"{"value":1}"#)).await?;
         cluster.request_ok(*node, Request::get("/small")).await?;
     }
-    let (body, started, mut written) =
-        (format!(r#"{{"value":"{}"}}"#, "x".repeat(VALUE_BYTES)), Instant::now(), 0);
+    let (body, started, mut written) = (large_body(), Instant::now(), 0);
     while started.elapsed() < 2 * TTL {
         let addresses = nodes.iter().cycle().take(BURST_WRITES).map(|node| cluster.address(*node));
         let responses =
