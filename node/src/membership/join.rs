@@ -197,6 +197,10 @@ pub(super) enum JoinError {
     Call(#[from] http_call::CallError),
     #[error("{url} answered {status}: {body}")]
     Status { url: String, status: StatusCode, body: String },
+    #[error(
+        "the cluster at {0} requires authentication; start this node with the same --cluster-key as its members"
+    )]
+    NeedsKey(String),
     #[error("cannot parse the answer of {url}: {error}")]
     Parse { url: String, error: serde_json::Error },
     #[error("'{0}' is not a hexadecimal id")]
@@ -238,6 +242,9 @@ async fn call<R: DeserializeOwned>(
     let address = address.ok_or_else(|| JoinError::InvalidUrl(url.to_owned()))?;
     let asked = http_call::call(settings.tls.as_ref(), method, address, path, json, RESPONSE_TIMEOUT);
     let (status, body) = asked.await?;
+    if status == StatusCode::UNAUTHORIZED && settings.tls.is_none() {
+        return Err(JoinError::NeedsKey(url.to_owned()));
+    }
     if status != StatusCode::OK {
         let body = String::from_utf8_lossy(&body).into_owned();
         return Err(JoinError::Status { url: url.to_owned(), status, body });

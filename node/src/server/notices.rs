@@ -116,7 +116,8 @@ pub(super) async fn report_other_cluster(
         tracing::warn!(
             cluster = %member.cluster,
             "this node is the only member of its cluster, although join or initial_peers names other nodes. These settings \
-             apply only to an empty data directory: to join another cluster, run `balsa-node set-aside` first"
+             apply only to an empty data directory. After a recovery or restore, that is expected: let the other nodes join this one. \
+             To abandon this data and join another cluster, run `balsa-node set-aside` first"
         );
     }
     loop {

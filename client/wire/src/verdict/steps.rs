@@ -73,8 +73,8 @@ pub(super) fn steps_for_unreachable(
             step(text, format!("kubectl balsa --namespace {namespace} --name {stateful_set} replace {slot}"))
         }
         Place::Machines => {
-            let text = "If its disk is lost, start the node on its machine with an empty data directory and its other settings, such \
-                        as the cluster key. This is safe, because a majority is healthy:";
+            let text = "If its disk or machine is lost, start the node with an empty data directory. Add its other settings, such as \
+                        --cluster-key, and on a new machine, change its addresses. This is safe, because a majority is healthy:";
             let run = format!("{} --join http://{}", serve_command(first), responding.client_address);
             step(text, run)
         }
