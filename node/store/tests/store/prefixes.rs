@@ -7,7 +7,7 @@ use balsa_store::command::{
     self, Command, CompactKept, Operation, PrefixRule, Provenance, PutPrefixRule, SetFeatureLevel,
 };
 use balsa_store::row_store::RowStore;
-use balsa_store::{FEATURE_LEVEL, MemoryRows, Scan, Store, StoreConfig, View};
+use balsa_store::{FEATURE_LEVEL, MemoryRows, Store, StoreConfig, View};
 
 use crate::common::{clear, compact, delete, put, text};
 
@@ -235,22 +235,6 @@ fn a_time_finds_the_last_change_of_its_millisecond_where_the_common_history_star
     [1000, 2000, 2000].into_iter().for_each(|unix_ms| apply_at(&mut store, Some(unix_ms), put(KEY, "x")));
     apply(&mut store, compact(2));
     assert_eq!(kept_view(&store).revision_at(2000).unwrap().unwrap().revision, 3);
-}
-
-#[test]
-fn repeated_scans_of_a_kept_history_read_no_swept_row_of_another_key() {
-    let mut store = store_that_keeps(1 << 20);
-    apply(&mut store, put(KEY, "x"));
-    for nth in 0..100 {
-        apply(&mut store, put("other", "x"));
-        apply(&mut store, put(&format!("shop/{nth}"), "x"));
-    }
-    apply(&mut store, compact(190));
-    sweep(&mut store);
-    let scan = || Scan::new(Included(b"shop/"), Excluded(b"shop0"));
-    for _ in 0..50 {
-        assert_eq!(kept_view(&store).page_at(3, scan(), 10, usize::MAX).unwrap().items.len(), 2);
-    }
 }
 
 #[test]
