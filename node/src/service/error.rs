@@ -134,7 +134,7 @@ pub(crate) enum Error {
         replayed: bool,
     },
     /// The cluster has reached its limit on a resource, such as leases, roles or tokens.
-    #[error("the cluster has reached its limit of {what}")]
+    #[error("this caller or the cluster has reached its limit of {what}")]
     TableFull {
         /// The kind of resource whose limit was reached.
         what: &'static str,

@@ -1,37 +1,25 @@
 //! The limit on the space that one principal's leases, locks and recorded replies take in a store with prefix rules.
 //!
 //! No quota counts these rows, and a principal's share of a table can be larger than a small store. The store's capacity is not
-//! replicated, so the node that receives a write makes this check.
+//! replicated, so the node that receives a write adds the limit to its command. The store enforces it, because only the store can
+//! recognize a retry.
 
 use super::context::RequestContext;
 use super::state::Service;
-use balsa_store::command::{Command, CommandResult, Limit, LimitReached, Nothing, Operation, RequestId};
-use balsa_store::{CrowdedTable, Table, View};
+use balsa_store::command::{Operation, RequestId};
+use balsa_store::{CrowdedTable, Rights, Table, View};
 
 /// A principal's rows in one table may take the store's capacity divided by this number.
 const CAPACITY_DIVISOR: u64 = 8;
 /// The limit in the smallest stores, in bytes.
-const LIMIT_BYTES_MIN: usize = 1 << 20;
+const LIMIT_BYTES_MIN: u64 = 1 << 20;
 
 impl RequestContext {
-    /// Returns the result that rejects a command, if it would add to a table in which the caller has used up its space.
-    pub(super) fn table_space_rejection(&self, command: &Command) -> Option<CommandResult> {
-        let owner = command.caller.as_ref().map_or("", |caller| &caller.name);
-        let is_full = |table| {
-            let view = self.view();
-            let bytes = view.table_space().bytes_of(table, owner);
-            bytes >= LIMIT_BYTES_MIN
-                && self.service.table_bytes_max(&view, owner).is_some_and(|limit| bytes >= limit)
-        };
-        let reached = |limit| CommandResult::LimitReached(LimitReached { limit: limit as i32 });
-        let replies_full = CommandResult::ReplyTableFull(Nothing {});
-        match (command.operation.as_ref()?, &command.request) {
-            (Operation::GrantLease(_), _) if is_full(Table::Leases) => Some(reached(Limit::Leases)),
-            (Operation::AcquireLock(_), _) if is_full(Table::Locks) => Some(reached(Limit::Locks)),
-            (_, Some(RequestId::Key(_))) if is_full(Table::IdempotencyKeys) => Some(replies_full),
-            (_, Some(RequestId::Session(_))) if is_full(Table::SessionReplies) => Some(replies_full),
-            _ => None,
-        }
+    /// Returns the limit for a write that may add a row to a table.
+    pub(super) fn table_bytes_max(&self, operation: &Operation, request: Option<&RequestId>) -> Option<u64> {
+        let adds_row =
+            request.is_some() || matches!(operation, Operation::GrantLease(_) | Operation::AcquireLock(_));
+        adds_row.then(|| self.service.table_bytes_max(&self.view(), self.caller.rights()))?
     }
 }
 
@@ -46,20 +34,18 @@ impl Service {
         ];
         tables.into_iter().filter_map(move |(table, what)| {
             let crowded = view.table_space().owners(table).into_iter().filter_map(|owner| {
-                let (held, limit) =
-                    (view.table_space().bytes_of(table, &owner), self.table_bytes_max(view, &owner)?);
+                let limit =
+                    usize::try_from(self.table_bytes_max(view, &view.access().rights_of(&owner))?).ok()?;
+                let held = view.table_space().bytes_of(table, &owner);
                 (held >= limit / 5 * 4).then_some(CrowdedTable { what, limit, heaviest: owner, held })
             });
             crowded.max_by_key(|table| table.held)
         })
     }
 
-    /// Returns an owner's space in each table. There is no limit without prefix rules, or for an administrator.
-    fn table_bytes_max(&self, view: &View, owner: &str) -> Option<usize> {
-        if view.prefix_rules().all().is_empty() || view.access().rights_of(owner).is_admin() {
-            return None;
-        }
-        let bytes = usize::try_from(self.store_size().quota_bytes / CAPACITY_DIVISOR).ok()?;
-        Some(bytes.max(LIMIT_BYTES_MIN))
+    /// Returns a principal's space in each table. There is no limit without prefix rules, or for an administrator.
+    fn table_bytes_max(&self, view: &View, rights: &Rights) -> Option<u64> {
+        let is_limited = !view.prefix_rules().all().is_empty() && !rights.is_admin();
+        is_limited.then(|| LIMIT_BYTES_MIN.max(self.store_size().quota_bytes / CAPACITY_DIVISOR))
     }
 }

@@ -84,6 +84,7 @@ impl RequestContext {
         self.trace.uses(traffic::keys_of(&operation));
         let caller = self.authorize_write(&operation).await?;
         let mut command = Command {
+            table_bytes_max: self.table_bytes_max(&operation, options.request_id.as_ref()),
             request: self.caller.scope_request_id(options.request_id),
             operation: Some(operation),
             caller,
@@ -150,10 +151,7 @@ impl RequestContext {
     /// Proposes a command, and proposes it again after a rejection that this node can resolve.
     async fn execute(&self, command: &mut Command) -> Result<(CommandResult, bool), Error> {
         loop {
-            let reply = match self.table_space_rejection(command) {
-                None => self.propose(command).await?,
-                result => Reply { result, ..Reply::default() },
-            };
+            let reply = self.propose(command).await?;
             match reply.result.ok_or(Error::UnexpectedReply)? {
                 CommandResult::Forbidden(missing) => {
                     if !Box::pin(self.reauthorize(command)).await? {

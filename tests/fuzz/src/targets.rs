@@ -131,7 +131,7 @@ fn put(key: &'static [u8]) -> Operation {
 
 fn command_of(operation: Operation) -> Command {
     let id = IdempotencyKey { key: "order-17".into(), fingerprint: Bytes::from_static(b"0123456789abcdef") };
-    Command { request: Some(RequestId::Key(id)), operation: Some(operation), caller: None, provenance: None }
+    Command { request: Some(RequestId::Key(id)), operation: Some(operation), ..Command::default() }
 }
 
 fn messages() -> Box<dyn FnMut(&mut Random)> {
@@ -267,8 +267,7 @@ fn full_store() -> Store {
         Command {
             request: Some(RequestId::Session(session)),
             operation: Some(put(b"b/c")),
-            caller: None,
-            provenance: None,
+            ..Command::default()
         },
         plain(Operation::Delete(Delete { key: Bytes::from_static(b"a"), ..Delete::default() })),
         plain(put(b"d")),
@@ -337,8 +336,7 @@ fn commands() -> Box<dyn FnMut(&mut Random)> {
         Command {
             request: Some(RequestId::Session(session)),
             operation: Some(put(b"e")),
-            caller: None,
-            provenance: None,
+            ..Command::default()
         },
     ];
     let seeds: Vec<Vec<u8>> =

@@ -427,7 +427,7 @@ impl InFlight {
                 Some(RequestId::Key(IdempotencyKey { key, fingerprint }))
             }
         };
-        Command { request, operation: Some(operation.clone()), caller: None, provenance: None }
+        Command { request, operation: Some(operation.clone()), ..Command::default() }
     }
 }
 

@@ -146,8 +146,7 @@ fn full_cluster_accepts_only_writes_that_free_space() {
         command::encode(&Command {
             request: Some(RequestId::Key(id)),
             operation: Some(txn),
-            caller: None,
-            provenance: None,
+            ..Command::default()
         }),
     );
     assert!(rejection(&mut node).unwrap().contains("return the previous values") && !appended(&node));

@@ -157,6 +157,9 @@ pub struct Command {
     /// The time and author to record if the command creates a revision.
     #[prost(message, optional, tag = "5")]
     pub provenance: Option<Provenance>,
+    /// The caller's [space](crate::TableSpace) in each table. The receiving node derives it from its capacity, which is not replicated.
+    #[prost(uint64, optional, tag = "6")]
+    pub table_bytes_max: Option<u64>,
 }
 
 /// The source of a command's [`Stamp`](crate::Stamp). It needs no feature level, because every build ignores it below
@@ -182,7 +185,13 @@ impl Command {
 
     fn required_level(&self) -> u32 {
         let level = self.operation.as_ref().map_or(FIRST_LEVEL, Operation::required_level);
-        if self.caller.is_some() { level.max(3) } else { level }
+        if self.table_bytes_max.is_some() {
+            level.max(crate::level::SHARES_LEVEL)
+        } else if self.caller.is_some() {
+            level.max(3)
+        } else {
+            level
+        }
     }
 }
 

@@ -138,9 +138,8 @@ impl Model {
         }
         let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
         let Some(operation) = &command.operation else { panic!("a command without an operation") };
-        let rejected =
-            command.request.as_ref().and_then(|request| self.admit(request, operation, caller_name));
-        if let Some(reply) = rejected {
+        let rejected = command.request.as_ref().and_then(|request| self.admit(request, command, caller_name));
+        if let Some(reply) = rejected.or_else(|| self.lack_of_space(command, caller_name).map(reply_with)) {
             return reply;
         }
 
@@ -203,14 +202,14 @@ impl Model {
     }
 
     /// Returns the reply to a request that is a retry or cannot be recorded.
-    fn admit(&mut self, request: &RequestId, operation: &Operation, caller_name: &str) -> Option<Reply> {
+    fn admit(&mut self, request: &RequestId, command: &Command, caller_name: &str) -> Option<Reply> {
         let may_record = match request {
             RequestId::Key(id) => {
                 if let Some(recorded) = self.replies.get(&id.key) {
                     return Some(recorded.reply_to(&id.fingerprint));
                 }
                 let replies = self.replies.iter().map(|(key, recorded)| (owner_of(key.as_bytes()), recorded));
-                self.may_record(replies, owner_of(id.key.as_bytes()), operation, self.config.reply_limit)
+                self.may_record(replies, owner_of(id.key.as_bytes()), command, self.config.reply_limit)
             }
             RequestId::Session(id) => {
                 let expired = Some(reply_with(CommandResult::SessionExpired(Nothing {})));
@@ -234,7 +233,7 @@ impl Model {
                 self.may_record(
                     replies,
                     &self.sessions[&id.session].owner,
-                    operation,
+                    command,
                     self.config.session_reply_limit,
                 )
             }

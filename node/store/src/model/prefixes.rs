@@ -8,8 +8,8 @@ use prost::Message;
 use super::batch::{Write, limit_reached};
 use super::{Model, Recorded};
 use crate::command::{
-    CommandResult, EACH_FOLDER, Limit, Operation, PrefixOverlap, PrefixRule, PrefixRuleChanged,
-    PutPrefixRule, QuotaExceeded, QuotaUnit, TxnOpKind,
+    Command, CommandResult, EACH_FOLDER, Limit, LimitReached, Operation, PrefixOverlap, PrefixRule,
+    PrefixRuleChanged, PutPrefixRule, QuotaExceeded, QuotaUnit, TxnOpKind,
 };
 use crate::tables::quotas::{Footprint, folder_of};
 
@@ -51,16 +51,40 @@ impl Model {
         }
     }
 
+    /// Rejects a new lease or lock request if the caller's earlier ones have used up its space.
+    pub(super) fn lack_of_space(&self, command: &Command, caller_name: &str) -> Option<CommandResult> {
+        let max = command.table_bytes_max?;
+        let (limit, bytes) = match command.operation.as_ref()? {
+            Operation::GrantLease(_) => {
+                (Limit::Leases, 64 * self.leases.values().filter(|lease| lease.owner == caller_name).count())
+            }
+            Operation::AcquireLock(_) => {
+                let all = self
+                    .locks
+                    .iter()
+                    .flat_map(|(name, queue)| queue.values().map(move |request| (name, request)));
+                let own = all.filter(|(_, request)| request.owner == caller_name);
+                (
+                    Limit::Locks,
+                    own.map(|(name, request)| 256 + name.len() + request.key.len() + request.value.len())
+                        .sum(),
+                )
+            }
+            _ => return None,
+        };
+        (bytes as u64 >= max).then_some(CommandResult::LimitReached(LimitReached { limit: limit as i32 }))
+    }
+
     /// Returns whether a caller may add the reply to an operation to these replies, each of which comes with its owner.
     pub(super) fn may_record<'a>(
         &self,
         replies: impl Iterator<Item = (&'a str, &'a Recorded)> + Clone,
         caller_name: &str,
-        operation: &Operation,
+        command: &Command,
         limit: usize,
     ) -> bool {
         let mut returned = Vec::new();
-        match operation {
+        match command.operation.as_ref().expect("an operation") {
             Operation::Put(put) if put.want_previous => returned.push(&put.key),
             Operation::Delete(delete) if delete.want_previous => returned.push(&delete.key),
             Operation::Txn(txn) => {
@@ -82,6 +106,12 @@ impl Model {
         let own =
             replies.clone().filter(|(owner, recorded)| *owner == caller_name && recorded.feature_level >= 7);
         let sizes = own.map(|(_, recorded)| recorded.reply.encoded_len() as u64).filter(|bytes| *bytes > 256);
+        let rows = || replies.clone().filter(|(owner, _)| *owner == caller_name).count() as u64;
+        if let Some(max) = command.table_bytes_max
+            && (512 * rows() >= max || !returned.is_empty() && 2 * sizes.clone().sum::<u64>() > max)
+        {
+            return false;
+        }
         let quotas = self.quotas_of(returned.into_iter());
         let bytes_max = quotas.iter().filter_map(|(_, state)| state.rule.max_bytes).min();
         // This shortcut saves the simulator a scan for every write.

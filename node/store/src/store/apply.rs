@@ -11,8 +11,8 @@ use super::batch::{limit_reached, no_lease, system_tables_and_leases};
 use crate::access::effects::Effects;
 use crate::command::{
     AccessChanged, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone,
-    Forbidden, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole, PutUser, Reply, RevokeTokens,
-    SessionOpened, SetFeatureLevel, User,
+    Forbidden, Limit, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole, PutUser, Reply,
+    RevokeTokens, SessionOpened, SetFeatureLevel, User,
 };
 use crate::error::{ApplyError, StoreError};
 use crate::flush::frozen::wrong_guesses;
@@ -23,6 +23,7 @@ use crate::mvcc::overlay::{ClearChange, Counters, OverlayRow, ROW_BYTES};
 use crate::tables::lease_table::LeaseKind;
 use crate::tables::quotas::{Footprint, Growth};
 use crate::tables::shares::Claimant;
+use crate::tables::space::Table;
 use crate::tables::system_rows::SystemTables;
 
 impl Reply {
@@ -73,6 +74,7 @@ impl Store {
         index: u64,
         operation: &Operation,
         caller: Option<&Caller>,
+        table_bytes_max: Option<u64>,
     ) -> Result<Reply, ApplyError> {
         let (caller_name, token_id) = caller.map_or(("", ""), |caller| (&caller.name, &caller.token));
         let condition = match operation {
@@ -92,7 +94,12 @@ impl Store {
             }
             _ => {}
         }
+        let is_full = |table| {
+            table_bytes_max.is_some_and(|max| self.table_space.bytes_of(table, caller_name) as u64 >= max)
+        };
         let result = match operation {
+            Operation::GrantLease(_) if is_full(Table::Leases) => Ok(limit_reached(Limit::Leases)),
+            Operation::AcquireLock(_) if is_full(Table::Locks) => Ok(limit_reached(Limit::Locks)),
             Operation::Put(put) => self.put(index, put, caller_name),
             Operation::Delete(delete) => self.delete(delete),
             Operation::Increment(increment) => self.increment(index, increment, caller_name),

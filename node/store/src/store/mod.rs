@@ -284,7 +284,7 @@ impl Store {
 
     fn apply_decoded(&mut self, index: u64, time_ms: u64, command: Command) -> Result<Reply, ApplyError> {
         self.assert_next(index);
-        let Command { request, operation, caller, provenance } = command;
+        let Command { request, operation, caller, provenance, table_bytes_max } = command;
         let revision_before = self.position.revision;
         let operation = operation.ok_or(ApplyError::Unknown { index, what: "an operation" })?;
         // A timestamp that runs backwards is a bug in the leader, but it must not revive expired replies.
@@ -294,7 +294,7 @@ impl Store {
         let caller_name = caller.as_ref().map_or("", |caller| &caller.name);
         let reply = match rejected {
             Some(missing) => rejection(CommandResult::Forbidden(missing)),
-            None => self.apply_request(index, request, &operation, caller.as_ref())?,
+            None => self.apply_request(index, request, &operation, caller.as_ref(), table_bytes_max)?,
         };
         self.ages.sample(self.position.time_ms, self.position.revision, self.config.history_age_ms);
         if self.position.revision > revision_before {
@@ -350,11 +350,15 @@ impl Store {
         request: Option<RequestId>,
         operation: &Operation,
         caller: Option<&Caller>,
+        table_bytes_max: Option<u64>,
     ) -> Result<Reply, ApplyError> {
-        let Some(request) = request else { return self.apply_operation(index, operation, caller) };
+        let Some(request) = request else {
+            return self.apply_operation(index, operation, caller, table_bytes_max);
+        };
         let caller_name = caller.map_or("", |caller| &caller.name);
         let now_ms = self.position.time_ms;
-        let (claimant, bytes_max) = (self.claimant(caller_name), self.reply_bytes_max(operation));
+        let (claimant, allowance) =
+            (self.claimant(caller_name), self.reply_allowance(operation, table_bytes_max));
         let admission = {
             let mut system = SystemTables {
                 active: &mut self.active.system,
@@ -363,9 +367,9 @@ impl Store {
             };
             match &request {
                 RequestId::Key(id) => {
-                    self.replies.admit(&mut system, &self.position, &id.key, &id.fingerprint, bytes_max)
+                    self.replies.admit(&mut system, &self.position, &id.key, &id.fingerprint, allowance)
                 }
-                RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, claimant, bytes_max),
+                RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, claimant, allowance),
             }
             .map_err(|source| ApplyError::Store { index, source })?
         };
@@ -376,7 +380,7 @@ impl Store {
             Admission::Full => return Ok(rejection(CommandResult::ReplyTableFull(Nothing {}))),
             Admission::Expired => return Ok(rejection(CommandResult::SessionExpired(Nothing {}))),
         }
-        let reply = self.apply_operation(index, operation, caller)?;
+        let reply = self.apply_operation(index, operation, caller, table_bytes_max)?;
         if reply.is_recorded() {
             let mut system = SystemTables {
                 active: &mut self.active.system,

@@ -19,6 +19,7 @@ use crate::mvcc::layers::Values;
 use crate::tables::lease_table::LockRequest;
 use crate::tables::prefixes::{KeptHistory, PrefixState};
 use crate::tables::quotas::{AccountKind, Footprint, Growth, folder_of};
+use crate::tables::replies::ReplyAllowance;
 
 /// Lock requests with values up to this length are limited only by their owner's share.
 const SMALL_VALUE_BYTES: usize = 256;
@@ -173,12 +174,16 @@ impl Store {
         self.quota_rejection([(&request.key, Some(request.value.len()))])
     }
 
-    /// Returns the size of large recorded replies beyond which a caller cannot record this operation's. A reply that has values
-    /// takes space in the store, so it is limited by the smallest quota of the operation's keys.
-    pub(super) fn reply_bytes_max(&self, operation: &Operation) -> u64 {
-        let smallest = match operation {
-            Operation::Put(put) if put.want_previous => self.tightest_quota(&put.key),
-            Operation::Delete(delete) if delete.want_previous => self.tightest_quota(&delete.key),
+    /// Returns the caller's limits for recording this operation's reply. Replies that have values take space in the store, so they are
+    /// limited by the smallest quota of the operation's keys, and by half of the caller's space in the table.
+    pub(super) fn reply_allowance(
+        &self,
+        operation: &Operation,
+        table_bytes_max: Option<u64>,
+    ) -> ReplyAllowance {
+        let keys = match operation {
+            Operation::Put(put) if put.want_previous => vec![&put.key],
+            Operation::Delete(delete) if delete.want_previous => vec![&delete.key],
             Operation::Txn(txn) => {
                 let ops = txn.then.iter().chain(&txn.otherwise).filter_map(|op| op.kind.as_ref());
                 let has_values = ops.clone().any(|op| matches!(op, TxnOpKind::Get(_) | TxnOpKind::Range(_)));
@@ -187,10 +192,16 @@ impl Store {
                     TxnOpKind::Range(range) => &range.start,
                     TxnOpKind::Put(put) => &put.key,
                 });
-                keys.filter_map(|key| self.tightest_quota(key)).min()
+                keys.collect()
             }
-            _ => None,
+            _ => Vec::new(),
         };
-        smallest.map_or(u64::MAX, |(limit, _)| limit)
+        let row_bytes = table_bytes_max.unwrap_or(u64::MAX);
+        let quotas =
+            keys.into_iter().map(|key| self.tightest_quota(key).map_or(u64::MAX, |(limit, _)| limit));
+        ReplyAllowance {
+            row_bytes,
+            body_bytes: quotas.min().map_or(u64::MAX, |quota| quota.min(row_bytes / 2)),
+        }
     }
 }

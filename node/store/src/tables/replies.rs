@@ -47,6 +47,17 @@ impl Admission {
     }
 }
 
+/// The space that a recorded reply is assumed to take, apart from a large body.
+pub(super) const REPLY_ROW_BYTES: usize = 512;
+
+/// The space that a caller's earlier replies may take if it is to record another one.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplyAllowance {
+    pub(crate) row_bytes: u64,
+    /// The limit on the bodies of large replies.
+    pub(crate) body_bytes: u64,
+}
+
 /// The number of recorded replies, and the size of the large ones, by owner.
 #[derive(Default)]
 pub(super) struct ReplyTally {
@@ -65,9 +76,11 @@ impl ReplyTally {
         self.body_bytes.remove(owner, body_bytes);
     }
 
-    /// Returns whether the claimant may record another reply, given that its large ones may take `bytes_max`.
-    pub(super) fn admits(&self, claimant: Claimant<'_>, limit: usize, bytes_max: u64) -> bool {
-        self.count.admits(claimant, 1, limit) && self.body_bytes.of(claimant.name) as u64 <= bytes_max
+    /// Returns whether the claimant may record another reply.
+    pub(super) fn admits(&self, claimant: Claimant<'_>, limit: usize, allowance: ReplyAllowance) -> bool {
+        self.count.admits(claimant, 1, limit)
+            && allowance.row_bytes > (self.count.of(claimant.name) * REPLY_ROW_BYTES) as u64
+            && allowance.body_bytes >= self.body_bytes.of(claimant.name) as u64
     }
 }
 
@@ -159,7 +172,7 @@ impl Replies {
         position: &Position,
         key: &str,
         fingerprint: &Bytes,
-        bytes_max: u64,
+        allowance: ReplyAllowance,
     ) -> Result<Admission, StoreError> {
         let now_ms = position.time_ms;
         if let Some(recorded_ms) = self.recorded_ms.get(key.as_bytes()) {
@@ -173,7 +186,7 @@ impl Replies {
             }
         }
         let claimant = Claimant { name: owner_of(key.as_bytes()), level: position.level() };
-        while !self.tally.admits(claimant, self.limit, bytes_max) {
+        while !self.tally.admits(claimant, self.limit, allowance) {
             if !self.expire_one(system, now_ms)? {
                 return Ok(Admission::Full);
             }

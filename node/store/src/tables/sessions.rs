@@ -13,7 +13,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use prost::Message;
 
-use super::replies::{Admission, EXPIRED_PER_ENTRY, ReplyTally};
+use super::replies::{Admission, EXPIRED_PER_ENTRY, ReplyAllowance, ReplyTally};
 use super::shares::{Claimant, CrowdedTable, Tally};
 use super::system_rows::SystemTables;
 use crate::command::{Reply, SessionRequest};
@@ -196,7 +196,7 @@ impl Sessions {
         now_ms: u64,
         request: &SessionRequest,
         claimant: Claimant<'_>,
-        bytes_max: u64,
+        allowance: ReplyAllowance,
     ) -> Result<Admission, StoreError> {
         let number = request.session;
         let is_usable = |session: &&Session| session.owner.is_empty() || *session.owner == *claimant.name;
@@ -218,7 +218,7 @@ impl Sessions {
             return Ok(Admission::of(system.recorded(TABLE_SESSION_REPLIES, &key)?, &request.fingerprint));
         }
         let owner = if session.owner.is_empty() { Claimant { name: "", ..claimant } } else { claimant };
-        while !self.replies.admits(owner, self.limits.replies, bytes_max) {
+        while !self.replies.admits(owner, self.limits.replies, allowance) {
             if !self.expire_one(system, now_ms)? {
                 return Ok(Admission::Full);
             }

@@ -1,7 +1,7 @@
 //! Estimates of the space that each principal takes in the tables. Like the leases, they are shared with readers.
 
 use super::leases::Leases;
-use super::replies::Replies;
+use super::replies::{REPLY_ROW_BYTES, Replies};
 use super::sessions::Sessions;
 use super::shares::Amounts;
 
@@ -39,13 +39,14 @@ impl TableSpace {
         }
     }
 
-    /// Estimates the space of an owner's rows, assuming long idempotency keys and names of lock holders.
+    /// Estimates the space of an owner's rows, assuming long idempotency keys and names of lock holders. The results of
+    /// commands depend on these sizes, so changing one needs a new feature level.
     pub fn bytes_of(&self, table: Table, owner: &str) -> usize {
         let rows = self.rows(table).of(owner);
         match table {
             Table::Leases => 64 * rows,
             Table::Locks => 256 * rows + self.lock_bytes.of(owner),
-            Table::IdempotencyKeys | Table::SessionReplies => 512 * rows,
+            Table::IdempotencyKeys | Table::SessionReplies => REPLY_ROW_BYTES * rows,
         }
     }
 

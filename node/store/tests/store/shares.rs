@@ -104,6 +104,49 @@ fn a_share_of_bytes_admits_exactly_half_of_the_rest() {
 }
 
 #[test]
+fn a_caller_without_space_in_a_table_can_still_retry_and_acknowledge() {
+    let mut rig = Rig::at_level(StoreConfig::default(), FEATURE_LEVEL);
+    rig.run(Operation::OpenSession(OpenSession {}));
+    let session = rig.store().applied_index();
+    let lease = || Operation::GrantLease(GrantLease { ttl_ms: 9, number: 0 });
+    let lock = || {
+        Operation::AcquireLock(AcquireLock {
+            name: text("lock"),
+            ttl_ms: 9,
+            wait_ms: 9,
+            ..AcquireLock::default()
+        })
+    };
+    let swap = || {
+        Operation::Put(Put {
+            key: text("a"),
+            value: text(&"x".repeat(3000)),
+            want_previous: true,
+            ..Put::default()
+        })
+    };
+    for (command, max, is_accepted) in [
+        (with_key("1", "f", lease()), 64, true),
+        (with_key("1", "f", lease()), 64, true),
+        (Command::of(lease()), 64, false),
+        (with_key("2", "f", put("a", "x")), 512, false),
+        (with_session(session, 1, 1, lock()), 260, true),
+        (with_session(session, 1, 1, lock()), 260, true),
+        (Command::of(lock()), 260, false),
+        (with_session(session, 2, 1, swap()), 512, false),
+        (with_session(session, 2, 2, swap()), 512, true),
+        (with_key("3", "f", swap()), 5000, true),
+        (with_key("4", "f", swap()), 5000, false),
+        (with_key("4", "f", swap()), 7000, true),
+        (with_key("5", "f", put("a", "x")), 5000, true),
+    ] {
+        let command = Command { table_bytes_max: Some(max), ..command };
+        assert_eq!(command::level_of(&command::encode(&command)), SHARES_LEVEL);
+        assert_eq!(rig.apply(0, &command).result.unwrap().is_rejection(), !is_accepted, "{command:?}");
+    }
+}
+
+#[test]
 fn readers_see_the_space_of_each_owner_in_each_table_after_a_restart() {
     let mut rig = Rig::at_level(StoreConfig::default(), FEATURE_LEVEL);
     run_as(&mut rig, "web", Operation::OpenSession(OpenSession {}));

@@ -336,7 +336,7 @@ fn any_request() -> impl Strategy<Value = Option<RequestId>> {
 pub(crate) fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         40 => (0u64..120, any_request(), any_operation(), any_caller()).prop_map(|(after_ms, request, operation, caller)| {
-            Step::Apply { after_ms, command: Command { request, operation: Some(operation), caller, provenance: None} }
+            Step::Apply { after_ms, command: Command { request, operation: Some(operation), caller, ..Command::default() } }
         }),
         // Apply a command after a long pause in cluster time, so that everything with a time limit expires.
         1 => any_operation().prop_map(|operation| Step::Apply { after_ms: 5000, command: command(operation) }),
@@ -376,7 +376,12 @@ pub(crate) fn any_step_with_rules() -> impl Strategy<Value = Step> {
         1 => (0u64..3, 0u64..40).prop_map(|(id, revision)| Operation::CompactKept(CompactKept { id, revision })),
     ];
     prop_oneof![
-        5 => any_step(),
+        5 => (any_step(), prop::option::weighted(0.3, 0u64..2000)).prop_map(|(mut step, table_bytes_max)| {
+            if let Step::Apply { command, .. } = &mut step {
+                command.table_bytes_max = table_bytes_max;
+            }
+            step
+        }),
         5 => (0u64..600, operation).prop_map(|(after_ms, operation)| Step::Apply { after_ms, command: command(operation) }),
         2 => prop::sample::select(vec![Step::Publish, Step::Rotate, Step::Flush]),
     ]

@@ -76,7 +76,7 @@ pub(crate) fn compact(revision: u64) -> Operation {
 
 pub(crate) fn with_key(key: &str, fingerprint: &str, operation: Operation) -> Command {
     let id = IdempotencyKey { key: key.into(), fingerprint: text(fingerprint) };
-    Command { request: Some(RequestId::Key(id)), operation: Some(operation), caller: None, provenance: None }
+    Command { request: Some(RequestId::Key(id)), operation: Some(operation), ..Command::default() }
 }
 
 pub(crate) fn with_session(
@@ -86,10 +86,5 @@ pub(crate) fn with_session(
     operation: Operation,
 ) -> Command {
     let id = SessionRequest { session, sequence, lowest_unfinished, fingerprint: text("f") };
-    Command {
-        request: Some(RequestId::Session(id)),
-        operation: Some(operation),
-        caller: None,
-        provenance: None,
-    }
+    Command { request: Some(RequestId::Session(id)), operation: Some(operation), ..Command::default() }
 }
