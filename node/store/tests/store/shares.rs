@@ -161,10 +161,12 @@ fn readers_see_the_space_of_each_owner_in_each_table_after_a_restart() {
         rig.apply(0, &by("web", with_session(session, nth, 0, lock.clone())));
     }
     rig.apply(0, &by("web", with_key("\0web\0k", "f", lock)));
+    // Of the lock requests, only the holder has a lease yet.
+    grant(&mut rig, "web", 0);
     rig.restart();
     let view = rig.view();
     for (table, bytes) in [
-        (Table::Leases, 192),
+        (Table::Leases, 128),
         (Table::Locks, 780),
         (Table::IdempotencyKeys, 512),
         (Table::SessionReplies, 1024),
