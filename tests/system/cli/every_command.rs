@@ -201,7 +201,11 @@ async fn no_command_uses_a_wrong_cluster() -> Outcome<()> {
         let keys = KeyFiles::new()?;
         let store = start(&keys).await?;
         let link = Link::start(&[&store.address()], fault, false).await?;
-        let setup = format!("export BALSA_ENDPOINTS={} BALSA_EXPECTED_CLUSTER=0123456789abcdef", link.url);
+        // The first check gets a third of the timeout, while all commands start at once.
+        let setup = format!(
+            "export BALSA_ENDPOINTS={} BALSA_EXPECTED_CLUSTER=0123456789abcdef; flags='--timeout 60s'",
+            link.url
+        );
         let all = run_all(&store, &setup, |_, _| true).await?;
         assert_all(&all, |ran| {
             ran.code != 0
