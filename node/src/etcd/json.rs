@@ -140,15 +140,7 @@ fn encode_base64(bytes: &::bytes::Bytes) -> String {
 
 /// Decodes standard or URL-safe base64, with or without padding.
 fn decode_base64<E: serde::de::Error>(text: &str) -> Result<::bytes::Bytes, E> {
-    let plain: String = text
-        .trim_end_matches('=')
-        .chars()
-        .map(|letter| match letter {
-            '-' => '+',
-            '_' => '/',
-            letter => letter,
-        })
-        .collect();
+    let plain = text.trim_end_matches('=').replace('-', "+").replace('_', "/");
     let padded = format!("{plain}{}", "=".repeat((4 - plain.len() % 4) % 4));
     balsa_wire::base64::decode(&padded)
         .map(Into::into)

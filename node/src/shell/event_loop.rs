@@ -6,14 +6,16 @@
 //!
 //! Scheduling gives Raft priority over clients. The engine is the runtime's root future, which tokio polls before any
 //! task whenever it is woken. Client connections are tasks of a [`LocalSet`] inside that root future. A few dozen of
-//! them run, then the runtime's own tasks (peer connections and listeners), and then the engine again. So no number of
-//! client connections can starve a heartbeat or the accept loop.
+//! them run, for at most one [`TimeSlice`], then the runtime's own tasks (peer connections and listeners), and then the
+//! engine again. So no number of client connections can starve a heartbeat or the accept loop.
 //!
 //! [`FairTurn`] keeps the scheduling fair among clients, whichever thread wakes them.
 
 use super::Fatal;
-use std::future::Future;
+use super::time_slice::TimeSlice;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ThreadId};
@@ -64,9 +66,15 @@ impl EventLoop {
         super::spawn("balsa-engine", fatal.clone(), move || {
             let clients = LocalSet::new();
             let (woken, mut woken_elsewhere) = mpsc::unbounded_channel::<Waker>();
-            let admitting = async move {
+            let slice = Rc::new(TimeSlice::default());
+            // The `LocalSet` polls the root future before each group of client tasks.
+            let renewing = poll_fn(|_| {
+                slice.renew();
+                Poll::Pending
+            });
+            let admitting = async {
                 while let Some(client_task) = arriving_tasks.recv().await {
-                    spawn_local(FairTurn::new(client_task, woken.clone()));
+                    spawn_local(Rc::clone(&slice).run(FairTurn::new(client_task, woken.clone())));
                 }
                 std::future::pending().await
             };
@@ -92,6 +100,7 @@ impl EventLoop {
                 tokio::select! {
                     biased;
                     () = driving => {}
+                    () = renewing => {}
                     // Forwarding wake-ups needs no tokio budget, because the number of client tasks bounds the work.
                     () = unconstrained(waking) => {}
                     // Spawning client tasks needs no tokio budget, because the connection limit bounds the work.
@@ -195,6 +204,29 @@ impl Wake for SameThreadWaker {
 mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering};
+
+    #[test]
+    fn slow_client_tasks_run_in_order_and_let_the_engine_run_between_them() {
+        const TASKS: usize = 130; // more than twice as many as a `LocalSet` runs at once
+        let mut event_loop = EventLoop::start(Fatal::default()).unwrap();
+        let (finished, mut seen_by_engine) = mpsc::unbounded_channel();
+        let (report, reports) = std::sync::mpsc::channel();
+        let clients = event_loop.client_tasks();
+        event_loop.drive(Box::pin(async move {
+            for (number, finished) in std::iter::repeat_n(finished, TASKS).enumerate() {
+                clients.spawn(Box::pin(async move {
+                    thread::sleep(crate::shell::time_slice::SLICE);
+                    finished.send(number).unwrap();
+                }));
+            }
+            let mut since_last_turn = Vec::new();
+            while seen_by_engine.recv_many(&mut since_last_turn, TASKS).await > 0 {
+                report.send(std::mem::take(&mut since_last_turn)).unwrap();
+            }
+            Ok(())
+        }));
+        assert_eq!(Vec::from_iter(reports), Vec::from_iter((0..TASKS).map(|number| vec![number])));
+    }
 
     #[test]
     fn client_tasks_that_another_thread_wakes_take_turns_with_those_that_are_always_ready() {

@@ -34,6 +34,7 @@ mod queue;
 mod signal;
 mod snapshot_streams;
 mod ticker;
+mod time_slice;
 mod write_stages;
 
 pub use apply_thread::{BeginFlush, Flushed};
