@@ -338,7 +338,7 @@ impl Output {
                 lines += &format!("security  {access}; cluster key {keys}\n");
             }
             if let Ok(HistoryStatus { oldest_time_ms, needs_feature_level }) = HistoryStatus::deserialize(&raw["history"]) {
-                let time = oldest_time_ms.map(|ms| format!(", and to {}", balsa_wire::time::format_exactly(ms)));
+                let time = oldest_time_ms.map(|ms| format!("; times are known from {}", balsa_wire::time::format_exactly(ms)));
                 let advice = needs_feature_level.map(|level| {
                     format!("; `balsa feature-level {level}` records times and authors, but rules out a rollback to 0.2")
                 });

@@ -182,9 +182,11 @@ async fn poll_until<T>(
             return Ok(found);
         }
         if started.elapsed() > patience {
-            return Err(Failure(format!(
-                "gave up waiting for {what} after {patience:?}; the cluster's last state: {seen:?}"
-            )));
+            let cause = match seen {
+                Ok(_) => "`balsa status` shows the state of each member".to_owned(),
+                Err(error) => format!("the last request failed: {error}"),
+            };
+            return Err(Failure(format!("gave up waiting for {what} after {patience:?}; {cause}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -103,7 +103,7 @@ pub enum WriteError {
         held_by: String,
     },
     /// The write needs disk space that the cluster lacks, so it was not applied.
-    #[error("not enough disk space: {why}")]
+    #[error("not enough storage space: {why}")]
     StorageFull {
         /// A description of the full disks or the exceeded quota.
         why: String,

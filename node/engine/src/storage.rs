@@ -253,9 +253,7 @@ impl<T: Tickets> Engine<T> {
     /// As leader, returns the reason for rejecting a command if it needs disk space that the cluster lacks.
     pub(super) fn storage_full_reason(&self, command: &[u8]) -> Option<String> {
         let full = self.storage.full.as_ref().filter(|_| command::needs_space(command))?;
-        Some(format!(
-            "{full} (deletes that return the previous values also need space, because responses are stored for retries)"
-        ))
+        Some(format!("{full}. Deletes still work, unless they return the previous values"))
     }
 
     /// If this node is the leader and is low on disk space, transfers leadership to the most up-to-date voter that has

@@ -43,16 +43,18 @@ impl LogConfig {
         let needed = segment::HEADER_BYTES
             + (batch::HEADER_BYTES + 512) as u64
             + 2 * (self.max_record_bytes as u64 + 128);
-        if self.segment_bytes < needed || self.max_record_bytes > (1 << 30) {
+        if self.max_record_bytes > (1 << 30) {
+            return Err(LogError::Config("max_record_bytes must be at most 1 GiB".to_owned()));
+        }
+        if self.segment_bytes < needed {
             return Err(LogError::Config(format!(
-                "segment_bytes {} is too small for max_record_bytes {}: use at least {needed}, and a max_record_bytes of \
-                 at most 1 GiB",
-                self.segment_bytes, self.max_record_bytes
+                "a segment is too small for the largest entries; use at least {} bytes",
+                needed.next_multiple_of(batch::ALIGN_BYTES)
             )));
         }
         if !self.segment_bytes.is_multiple_of(batch::ALIGN_BYTES) {
             return Err(LogError::Config(format!(
-                "segment_bytes {} is not a multiple of {}",
+                "the segment size {} is not a multiple of {}",
                 self.segment_bytes,
                 batch::ALIGN_BYTES
             )));

@@ -118,11 +118,16 @@ impl fmt::Display for Recovery {
         writeln!(f, "member        {old_node}, slot {slot}")?;
         writeln!(f, "last entry    term {term}, index {index}, state at revision {revision}")?;
         for (slot, address) in others {
-            writeln!(f, "given up      slot {slot} at {address}")?;
+            writeln!(f, "excludes      slot {slot} at {address}")?;
         }
         match new {
             Some((cluster, node)) => {
-                write!(f, "goes on as    cluster {cluster}, node {node}, a cluster of one")
+                writeln!(f, "new cluster   {cluster}, with node {node} as its only member")?;
+                write!(
+                    f,
+                    "Recovered. Run `balsa-node set-aside` on the other members' directories. Then start this node, and \
+                     start the others with `--join http://THIS-NODE:PORT`."
+                )
             }
             None => write!(
                 f,
