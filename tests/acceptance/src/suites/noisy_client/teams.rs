@@ -215,7 +215,7 @@ impl Team {
         .await?;
         let accepted = next.get() - 1 - CONNECTIONS as u64;
         println!(
-            "{accepted} times {} in {:.1?}, then {rejection}",
+            "{accepted} times {:.40} in {:.1?}, then {rejection}",
             make(0).method_and_path,
             started.elapsed()
         );
