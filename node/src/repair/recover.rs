@@ -116,16 +116,19 @@ impl fmt::Display for Recovery {
         let Recovery { old_cluster, old_node, slot, last: (term, index), revision, others, new, .. } = self;
         writeln!(f, "cluster       {old_cluster}")?;
         writeln!(f, "member        {old_node}, slot {slot}")?;
+        if let Some((cluster, node)) = new {
+            writeln!(f, "new cluster   {cluster}, with node {node} as its only member")?;
+        }
         writeln!(f, "last entry    term {term}, index {index}, state at revision {revision}")?;
         for (slot, address) in others {
             writeln!(f, "excludes      slot {slot} at {address}")?;
         }
         match new {
-            Some((cluster, node)) => {
-                writeln!(f, "new cluster   {cluster}, with node {node} as its only member")?;
+            Some(_) => {
                 write!(
                     f,
-                    "Recovered. Run `balsa-node set-aside` on the other members' directories. Then start this node, and \
+                    "Recovered. The revision has jumped, so that none is used twice. Run `balsa-node set-aside` \
+                     on the other members' directories. Then start this node, and \
                      start the others with `--join http://THIS-NODE:PORT`."
                 )
             }
