@@ -462,7 +462,7 @@ fn settings_may_change_between_openings() {
     assert!(whole_or_rejected(&disk, &model, "with the first settings again"));
     let config = LogConfig { segment_bytes: 4096, ..config() };
     let error = Log::open(folder(&disk), config, IDENTITY).err().unwrap().to_string();
-    assert!(error.contains("segment_bytes 4096") && error.contains("at least"), "{error}");
+    assert!(error.contains("too small") && error.contains("at least 15360 bytes"), "{error}");
     let config = LogConfig { max_record_bytes: 9_000, ..crate::support::config() };
     Log::open(folder(&disk), config.clone(), IDENTITY).unwrap();
     let log = Log::open(
