@@ -32,7 +32,10 @@ pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Res
                 plan.warn_about_hazards(output);
                 let differ = print(output, &plan.changes, &args);
                 if differ {
-                    output.note(&format!("compared at revision {0}; if you apply the file, --if-revision {0} rules out other changes", plan.revision));
+                    output.note(&format!(
+                        "if you apply this file, limit it to these changes with --if-revision {}",
+                        plan.revision
+                    ));
                 }
                 differ
             })

@@ -117,7 +117,7 @@ impl fmt::Display for Recovery {
         writeln!(f, "cluster       {old_cluster}")?;
         writeln!(f, "member        {old_node}, slot {slot}")?;
         if let Some((cluster, node)) = new {
-            writeln!(f, "new cluster   {cluster}, with node {node} as its only member")?;
+            writeln!(f, "recovered as  cluster {cluster}, node {node}, a cluster of one")?;
         }
         writeln!(f, "last entry    term {term}, index {index}, state at revision {revision}")?;
         for (slot, address) in others {
