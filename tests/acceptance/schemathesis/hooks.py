@@ -76,6 +76,12 @@ def map_case(context, case):
             case.body.pop("key" if case.body.get("prefix") or not case.body.get("key") else "prefix", None)
         if path == "/v1/watch" and "key" not in query and "prefix" not in query:
             query["prefix"] = ""
+        if path == "/v1/compact" and query:
+            query.pop("prefix", None)  # only valid while a rule keeps that history
+        if path == "/v1/prefixes" and query and "prefix" in query:
+            query["prefix"] = re.sub(r"[*{]", "", str(query["prefix"]))[:500] + "/"
+        if path == "/v1/prefixes" and isinstance(case.body, dict):
+            fit_rule(case.body)
         if path == "/v1/kv":
             fit_range(case.method, query)
         if headers and "Balsa-Session" in headers:
@@ -118,6 +124,12 @@ def fit_range(method, query):
             query["limit"] = min(int(query["limit"]), 1000)
 
 
+def fit_rule(rule):
+    """A rule needs a setting, and its kept history must fit into the store."""
+    if rule.get("keep_history") is not None or all(value is None for value in rule.values()):
+        rule["keep_history"] = 1024
+
+
 def once_a_key(operations):
     kept, written = [], set()
     for operation in operations:
@@ -139,7 +151,9 @@ def shorten(case):
 @schemathesis.hook
 def before_load_schema(context, raw_schema):
     """Checks that the document's own examples match its schemas."""
-    HEADERS.update(raw_schema["components"]["parameters"])
+    parameters = raw_schema["components"]["parameters"]
+    parameters["ExpectedCluster"]["schema"]["enum"] = [os.environ["BALSA_CLUSTER"]]  # any other ID is rejected
+    HEADERS.update({name: parameter for name, parameter in parameters.items() if parameter["in"] == "header"})
     key = next(given for given in raw_schema["paths"]["/{key}"]["get"]["parameters"] if given["name"] == "key")
     RESERVED.update(key["schema"]["not"]["enum"])
     from jsonschema_rs import Draft202012Validator

@@ -279,6 +279,7 @@ fn revision() -> Operation {
     )
     .description("With `key`, also searches the history that a prefix rule keeps for that key.")
     .query(query::REVISION)
+    .with_param_schema(query::Param::Key, json!({ "type": "string", "maxLength": 4096 }))
     .reads()
     .response(
         "The revision; without `at`, the newest one",

@@ -18,7 +18,11 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
                            reserved name; under `/v1/kv/`, it is the rest of the path, including slashes. At most 4,096 bytes of \
                            UTF-8.";
         let schema = if path == "/{key}" { root_key() } else { key() };
-        let example = if path == "/{key}" { "exampleKey" } else { "app/config" };
+        let example = match path {
+            "/{key}" => "exampleKey",
+            "/v1/increment/{key}" => "visits",
+            _ => "app/config",
+        };
         ("key", description, schema, Some(example))
     } else if path.starts_with("/ui/") {
         ("file", "The file's name.", json!({ "type": "string", "minLength": 1 }), Some("app.js"))

@@ -85,6 +85,7 @@ async fn schemathesis(cluster: &Cluster, program: &Path, token: &str, options: &
     let settings = Path::new(env!("CARGO_MANIFEST_DIR")).join("schemathesis");
     let folder = tempfile::Builder::new().prefix("openapi-").tempdir_in(balsa_harness::binary::scratch()?);
     let folder = folder.context("create a directory")?;
+    let status: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
     let mut command = Command::new(program);
     command.arg("--config-file").arg(settings.join("schemathesis.toml")).arg("run");
     command.arg(format!("http://{}/openapi.json", cluster.address(0)));
@@ -93,7 +94,8 @@ async fn schemathesis(cluster: &Cluster, program: &Path, token: &str, options: &
     command.args(["--seed", &options.seed.to_string(), "--max-examples", &options.examples.to_string()]);
     command.args(["--max-time", &options.time.as_secs().to_string()]);
     command.env("PYTHONPATH", &settings).env("SCHEMATHESIS_HOOKS", "hooks").env("NO_COLOR", "1");
-    command.env("PYTHONDONTWRITEBYTECODE", "1").env("BALSA_MEMBERS", members(cluster).await?);
+    command.env("PYTHONDONTWRITEBYTECODE", "1").env("BALSA_MEMBERS", members(&status)?);
+    command.env("BALSA_CLUSTER", status["cluster"].as_str().unwrap_or_default());
     command.current_dir(folder.path()).stdin(Stdio::null()).kill_on_drop(true);
     let started = Instant::now();
     let said = command.output().await.context(format!("run {}", program.display()))?;
@@ -113,8 +115,7 @@ async fn schemathesis(cluster: &Cluster, program: &Path, token: &str, options: &
 }
 
 /// Returns the ids of all members, separated by spaces.
-async fn members(cluster: &Cluster) -> Outcome<String> {
-    let response: Value = cluster.request_ok(0, Request::get("/v1/cluster")).await?.json()?;
+fn members(response: &Value) -> Outcome<String> {
     let ids = response["members"].as_array().into_iter().flatten().filter_map(|member| member["id"].as_str());
     let ids = ids.collect::<Vec<_>>().join(" ");
     ensure(!ids.is_empty(), || format!("no members in {response}"))?;
