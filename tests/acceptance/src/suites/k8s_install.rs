@@ -141,7 +141,9 @@ async fn check_failover_test(
     let log = test.await?;
     println!("{log}");
     let seen = watch.finish().await?;
-    let expected = Disruptions { graceful: kills - 1, forced: 1, most_down: 1, still_down: 0 };
+    // The crash may hit a Pod that an earlier test has crashed, which is then replaced.
+    let resets = usize::from(log.contains("was replaced to reset its restart delay"));
+    let expected = Disruptions { graceful: kills - 1 + resets, forced: 1, most_down: 1, still_down: 0 };
     ensure(seen == expected, || format!("expected {expected:?}, but saw {seen:?}"))?;
     for (text, expected) in [
         (", graceful; the leader handed over;", kills - 1),
