@@ -6,7 +6,7 @@
 //! works because the log accepts entries until half of the headroom is left.
 //!
 //! The condition clears when keys are deleted. If MVCC history is using the space, the leader compacts it automatically:
-//! [early](super::reclaim) if values are being overwritten, and otherwise once the store has been full for a while.
+//! early (see `reclaim`) if values are being overwritten, and otherwise once the store has been full for a while.
 
 use super::Engine;
 use super::event::Tickets;

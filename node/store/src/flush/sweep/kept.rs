@@ -1,4 +1,4 @@
-//! The sweep of kept prefixes. Their garbage is recorded in a [journal](crate::format::journal), and removed once the prefix's
+//! The sweep of kept prefixes. Their garbage is recorded in a [journal], and removed once the prefix's
 //! floor has passed it.
 
 use std::collections::BTreeMap;
