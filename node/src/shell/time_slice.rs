@@ -11,8 +11,9 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::task;
 
-/// How long after the first client task of a turn further ones may start.
-pub(super) const SLICE: Duration = Duration::from_millis(10);
+/// How long after the first client task of a turn further ones may start: a tenth of the default election timeout. On a
+/// busy machine, a much shorter slice would end at each preemption, which shrinks the batches and costs throughput.
+pub(super) const SLICE: Duration = Duration::from_millis(50);
 
 /// The time that the client tasks of the event loop share. Those that come too late run in later slices, in order.
 #[derive(Default)]
