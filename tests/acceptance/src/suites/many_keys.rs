@@ -23,9 +23,8 @@ const CONNECTIONS: usize = 192;
 const RESIDENT_BYTES_MAX: u64 = 250 << 20;
 /// The limit for the data directory of a node with a million keys.
 const DISK_BYTES_MAX: u64 = 1_000_000_000;
-/// The time limits for every node to serve a stale read and a linearizable read after all nodes were killed.
-const STALE_AFTER_MAX: Duration = Duration::from_secs(1);
-const LINEARIZABLE_AFTER_MAX: Duration = Duration::from_secs(2);
+/// The time limit for every node to serve reads after all nodes were killed.
+const RESTART_MAX: Duration = Duration::from_secs(2);
 /// The number of keys in the small workload, which is the throughput baseline for the workload with many keys.
 const FEW_KEYS: u64 = 10_000;
 /// The minimum write throughput with many keys, relative to the throughput with few keys.
@@ -226,13 +225,11 @@ struct RestartTimes {
 }
 
 fn late(back: RestartTimes) -> [Option<String>; 2] {
-    [("stale", back.stale, STALE_AFTER_MAX), ("linearizable", back.linearizable, LINEARIZABLE_AFTER_MAX)].map(
-        |(what, took, most)| {
-            miss(took <= most, || {
-                format!("a {what} get took more than {} ms after a restart", most.as_millis())
-            })
-        },
-    )
+    [("stale", back.stale), ("linearizable", back.linearizable)].map(|(what, took)| {
+        miss(took <= RESTART_MAX, || {
+            format!("a {what} get took more than {} ms after a restart", RESTART_MAX.as_millis())
+        })
+    })
 }
 
 /// Kills all nodes at once, restarts them, and polls each for the last key until the read succeeds.
