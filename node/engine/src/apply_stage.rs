@@ -7,7 +7,7 @@
 use super::event::{Committed, Origin, Replay, Tickets};
 use super::evidence::Digests;
 use super::message::{ForwardResult, PeerMessage};
-use super::request::WriteError;
+use super::request::{WriteError, response_to_retry};
 use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
 use balsa_log::{DiskDir, durable_file};
 use balsa_raft::ready::SnapshotMeta;
@@ -89,7 +89,9 @@ impl<T: Tickets> Applied<T> {
     /// Tells the caller of a committed write that its result is unknown.
     fn fail(&mut self, origin: Option<Origin<T>>, why: &'static str) {
         match origin {
-            Some(Origin::Local(ticket)) => self.responses.push((ticket, Err(WriteError::Unknown { why }))),
+            Some(Origin::Local(ticket) | Origin::Retried(ticket)) => {
+                self.responses.push((ticket, Err(WriteError::Unknown { why })))
+            }
             Some(Origin::Peer { node, id }) => {
                 self.messages.push((node, PeerMessage::ForwardReply { id, result: ForwardResult::Unknown }))
             }
@@ -197,6 +199,7 @@ impl ApplyStage {
             self.maybe_note_digest(entry.index);
             match origin {
                 Some(Origin::Local(ticket)) => applied.responses.push((ticket, Ok(reply))),
+                Some(Origin::Retried(ticket)) => applied.responses.push((ticket, response_to_retry(reply))),
                 Some(Origin::Peer { node, id }) => {
                     applied.messages.push((
                         node,

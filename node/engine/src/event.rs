@@ -358,6 +358,8 @@ where
 pub enum Origin<T: Tickets> {
     /// The write came from a client of this node.
     Local(T::Write),
+    /// The write came from a client of this node, which has already sent it to a previous leader without learning the outcome.
+    Retried(T::Write),
     /// The write came from a client of a peer, which forwarded it to this node.
     Peer {
         /// The peer that forwarded the write.

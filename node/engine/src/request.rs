@@ -2,6 +2,7 @@
 
 use crate::status::ClusterId;
 use balsa_raft::NodeId;
+use balsa_store::command::{CommandResult, Reply};
 
 /// A membership change or leadership transfer, requested by an operator or a joining node.
 #[derive(Clone, PartialEq, Debug)]
@@ -151,4 +152,17 @@ pub enum AdminError {
         /// The failure that left the administrative request's outcome unknown.
         why: &'static str,
     },
+}
+
+/// Returns the response to a write that this node has retried, and whose earlier attempt may have been applied.
+///
+/// The store rejects a caller or a session without finding the earlier attempt's reply. The client has seen only one attempt,
+/// so it would conclude from such a rejection that the write was not applied.
+pub(crate) fn response_to_retry(reply: Reply) -> Result<Reply, WriteError> {
+    match reply.result {
+        Some(CommandResult::SessionExpired(_) | CommandResult::Forbidden(_)) => {
+            Err(WriteError::Unknown { why: "an earlier attempt may have been applied" })
+        }
+        _ => Ok(reply),
+    }
 }

@@ -8,7 +8,7 @@
 
 use super::event::{Effect, Origin, Tickets};
 use super::message::{ForwardResult, PeerMessage};
-use super::request::{Unavailable, WriteError};
+use super::request::{Unavailable, WriteError, response_to_retry};
 use super::to_leader::{EntryOutcome, ForwardedRequests, PendingEntries};
 use super::write_window::{Backlog, FlightId, Window};
 use super::{Engine, LeaderRoute};
@@ -53,8 +53,6 @@ enum Queued<T: Tickets> {
 struct Proposed<T: Tickets> {
     origin: Origin<T>,
     deadline_ms: u64,
-    /// Whether an earlier attempt at this write, forwarded to a previous leader, may have been applied.
-    maybe_applied: bool,
 }
 
 /// The pending writes, grouped by state: waiting for a leader, proposed by this node, or forwarded to the leader.
@@ -207,7 +205,8 @@ impl<T: Tickets> Engine<T> {
             Ok((term, index)) => {
                 self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), write.command.len());
                 let PendingWrite { ticket, deadline_ms, maybe_applied, .. } = write;
-                let proposed = Proposed { origin: Origin::Local(ticket), deadline_ms, maybe_applied };
+                let origin = if maybe_applied { Origin::Retried(ticket) } else { Origin::Local(ticket) };
+                let proposed = Proposed { origin, deadline_ms };
                 self.writes.proposed.insert(term, index, proposed);
             }
             Err(ProposeError::Overloaded) => {
@@ -280,7 +279,7 @@ impl<T: Tickets> Engine<T> {
                 self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), command.len());
                 let deadline_ms = self.now_ms + self.config.forwarded_ttl_ms;
                 let origin = Origin::Peer { node: from, id };
-                let proposed = Proposed { origin, deadline_ms, maybe_applied: false };
+                let proposed = Proposed { origin, deadline_ms };
                 return self.writes.proposed.insert(term, index, proposed);
             }
             Err(ProposeError::Overloaded) => ForwardResult::Overloaded,
@@ -300,6 +299,7 @@ impl<T: Tickets> Engine<T> {
         }
         let Some(mut write) = self.writes.forwarded.responded(from, id) else { return };
         let response = match result {
+            ForwardResult::Applied(reply) if write.maybe_applied => response_to_retry(reply),
             ForwardResult::Applied(reply) => Ok(reply),
             ForwardResult::Rejected => {
                 self.writes.forwarded.pause(from);
@@ -354,7 +354,7 @@ impl<T: Tickets> Engine<T> {
                 EntryOutcome::Committed => origin = Some(proposed.origin),
                 // The write's latest log entry was overwritten, but an earlier attempt at the write may have been
                 // applied.
-                EntryOutcome::Overwritten if proposed.maybe_applied => {
+                EntryOutcome::Overwritten if matches!(proposed.origin, Origin::Retried(_)) => {
                     self.reject(proposed.origin, EntryOutcome::Unseen)
                 }
                 fate => self.reject(proposed.origin, fate),
@@ -367,7 +367,7 @@ impl<T: Tickets> Engine<T> {
     fn reject(&mut self, origin: Origin<T>, fate: EntryOutcome) {
         let is_overwritten = fate == EntryOutcome::Overwritten;
         match origin {
-            Origin::Local(ticket) => {
+            Origin::Local(ticket) | Origin::Retried(ticket) => {
                 let error = if is_overwritten {
                     WriteError::Overwritten
                 } else {
@@ -431,7 +431,7 @@ impl<T: Tickets> Engine<T> {
         for proposed in self.writes.proposed.take_if(|proposed| proposed.deadline_ms <= now) {
             // A timed-out write that a follower forwarded needs no response, because the follower enforces its own
             // deadline.
-            if let Origin::Local(ticket) = proposed.origin {
+            if let Origin::Local(ticket) | Origin::Retried(ticket) = proposed.origin {
                 let error = WriteError::Unknown { why: "no quorum acknowledged the write in time" };
                 self.effects.push(Effect::ReplyWrite(ticket, Err(error)));
             }

@@ -451,7 +451,7 @@ impl Driver {
             self.wiring.metrics.commit_seconds.observe(since.elapsed().as_secs_f64());
         }
         for committed in committed {
-            if let Some(Origin::Local(ticket)) = &mut committed.origin {
+            if let Some(Origin::Local(ticket) | Origin::Retried(ticket)) = &mut committed.origin {
                 ticket.finish_stage(WriteStage::Commit);
             }
         }

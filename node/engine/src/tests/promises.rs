@@ -337,3 +337,21 @@ fn failed_installation_keeps_the_previous_snapshot_record() {
     let applied = store_on(engine).applied_index();
     assert_eq!(newest_installed(&folder(&disk), Index(applied)).unwrap(), Some(first));
 }
+
+#[test]
+fn an_expired_session_does_not_settle_a_write_that_the_node_has_retried() {
+    let session = command::SessionRequest { session: 7, sequence: 1, ..Default::default() };
+    let put = Operation::Put(command::Put { key: "key".into(), ..command::Put::default() });
+    let request = Some(command::RequestId::Session(session));
+    let data = command::encode(&command::Command { request, ..command::Command::of(put) });
+    let store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
+    let mut stage = ApplyStage::new(store, folder(&SimDisk::new()), 0);
+    let committed = [(1, Origin::<Numbers>::Local(1)), (2, Origin::Retried(2))].map(|(index, origin)| {
+        Committed { entry: Entry { data: data.clone(), ..entry(index) }, origin: Some(origin) }
+    });
+    let applied = stage.apply(committed.into()).unwrap();
+    assert!(
+        matches!(&applied.responses[..], [(1, Ok(_)), (2, Err(WriteError::Unknown { .. }))]),
+        "{applied:?}"
+    );
+}

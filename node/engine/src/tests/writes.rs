@@ -203,3 +203,27 @@ fn a_renewal_overtakes_large_writes_and_follows_a_new_leader() {
     let unsent = node.writes.iter().filter(|write| matches!(write, Err(WriteError::Unavailable(_))));
     assert_eq!((unsent.count(), node.writes.len()), (1, 4));
 }
+
+#[test]
+fn unknown_outcome_survives_a_retry_whose_session_or_caller_is_rejected() {
+    use balsa_store::command::{CommandResult, Forbidden, Nothing, Reply};
+    for rejection in
+        [CommandResult::SessionExpired(Nothing {}), CommandResult::Forbidden(Forbidden::default())]
+    {
+        let mut engine = connected();
+        let mut effects = write(&mut engine, true);
+        for result in [
+            ForwardResult::Unknown,
+            ForwardResult::Applied(Reply { result: Some(rejection), replayed: false }),
+        ] {
+            let id = forwarded_id(&effects).expect("an attempt");
+            engine.handle(
+                1,
+                Event::Message { from: LEADER, message: PeerMessage::ForwardReply { id, result } },
+            );
+            engine.handle(1, Event::Tick);
+            effects = engine.finish();
+        }
+        assert!(matches!(responses(effects)[..], [WriteError::Unknown { .. }]));
+    }
+}
