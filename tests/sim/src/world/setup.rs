@@ -17,6 +17,8 @@ impl World {
             // The production values, without which no cluster works at these latencies.
             (settings.election_stretch_max, settings.max_inflight_appends) = (4, 64);
         }
+        // A request through a follower takes two round trips, so a less patient client would complete almost nothing.
+        let attempt_timeout_min = slow_links.as_ref().map_or(0, |links| 3 * links.round_trip);
         if seed.is_multiple_of(7) {
             // The keys and their kept history fit, but the rest of the history does not.
             settings.quota_bytes = *random.pick(&[32 << 10, 48 << 10]);
@@ -49,7 +51,7 @@ impl World {
             sessions: vec![None; CLIENTS / 4 + 1],
             epoch: Instant::now(),
             burst_until: 0,
-            attempt_timeout: random.between(500, 8_000) * MILLI,
+            attempt_timeout: (random.between(500, 8_000) * MILLI).max(attempt_timeout_min),
             quiet: false,
             tickets: BTreeMap::new(),
             streams: (0..STREAMS).map(|number| WatchStream::new(Random::new(!seed ^ number << 32))).collect(),
