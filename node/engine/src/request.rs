@@ -156,11 +156,13 @@ pub enum AdminError {
 
 /// Returns the response to a write that this node has retried, and whose earlier attempt may have been applied.
 ///
-/// The store rejects a caller or a session without finding the earlier attempt's reply. The client has seen only one attempt,
-/// so it would conclude from such a rejection that the write was not applied.
+/// A rejection says nothing about the earlier attempt, which may have succeeded before its session or permission ended, or may
+/// still arrive. The client has seen only one attempt, so it would conclude that the write was not applied.
 pub(crate) fn response_to_retry(reply: Reply) -> Result<Reply, WriteError> {
-    match reply.result {
-        Some(CommandResult::SessionExpired(_) | CommandResult::Forbidden(_)) => {
+    match &reply.result {
+        // A late attempt finds no lease either, and the holder must learn of the loss at once.
+        Some(CommandResult::NoLease(_)) => Ok(reply),
+        Some(result) if result.is_rejection() => {
             Err(WriteError::Unknown { why: "an earlier attempt may have been applied" })
         }
         _ => Ok(reply),

@@ -205,11 +205,13 @@ fn a_renewal_overtakes_large_writes_and_follows_a_new_leader() {
 }
 
 #[test]
-fn unknown_outcome_survives_a_retry_whose_session_or_caller_is_rejected() {
+fn unknown_outcome_survives_a_retry_that_the_store_rejects() {
     use balsa_store::command::{CommandResult, Forbidden, Nothing, Reply};
-    for rejection in
-        [CommandResult::SessionExpired(Nothing {}), CommandResult::Forbidden(Forbidden::default())]
-    {
+    for rejection in [
+        CommandResult::SessionExpired(Nothing {}),
+        CommandResult::Forbidden(Forbidden::default()),
+        CommandResult::ReplyTableFull(Nothing {}),
+    ] {
         let mut engine = connected();
         let mut effects = write(&mut engine, true);
         for result in [
