@@ -154,7 +154,7 @@ pub enum AdminError {
     },
 }
 
-/// Returns the response to a write that this node has retried, and whose earlier attempt may have been applied.
+/// Converts the reply to a retried write into its response, given that an earlier attempt may have been applied.
 ///
 /// A rejection says nothing about the earlier attempt, which may have succeeded before its session or permission ended, or may
 /// still arrive. The client has seen only one attempt, so it would conclude that the write was not applied.
