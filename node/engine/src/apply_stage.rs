@@ -199,7 +199,9 @@ impl ApplyStage {
             self.maybe_note_digest(entry.index);
             match origin {
                 Some(Origin::Local(ticket)) => applied.responses.push((ticket, Ok(reply))),
-                Some(Origin::Retried(ticket)) => applied.responses.push((ticket, response_to_retry(reply))),
+                Some(Origin::Retried(ticket)) => {
+                    applied.responses.push((ticket, response_to_retry(&entry.data, reply)))
+                }
                 Some(Origin::Peer { node, id }) => {
                     applied.messages.push((
                         node,

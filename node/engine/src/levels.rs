@@ -139,8 +139,8 @@ impl<T: Tickets> Engine<T> {
     /// Returns the feature level that a member supports if the member is connected and its report is current. Otherwise
     /// returns the lowest feature level.
     fn confirmed_level(&self, id: NodeId) -> u32 {
-        let is_connected = self.connected.contains(&id) && !self.awaiting_first_message.contains(&id);
-        let is_here = id == self.config.id || (is_connected && self.was_heard_while_leading(id));
+        let is_here =
+            id == self.config.id || (self.is_connected_both_ways(id) && self.was_heard_while_leading(id));
         self.reported_level(id).filter(|_| is_here).unwrap_or(FIRST_LEVEL)
     }
 

@@ -706,9 +706,15 @@ impl<T: Tickets> Engine<T> {
         match self.raft.leader() {
             _ if self.is_removed() => LeaderRoute::None,
             Some(leader) if leader == self.config.id => LeaderRoute::Here,
-            Some(leader) if self.connected.contains(&leader) => LeaderRoute::Peer(leader),
+            Some(leader) if self.is_connected_both_ways(leader) => LeaderRoute::Peer(leader),
             _ => LeaderRoute::None,
         }
+    }
+
+    /// Returns whether `peer` can both receive a request and respond. It responds on a connection of its own, and drops
+    /// responses while that is down.
+    fn is_connected_both_ways(&self, peer: NodeId) -> bool {
+        self.connected.contains(&peer) && !self.awaiting_first_message.contains(&peer)
     }
 
     fn role(&self) -> Role {

@@ -2,7 +2,7 @@
 
 use crate::status::ClusterId;
 use balsa_raft::NodeId;
-use balsa_store::command::{CommandResult, Reply};
+use balsa_store::command::{self, CommandResult, Priority, Reply};
 
 /// A membership change or leadership transfer, requested by an operator or a joining node.
 #[derive(Clone, PartialEq, Debug)]
@@ -158,10 +158,12 @@ pub enum AdminError {
 ///
 /// A rejection says nothing about the earlier attempt, which may have succeeded before its session or permission ended, or may
 /// still arrive. The client has seen only one attempt, so it would conclude that the write was not applied.
-pub(crate) fn response_to_retry(reply: Reply) -> Result<Reply, WriteError> {
+pub(crate) fn response_to_retry(command: &[u8], reply: Reply) -> Result<Reply, WriteError> {
     match &reply.result {
-        // A late attempt finds no lease either, and the holder must learn of the loss at once.
-        Some(CommandResult::NoLease(_)) => Ok(reply),
+        // No renewal brings a lease back, and the holder must learn of the loss at once.
+        Some(CommandResult::NoLease(_)) if command::priority_of(command) == Some(Priority::Renewal) => {
+            Ok(reply)
+        }
         Some(result) if result.is_rejection() => {
             Err(WriteError::Unknown { why: "an earlier attempt may have been applied" })
         }

@@ -127,9 +127,8 @@ fn heartbeat(engine: &mut Engine<Numbers>, now_ms: u64) {
 /// Returns a follower that is connected to its leader, and has applied nothing.
 fn connected() -> Engine<Numbers> {
     let mut engine = follower();
-    heartbeat(&mut engine, 0);
     engine.handle(0, Event::Connected(LEADER));
-    engine.finish();
+    heartbeat(&mut engine, 0);
     engine
 }
 

@@ -299,7 +299,7 @@ impl<T: Tickets> Engine<T> {
         }
         let Some(mut write) = self.writes.forwarded.responded(from, id) else { return };
         let response = match result {
-            ForwardResult::Applied(reply) if write.maybe_applied => response_to_retry(reply),
+            ForwardResult::Applied(reply) if write.maybe_applied => response_to_retry(&write.command, reply),
             ForwardResult::Applied(reply) => Ok(reply),
             ForwardResult::Rejected => {
                 self.writes.forwarded.pause(from);

@@ -81,8 +81,8 @@ impl Node {
 
     pub(super) fn follows(self) -> Node {
         let mut node = self;
-        node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
         node.give(Event::Connected(LEADER));
+        node.hears(2, Body::Heartbeat { commit: Index(0), context: 0 });
         node
     }
 

@@ -64,7 +64,7 @@ fn write_without_a_request_id_is_not_retried_after_a_disconnection() {
     assert!(forwarded_id(&write(&mut engine, false)).is_some());
     engine.handle(1, Event::Disconnected(LEADER));
     engine.handle(2, Event::Connected(LEADER));
-    let effects = engine.finish();
+    let effects = says(&mut engine, 2, Body::Heartbeat { commit: Index(0), context: 0 });
     assert_eq!(forwarded_id(&effects), None, "it was sent again");
     assert!(matches!(responses(effects)[..], [WriteError::Unknown { .. }]));
 }
@@ -72,9 +72,9 @@ fn write_without_a_request_id_is_not_retried_after_a_disconnection() {
 #[test]
 fn a_read_waits_until_its_index_is_applied() {
     let mut engine = follower();
+    engine.handle(0, Event::Connected(LEADER));
     let written = says(&mut engine, 0, append(vec![entry(2)], Index(2)));
     engine.handle(0, Event::Persisted(token(&written).expect("a write")));
-    engine.handle(0, Event::Connected(LEADER));
     engine.handle(0, Event::Read { ticket: 8, deadline_ms: 100 });
     let asked = engine.finish().into_iter().find_map(|effect| match effect {
         Effect::Send { to: LEADER, message: PeerMessage::ReadIndex { id, .. } } => Some(id),

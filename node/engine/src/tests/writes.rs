@@ -205,19 +205,24 @@ fn a_renewal_overtakes_large_writes_and_follows_a_new_leader() {
 }
 
 #[test]
-fn unknown_outcome_survives_a_retry_that_the_store_rejects() {
-    use balsa_store::command::{CommandResult, Forbidden, Nothing, Reply};
-    for rejection in [
-        CommandResult::SessionExpired(Nothing {}),
-        CommandResult::Forbidden(Forbidden::default()),
-        CommandResult::ReplyTableFull(Nothing {}),
+fn a_rejected_retry_leaves_the_outcome_unknown_unless_a_renewal_finds_no_lease() {
+    use balsa_store::command::{Command, CommandResult, KeepLease, Nothing, Reply};
+    let (txn, renewal) = (Operation::Txn(Default::default()), Operation::KeepLease(KeepLease { lease: 1 }));
+    for (operation, rejection, is_unknown) in [
+        (&txn, CommandResult::SessionExpired(Nothing {}), true),
+        (&txn, CommandResult::ReplyTableFull(Nothing {}), true),
+        (&txn, CommandResult::NoLease(Default::default()), true),
+        (&renewal, CommandResult::Forbidden(Default::default()), true),
+        (&renewal, CommandResult::NoLease(Default::default()), false),
     ] {
         let mut engine = connected();
-        let mut effects = write(&mut engine, true);
-        for result in [
-            ForwardResult::Unknown,
-            ForwardResult::Applied(Reply { result: Some(rejection), replayed: false }),
-        ] {
+        let hints = LeaderHints { feature_level: FEATURE_LEVEL, ..LeaderHints::default() };
+        engine.handle(0, Event::Applied { index: Index(1), hints });
+        let command = command::encode(&Command::of(operation.clone()));
+        engine.handle(0, Event::Write { ticket: 5, command, repeatable: true, deadline_ms: 100 });
+        let mut effects = engine.finish();
+        let reply = Reply { result: Some(rejection), replayed: false };
+        for result in [ForwardResult::Unknown, ForwardResult::Applied(reply.clone())] {
             let id = forwarded_id(&effects).expect("an attempt");
             engine.handle(
                 1,
@@ -226,6 +231,21 @@ fn unknown_outcome_survives_a_retry_that_the_store_rejects() {
             engine.handle(1, Event::Tick);
             effects = engine.finish();
         }
-        assert!(matches!(responses(effects)[..], [WriteError::Unknown { .. }]));
+        let is_expected = |effect: &Effect<Numbers>| match effect {
+            Effect::ReplyWrite(_, Err(WriteError::Unknown { .. })) => is_unknown,
+            Effect::ReplyWrite(_, Ok(response)) => !is_unknown && *response == reply,
+            _ => false,
+        };
+        assert!(effects.iter().any(is_expected), "{operation:?} with {reply:?}");
     }
+}
+
+#[test]
+fn a_write_is_forwarded_only_when_the_leader_has_reconnected_too() {
+    let mut engine = connected();
+    engine.handle(0, Event::Disconnected(LEADER));
+    engine.handle(0, Event::Connected(LEADER));
+    assert_eq!(forwarded_id(&write(&mut engine, false)), None);
+    let effects = says(&mut engine, 1, Body::Heartbeat { commit: Index(0), context: 0 });
+    assert!(forwarded_id(&effects).is_some());
 }
