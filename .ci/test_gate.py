@@ -137,13 +137,23 @@ class GateTest(unittest.TestCase):
     def test_a_background_suite_runs_beside_later_suites_but_not_beside_one_that_judges_times(self):
         wait = "until test -e target/{}; do sleep 0.01; done".format
         self.define(a=f"test $(nice) = 19 && {wait('b')} && sleep 0.5 && touch target/a && false", b="touch target/b", c="test -e target/a")
-        self.shell("sed -i '/^a/s/{/{ background = true,/; /^c/s/{/{ speed = true,/' .ci/suites.toml")
+        self.shell("sed -i '/^a/s/{/{ queue = \"background\",/; /^c/s/{/{ speed = true,/' .ci/suites.toml")
         self.assertEqual(self.gate()[0], 1)
         self.assertRegex(self.output, r"\na failed .*\nb passed .*\nc passed passed")
 
+    def test_the_packaged_suites_run_in_order_and_beside_later_suites(self):
+        self.define(
+            a1=f"test $(nice) = {os.nice(0)} && until test -e target/b; do sleep 0.01; done && sleep 0.5 && touch target/a1",
+            a2="mv target/a1 target/a2",
+            b="touch target/b",
+            c="test -e target/a2",
+        )
+        self.shell("sed -i '/^a/s/{/{ queue = \"packaged\",/; /^c/s/{/{ speed = true,/' .ci/suites.toml")
+        self.assertEqual(self.gate()[0], 0, self.output)
+
     def test_an_interruption_also_stops_a_background_suite(self):
         self.define(a="flock target/held sh -c 'touch target/a; sleep 600'", b="until test -e target/a; do sleep 0.01; done; kill $PPID; sleep 600")
-        self.shell("sed -i '/^a/s/{/{ background = true,/' .ci/suites.toml")
+        self.shell("sed -i '/^a/s/{/{ queue = \"background\",/' .ci/suites.toml")
         self.assertEqual(self.gate()[0], 1)
         self.assertIn("2 not run", self.output)
         self.shell("flock --wait 60 target/held true").check_returncode()
