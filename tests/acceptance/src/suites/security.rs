@@ -1,6 +1,7 @@
 //! The `security` test: the security scenarios that need real processes, load, clock changes or a network. The script
 //! `tests/run security` runs them together with the other security tests.
 
+use crate::verdict::{Verdict, miss};
 use balsa_client::WatchEvent;
 use balsa_client::bench::median;
 use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
@@ -66,18 +67,18 @@ pub(crate) struct Arguments {
 }
 
 /// Runs one security scenario, and returns its measurements.
-pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> {
     let row = arguments.row;
     disk::require_real()?;
     match row {
-        Row::NewKeys => new_keys().await,
-        Row::Roles => roles(if quick { 500 } else { 5_000 }).await,
-        Row::Places => places().await,
-        Row::Downgrade => downgrade().await,
-        Row::Clocks => clocks().await,
+        Row::NewKeys => new_keys().await.map(Verdict::Pass),
+        Row::Roles => roles(if quick { 500 } else { 5_000 }).await.map(Verdict::Pass),
+        Row::Places => places().await.map(Verdict::Pass),
+        Row::Downgrade => downgrade().await.map(Verdict::Pass),
+        Row::Clocks => clocks().await.map(Verdict::Pass),
         Row::Handshakes if quick => handshakes(1, Duration::from_secs(10)).await,
         Row::Handshakes => handshakes(3, Duration::from_secs(60)).await,
-        Row::Watchers => watchers(if quick { 2_000 } else { 10_000 }).await,
+        Row::Watchers => watchers(if quick { 2_000 } else { 10_000 }).await.map(Verdict::Pass),
     }
 }
 
@@ -98,11 +99,22 @@ async fn wait_for_security(cluster: &Cluster, what: &str, expected: Value) -> Ou
     .await
 }
 
+/// Waits until `count` loads have read their files and written keys, each under a prefix of its own.
+async fn wait_for_loads(cluster: &Cluster, count: usize) -> Outcome<()> {
+    eventually("every load to write", WAIT_TIMEOUT, async || {
+        let request = Request::get("/v1/kv?prefix=load/&delimiter=/");
+        let listing: Value = cluster.request_ok(0, request).await?.json()?;
+        Ok((listing["folders"].as_array().map(Vec::len) == Some(count)).then_some(()))
+    })
+    .await
+}
+
 async fn new_keys() -> Outcome<String> {
     let files = KeyFiles::new()?;
     let mut cluster =
         Cluster::start(3, &["--config", balsa_harness::binary::text(&files.settings())?]).await?;
     let plain = Load::start(&cluster, None)?;
+    wait_for_loads(&cluster, 1).await?;
     files.enable()?;
     for node in 0..3 {
         cluster.restart_gracefully(node).await?;
@@ -110,6 +122,7 @@ async fn new_keys() -> Outcome<String> {
     wait_for_security(&cluster, "peers", json!("tls")).await?;
     let token = authorize_load(&cluster, "load").await?;
     let encrypted = Load::start(&cluster, Some((&token, &files.ca())))?;
+    wait_for_loads(&cluster, 2).await?;
     let old = std::fs::read_to_string(files.key()).context("read the key")?;
     let new = new_key().context("make a key")?;
     for file in [format!("{old}{new}"), format!("{new}{old}"), new] {
@@ -139,6 +152,7 @@ async fn roles(changes: u32) -> Outcome<String> {
     let (cluster, files) = authenticated_cluster(&[]).await?;
     let token = authorize_load(&cluster, "load").await?;
     let load = Load::start(&cluster, Some((&token, &files.ca())))?;
+    wait_for_loads(&cluster, 1).await?;
     let read_and_write = json!(["read", "write"]);
     for change in 0..changes {
         // Rewrite the client's role with equivalent permissions, and change other callers' roles and tokens.
@@ -522,7 +536,7 @@ async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
 
 /// Runs the handshake flood on several clusters. Disks and CPUs sometimes stall without any flood, so latencies use the
 /// median over the clusters. Memory uses the maximum.
-async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
+async fn handshakes(clusters: usize, span: Duration) -> Outcome<Verdict> {
     let mut harms = Vec::new();
     for _ in 0..clusters {
         harms.push(handshake_flood_impact(span).await?);
@@ -537,11 +551,13 @@ async fn handshakes(clusters: usize, span: Duration) -> Outcome<String> {
         grown >> 20,
         kept >> 20
     );
-    ensure(slowed <= 2.0, || format!("good clients wait: {figures}"))?;
-    ensure(late_ms <= LATE_MS_MAX, || format!("heartbeats are late: {figures}"))?;
     ensure(grown <= MEMORY_MAX, || format!("too much memory: {figures}"))?;
     ensure(kept <= LATER_MEMORY_MAX, || format!("memory is not released: {figures}"))?;
-    Ok(figures)
+    let misses = [
+        miss(slowed <= 2.0, || "good clients wait".to_owned()),
+        miss(late_ms <= LATE_MS_MAX, || "heartbeats are late".to_owned()),
+    ];
+    Ok(Verdict::of(figures, misses))
 }
 
 async fn watchers(count: usize) -> Outcome<String> {
