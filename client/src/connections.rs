@@ -240,6 +240,7 @@ where
 mod tests {
     use super::*;
     use crate::connector::HANDSHAKES_MAX;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 
@@ -307,6 +308,43 @@ mod tests {
         let connections = encrypted();
         let _others = permits(&connections, false).await;
         assert_eq!(permits(&connections, true).await.len(), URGENT_CALLS_MAX);
+    }
+
+    #[tokio::test]
+    async fn calls_that_finish_while_handshakes_are_slow_open_no_connections_afterwards() {
+        let timeout = Duration::from_secs(60);
+        let timeouts = ConnectTimeouts { initial: timeout, max: timeout };
+        let pool = Connections { timeouts, ..encrypted() }.pool("a:1");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let send = || pool.http.as_ref().unwrap().get(&url).send();
+        let mut calls = JoinSet::from_iter([send()]);
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+
+        // Stalled handshakes take all permits, so the calls share the first connection.
+        let mut stalled = JoinSet::new();
+        for _ in 0..HANDSHAKES_MAX {
+            let connector = Arc::clone(&pool.connector);
+            stalled.spawn(async move { connector.connect::<()>(std::future::pending()).await });
+        }
+        for _ in 0..10 {
+            calls.spawn(send());
+        }
+        while !calls.is_empty() {
+            if lines.next_line().await.unwrap().unwrap().is_empty() {
+                lines.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                calls.join_next().await.unwrap().unwrap().unwrap();
+            }
+        }
+
+        stalled.shutdown().await;
+        // Each attempt holds the connector until it ends.
+        let connector = Arc::downgrade(&pool.connector);
+        drop(pool);
+        while connector.strong_count() > 0 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(listener.into_std().unwrap().incoming().map_while(Result::ok).count(), 0);
     }
 
     #[tokio::test]

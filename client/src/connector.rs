@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::task;
 use tokio::time::{Instant, timeout, timeout_at};
 use tower::BoxError;
 
@@ -70,6 +71,7 @@ impl Connector {
     ) -> Result<T, BoxError> {
         let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
         let (started, limit) = (Instant::now(), self.timeout());
+        let caller = task::try_id();
         let _permit = match &self.handshakes {
             // Wait for a TLS handshake permit for at most half of the connect timeout, to leave time for the handshake.
             Some(handshakes) => {
@@ -77,6 +79,11 @@ impl Connector {
             }
             None => None,
         };
+        // If the call gets another connection first, reqwest moves this attempt to a background task. Continuing it would
+        // open a socket for every call that finished while the handshakes were slow.
+        if task::try_id() != caller {
+            return Err("the connection is no longer needed".into());
+        }
         let Ok(result) = timeout_at(started + limit, connecting).await else {
             self.back_off(started);
             return Err(timed_out().into());
