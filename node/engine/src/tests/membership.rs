@@ -440,6 +440,24 @@ fn learner_that_dies_while_joining_blocks_nothing_and_frees_its_slot() {
 }
 
 #[test]
+fn a_learner_is_promoted_only_once_it_has_the_entries_from_before_it_was_added() {
+    let mut node = Node::leading(3);
+    node.pass(config().alive_ms, &[2, 3]);
+    // A voter with the log up to here still counts as caught up after the next write.
+    let match_index = node.engine.raft().last_index();
+    let command = Bytes::from_static(&[0; 9]);
+    node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: u64::MAX });
+    node.ask(1, add(9, 3));
+    node.all_respond(&[2, 3]);
+
+    node.hears(9, Body::AppendAccepted { match_index });
+    node.pass(100, &[2, 3]);
+    assert_eq!(node.voters(), [1, 2, 3].into());
+    node.pass(100, &[2, 3, 9]);
+    assert_eq!(node.voters(), [1, 2, 3, 9].into());
+}
+
+#[test]
 fn a_learner_that_keeps_up_becomes_a_voter_however_much_is_written_meanwhile() {
     let mut node = Node::leading(3);
     node.ask(1, add(9, 3));
