@@ -140,6 +140,14 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
     let Artifact { name, package, .. } = artifact;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
+    // Cargo sets these variables for the running test. The build script of `ring` watches them, so inheriting them would
+    // rebuild most of the workspace, and replace the test's own executable.
+    for (variable, _) in std::env::vars_os() {
+        let text = variable.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(variable);
+        }
+    }
     command.args(["build", "--quiet"]).current_dir(workspace());
     command.arg("--target-dir").arg(profile_folder.parent().unwrap_or(profile_folder));
     let profile = profile_folder.file_name().filter(|profile| *profile != "debug");
