@@ -45,12 +45,16 @@ impl Crash {
         Ok(Crash { slot, restarts, at })
     }
 
-    /// Checks that Kubernetes has seen the node die of SIGKILL, and that its successor is ready.
+    /// Checks that the killed node has a successor, and that it is ready.
     pub(super) async fn check_restarted(&self, context: &Context) -> Outcome<()> {
-        let container = container(context, self.slot).await?;
+        self.check_container(container(context, self.slot).await?)
+    }
+
+    fn check_container(&self, container: ContainerStatus) -> Outcome<()> {
         require(container.restart_count > self.restarts, "its container has not restarted")?;
+        // The exit code is lost if the kubelet's garbage collection runs while the new container starts.
         let exit = container.last_state.and_then(|state| state.terminated);
-        require(exit.is_some_and(|exit| exit.exit_code == KILLED), "its node did not end with SIGKILL")?;
+        require(exit.is_none_or(|exit| exit.exit_code == KILLED), "its node did not end with SIGKILL")?;
         require(container.ready, "the new container is not ready")
     }
 }
@@ -60,4 +64,26 @@ async fn container(context: &Context, slot: u32) -> Outcome<ContainerStatus> {
     let containers = context.get::<Pod>(&name).await?.and_then(|pod| pod.status?.container_statuses);
     let container = containers.into_iter().flatten().find(|container| container.name == CONTAINER);
     container.ok_or_else(|| Failure(format!("{name} has no running node")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_restart_counts_unless_kubernetes_reports_another_cause() {
+        let check = |restarts: i32, exit_code: Option<i32>, ready: bool| {
+            let last = exit_code.map_or(json!({}), |code| json!({"terminated": {"exitCode": code}}));
+            let container = json!({"restartCount": restarts, "lastState": last, "ready": ready});
+            let crash = Crash { slot: 0, restarts: 1, at: Instant::now() };
+            crash.check_container(serde_json::from_value(container).unwrap()).map_err(|Failure(why)| why)
+        };
+        for exit_code in [Some(KILLED), None] {
+            assert_eq!(check(1, exit_code, true).unwrap_err(), "its container has not restarted");
+            assert_eq!(check(2, exit_code, false).unwrap_err(), "the new container is not ready");
+            assert_eq!(check(2, exit_code, true), Ok(()));
+        }
+        assert_eq!(check(2, Some(0), true).unwrap_err(), "its node did not end with SIGKILL");
+    }
 }
