@@ -177,6 +177,10 @@ impl Context {
                     tokio::time::sleep(pause).await;
                     pause *= 2;
                 }
+                // This error would display itself with a dump of all its fields.
+                Ok(Err(kube::Error::Api(status))) => {
+                    return Err(failed(action, &format!("{} (status {})", status.message, status.code)));
+                }
                 Ok(responded) => return responded.map_err(|error| failed(action, &error)),
                 Err(_) => {
                     let unreachable = format!("the API server did not respond within {:?}", self.api_timeout);
