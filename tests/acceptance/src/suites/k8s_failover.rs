@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 /// The arguments of `k8s-heal`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The number of kills [default: 10, quick: 2]
+    /// The number of kills [default: 10, quick: 3]
     #[arg(long)]
     kills: Option<u32>,
     /// The number of Pod deletions [default: 10, quick: 2]
@@ -33,7 +33,7 @@ struct Options {
 impl Options {
     fn new(arguments: &Arguments, quick: bool) -> Options {
         Options {
-            kills: arguments.kills.unwrap_or(if quick { 2 } else { 10 }),
+            kills: arguments.kills.unwrap_or(if quick { 3 } else { 10 }),
             deletions: arguments.deletions.unwrap_or(if quick { 2 } else { 10 }),
         }
     }
