@@ -2,8 +2,8 @@
 //!
 //! The same keys expire in each round, so a node's resident memory must not grow between rounds. Before each
 //! measurement, the test waits until no lease is left and makes each node flush its store. The remaining memory varies
-//! by a few MiB between nodes. A leak would affect every node, because all apply the same entries, so the test
-//! evaluates the median.
+//! by several MiB between nodes and between rounds. A leak would affect every node in every round, because all apply
+//! the same entries, so the test evaluates the median node's average growth per round.
 
 use super::leases::gone;
 use super::soak;
@@ -16,14 +16,16 @@ use balsa_harness::load::{self, Keys, Operation};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
+/// The number of initial rounds in which memory may grow, because buffers and caches are still filling.
+const WARM_UP_ROUNDS: usize = 2;
 /// The number of connections that write keys.
 const CONNECTIONS: usize = 96;
 /// The count and size of filler writes, which together exceed the amount of log that a node retains.
 const FILL: (usize, usize) = (12, 1 << 20);
 /// The TTL of each key.
 const TTL: Duration = Duration::from_secs(1);
-/// How much the median node's memory may grow between the last two rounds of expiring keys.
+/// How much the median node's memory may grow per round after the warm-up.
 const GROWTH_BYTES_MAX: u64 = 3 << 20;
 /// The number of consecutive unchanged samples after which memory counts as settled.
 const LOOKS: usize = 8;
@@ -57,11 +59,11 @@ async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<String> {
         );
         rounds.push(resident);
     }
-    let [.., before, after] = rounds[..] else { unreachable!("there are {ROUNDS} rounds") };
+    let (before, after) = (rounds[WARM_UP_ROUNDS - 1], rounds[ROUNDS - 1]);
     let mut growth: [u64; NODES] = std::array::from_fn(|node| after[node].saturating_sub(before[node]));
     growth.sort_unstable();
-    let median = growth[NODES / 2];
-    let grew = format!("after the last round, a node uses {} more (median)", mib(median));
+    let median = growth[NODES / 2] / (ROUNDS - WARM_UP_ROUNDS) as u64;
+    let grew = format!("a node grows by {} per round (median)", mib(median));
     let figures = format!("{ROUNDS} times {} keys ended; {grew}", thousands(keys));
     ensure(median <= GROWTH_BYTES_MAX, || format!("{grew}, not {} at most", mib(GROWTH_BYTES_MAX)))?;
     Ok(figures)
