@@ -13,9 +13,13 @@ groups:
           summary: No member of {{ $labels.job }} knows a leader
           description: Writes and linearizable reads wait or fail. A majority of the voters is down, or cannot reach each other.
           runbook: docs/runbook.md#balsanoleader
+      # A cluster whose targets are gone is forgotten after a day. While they exist and are down, the alert sustains itself.
       - alert: BalsaNotScraped
         expr: |-
-          max by (namespace, job) (max_over_time(balsa_has_leader[1d]))
+          max by (namespace, job) (
+            max_over_time(balsa_has_leader[1d])
+            or max_over_time(ALERTS{alertname="BalsaNotScraped"}[1h]) and on (namespace, job) max by (namespace, job) (up) == 0
+          )
           unless max by (namespace, job) (balsa_has_leader)
           or absent(max_over_time(balsa_has_leader[1d]))
         for: 1m

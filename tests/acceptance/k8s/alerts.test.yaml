@@ -70,6 +70,25 @@ tests:
               description: All of its Pods are gone, or Prometheus cannot reach them. Until this is fixed, no other alert can fire.
               runbook: docs/runbook.md#balsanotscraped
 
+  # Begins where the last samples of two clusters are a day old, because evaluating that day takes long.
+  - name: after a day, a healthy cluster does not hide one that is down, and an uninstalled one is forgotten
+    interval: 1m
+    input_series:
+      - {series: 'ALERTS{alertname="BalsaNotScraped", namespace="n", job="j"}', values: 1 stale}
+      - {series: 'up{namespace="n", job="j", instance="a"}', values: 0x70}
+      - {series: 'ALERTS{alertname="BalsaNotScraped", namespace="n", job="uninstalled"}', values: 1 stale}
+      - {series: 'balsa_has_leader{namespace="n", job="healthy", instance="c"}', values: 1x70}
+      - {series: 'up{namespace="n", job="not-balsa", instance="d"}', values: 0x70}
+    alert_rule_test:
+      - eval_time: 70m
+        alertname: BalsaNotScraped
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, severity: critical}
+            exp_annotations:
+              summary: No node of j is scraped
+              description: All of its Pods are gone, or Prometheus cannot reach them. Until this is fixed, no other alert can fire.
+              runbook: docs/runbook.md#balsanotscraped
+
   - name: nothing was ever scraped
     interval: 10s
     input_series:
