@@ -20,7 +20,7 @@ export async function until(what, look, ms = 20_000) {
   }
 }
 
-async function freePorts(number) {
+export async function freePorts(number) {
   for (let port = 21_000 + Math.floor(Math.random() * 20_000); ; port += 7) {
     const servers = await Promise.all(Array.from({ length: 2 * number }, (_, index) => new Promise(resolve => {
       const server = createServer().once('error', () => resolve(null)).listen(port + (index % number) + (index < number ? 0 : 300), '127.0.0.1', () => resolve(server));
@@ -50,6 +50,13 @@ export class Cluster {
   url(node, path = 'ui/') { return `http://127.0.0.1:${this.port + node}/${path}`; }
   /** Sends a signal to a node. */
   signal(node, signal) { process.kill(Number(readFileSync(join(this.folder, `node-${node + 1}`, 'balsa.pid'), 'utf8')), signal); }
+  /** Sends a request that must succeed to the first node, and returns the parsed response. */
+  async call(method, path, body, headers = {}) {
+    const request = { method, headers: { 'Content-Type': 'application/json', ...headers }, body: JSON.stringify(body) };
+    const response = await fetch(this.url(0, path), request);
+    if (!response.ok) throw new Error(await response.text());
+    return response.json();
+  }
   async put(key, value, node = 0) {
     const path = key.split('/').map(encodeURIComponent).join('/');
     const answer = await fetch(this.url(node, `v1/kv/${path}`), { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: `{"value":${JSON.stringify(value)}}` });
@@ -74,7 +81,7 @@ export class Cluster {
   async stop() {
     for (let node = 0; node < 3; node++) try { this.signal(node, 'SIGCONT'); } catch { /* it has ended */ }
     const ended = once(this.process, 'exit');
-    if (this.process.exitCode === null) { this.process.kill('SIGINT'); await ended; }
+    if (this.process.exitCode === null && this.process.signalCode === null) { this.process.kill('SIGINT'); await ended; }
     rmSync(this.folder, { recursive: true, force: true });
   }
 }
