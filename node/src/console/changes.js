@@ -1,11 +1,11 @@
 /** The Changes view: revisions with their authors, times and values, and reverting a revision after a preview. */
 import { html, useEffect, useState } from './preact.js';
 import { Difference } from './history.js';
-import { Wrong, askPerson, count, permittedPrefixes, plain, toast, visible } from './kit.js';
-import { read, revert, revisions, when } from './store.js';
+import { Wrong, askPerson, count, looksSecret, permittedPrefixes, plain, toast, visible } from './kit.js';
+import { readChange, revert, revisions, when } from './store.js';
 
 /** @typedef {import('./store.js').Summary} Summary */
-/** @typedef {import('./store.js').Item} Item */
+/** @typedef {import('./history.js').Change} Change */
 
 const PAGE = 50;
 const OUTCOMES = { put: 'Keys to restore', deleted: 'Keys to delete', changed_since: 'Keys skipped, because they have changed since', leased: 'Keys skipped, because they had a lease', already_reverted: 'Keys that are already reverted' };
@@ -15,13 +15,13 @@ const names = (first, all) => visible(first.join(', ') + (all > first.length ? '
 
 /** Shows how a revision changed its first keys. @param {{ summary: Summary }} props */
 function Values({ summary: { revision, keys, put, deleted } }) {
-  const [found, setFound] = useState(/** @type {(Item | null)[][] | null} */ (null)), [why, setWhy] = useState('');
+  const [found, setFound] = useState(/** @type {Change[] | null} */ (null)), [why, setWhy] = useState('');
   useEffect(() => {
-    const at = (/** @type {string} */ key, /** @type {number} */ revision) => (revision ? read(key, String(revision)).then(({ item }) => item) : null);
-    Promise.all(keys.map(key => Promise.all([at(key, revision - 1), at(key, revision)]))).then(setFound, error => setWhy(error.message));
+    Promise.all(keys.map(key => readChange(key, revision))).then(setFound, error => setWhy(error.message));
   }, [revision]);
   const more = put + deleted - keys.length;
-  return html`<${Wrong} why=${why} />${found?.map(([old, now], at) => html`<p class="mono">${visible(keys[at])}</p><${Difference} old=${old} now=${now} />`)}
+  return html`<${Wrong} why=${why} />${found?.map(({ before, item }, at) => html`<p class="mono">${visible(keys[at])}</p>
+      <${Difference} old=${before} now=${item} isSecret=${looksSecret(keys[at], before?.text, item?.text)} />`)}
     ${more > 0 && html`<p class="soft">To see the other ${count(more)} keys, narrow the prefix.</p>`}`;
 }
 
@@ -50,14 +50,26 @@ export function Changes() {
 
   /** Previews a revert with all keys that the user may read, whatever prefix the list shows. @param {number} revision */
   const preview = async revision => {
-    const scope = rights.read.find(allowed => prefix.startsWith(allowed)) ?? prefix;
-    let set = String(revision), { totals, related, denied } = await revert(set, scope, true, progress('Checked'));
+    const readable = rights.read.find(allowed => prefix.startsWith(allowed)) ?? prefix;
+    let scope = readable;
+    let set = String(revision);
+
+    /** @param {string} revisions @returns {ReturnType<typeof revert>} */
+    const check = revisions => revert(revisions, scope, true, progress('Checked')).catch(error => {
+      if (error.code !== 'compacted' || scope === prefix) throw error;
+
+      // The list has the revision only because its prefix keeps its history.
+      scope = prefix;
+      return check(revisions);
+    });
+
+    let { totals, related, denied } = await check(set);
     const ask = () => askPerson({
       title: `Revert revision ${set.replaceAll(',', ', ')}?`, action: !denied && totals.put.count + totals.deleted.count ? 'Revert' : undefined,
       text: [
         denied && html`<p class="old">You may not revert this: ${denied}</p>`,
         related && html`<p class="old">This is only a part of an operation, which seems to include revision ${related.replaceAll(',', ', ')}. <button type="button" class="button" onClick=${() => widen().catch(error => setWhy(error.message))}>Include them</button></p>`,
-        scope && html`<p class="old">This reverts only the keys under ${plain(scope)}, because you may not read all keys.</p>`,
+        scope && html`<p class="old">This reverts only the keys under ${plain(scope)}, because ${scope === readable ? 'you may not read all keys' : 'the revision is compacted, and only kept history remains'}.</p>`,
         scope !== prefix && html`<p class="old">This also reverts the revision's keys outside ${plain(prefix)}.</p>`,
         ...Object.entries(OUTCOMES).filter(([name]) => totals[name].count).map(([name, text]) => html`<p class="said">${text}: ${count(totals[name].count)} (${names(totals[name].first, totals[name].count)})</p>`),
       ],
@@ -68,7 +80,7 @@ export function Changes() {
     });
     const widen = async () => {
       const wider = `${set},${related}`;
-      ({ totals, related, denied } = await revert(wider, scope, true, progress('Checked')));
+      ({ totals, related, denied } = await check(wider));
       set = wider;
       ask();
     };
@@ -80,7 +92,7 @@ export function Changes() {
     <${Wrong} why=${why} />
     ${!found?.length ? !why && html`<p class="soft">${found ? 'The history has no such changes.' : 'Reading the history …'}</p>`
       : html`<table class="list"><thead><tr>${['Revision', 'When (UTC) and who', 'Change', 'Keys'].map(text => html`<th>${text}</th>`)}<th><span class="vh">Actions</span></th></tr></thead>
-        <tbody>${found.flatMap(one => [html`<tr key=${one.revision}><td class="nums">${count(one.revision)}</td><td>${visible(when(one))}</td>
+        <tbody>${found.flatMap(one => [html`<tr key=${one.revision}><td class="nums" data-label="Revision">${count(one.revision)}</td><td>${visible(when(one))}</td>
           <td>${[one.put && `${count(one.put)} put`, one.deleted && `${count(one.deleted)} deleted`].filter(Boolean).join(', ')}</td>
           <td class="mono">${names(one.keys, one.put + one.deleted)}</td>
           <td><button class="button" aria-expanded=${String(opened === one.revision)} onClick=${() => setOpened(opened === one.revision ? 0 : one.revision)}>Values</button>

@@ -12,12 +12,12 @@ import { item, putBack, read, revisions, when } from './store.js';
 /** The number of changes per page. */
 const LISTED = 200;
 
-/** Shows a line diff of two values. Strings are compared as text, unless that would hide the difference. @param {{ old: Content | null, now: Content | null }} props */
-export function Difference({ old, now }) {
+/** Shows a line diff of two values. Strings are compared as text, unless that would hide the difference. @param {{ old: Content | null, now: Content | null, isSecret?: boolean }} props */
+export function Difference({ old, now, isSecret }) {
   const sides = [old, now], strings = sides.map(side => (side?.text == null ? null : side.type === null ? unquoted(side.text) : side.text));
   const areStrings = strings[0] !== strings[1] && sides.every((side, at) => !side || strings[at] !== null);
   const [before, after] = areStrings ? strings : sides.map(side => (side?.text == null ? null : side.type === null && !fault(side.text) ? arranged(side.text) : side.text));
-  return html`<${Concealed}><div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(before, after).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div><//>`;
+  return html`<${Concealed} isSecret=${isSecret}><div class="diff" tabindex="0" role="region" aria-label="Difference">${difference(before, after).map(([kind, text]) => html`<div class=${kind}>${text}</div>`)}</div><//>`;
 }
 
 /** Fetches a key's changes from the revision `from` onwards, newest first. @param {string} key @param {number} from @returns {Promise<Past>} */

@@ -4,7 +4,7 @@ import { parts } from './json.js';
 import { Matches } from './search.js';
 import { readKeys, revert } from './store.js';
 import { Key, askForKey } from './value.js';
-import { Wrong, ask, askPerson, count, go, permittedPrefixes, plain, send, setPage, toast, usePage, useTicking, visible, write } from './kit.js';
+import { Wrong, ask, askPerson, count, go, looksSecret, permittedPrefixes, plain, send, setPage, toast, usePage, useTicking, visible, write } from './kit.js';
 
 /** @typedef {{ items: { key: string, revision: number, lease?: number, shown?: string }[], folders: { folder: string, keys: number, more?: boolean }[], more: boolean, cursor?: string, revision: number, isOld?: boolean }} Level */
 /** @typedef {{ path: string, name: string, depth: number, kind: 'key' | 'folder' | 'more', keys?: string, isOpen?: boolean, ends?: boolean, value?: string }} Row */
@@ -14,8 +14,7 @@ const PAGE = 200, ROW_PX = 32;
 const WITH_VALUES_MAX = 200 << 10;
 /** The number of characters in a value's preview. */
 const SHOWN = 80;
-/** The tree has no preview for a key or a value that suggests a secret. */
-const SECRET = /passw|pass\b|pwd|secret|token|credential|private|(api|access|[._-])key|:\/\/[^/\s]*:[^/\s]*@/i;
+const MASK = '••••';
 /** The prefixes of tree levels that are too large to be shown with values. @type {Set<string>} */
 const heavy = new Set();
 /** The expanded folders. They are module state, so that they survive switching views. @type {Set<string>} */
@@ -32,7 +31,11 @@ async function level(prefix, at, cursor) {
     if (response.ok && Number(response.headers.get('content-length')) <= WITH_VALUES_MAX) {
       const text = await response.text(), found = /** @type {Level} */ (JSON.parse(text));
       // Take previews from the response text, because parsing would reformat numbers.
-      parts(Object.fromEntries(parts(text)).items).forEach(([, one], index) => { found.items[index].shown = Object.fromEntries(parts(one)).value?.slice(0, SHOWN); });
+      parts(Object.fromEntries(parts(text)).items).forEach(([, one], index) => {
+        const item = found.items[index];
+        const { value } = Object.fromEntries(parts(one));
+        item.shown = value && (looksSecret(item.key, value) ? MASK : value.slice(0, SHOWN));
+      });
       return found;
     }
     if (response.ok) heavy.add(prefix);
@@ -164,7 +167,7 @@ export function Keys({ place }) {
         <ul role="tree" aria-label="Keys" style=${{ height: all.length * ROW_PX + 'px' }} onKeyDown=${typed}>${seen.map((row, index) => html`<li key=${row.path + row.kind} role="treeitem" tabindex=${from + index === focused ? 0 : -1} aria-level=${row.depth + 1} aria-expanded=${row.kind === 'folder' ? String(row.isOpen) : undefined} aria-selected=${String(row.path === key && row.kind === 'key')}
           style=${{ '--depth': row.depth, top: (from + index) * ROW_PX + 'px' }} onClick=${() => { setFocus(row.path + row.kind); pick(row); }}>
           <span class="twist" aria-hidden="true">${row.kind === 'folder' ? (row.isOpen ? '▼' : '▶') : ''}</span><span class="name">${row.kind === 'more' ? row.name : row.name ? visible(row.name) : html`<i>the folder's own key</i>`}</span>
-          ${row.ends && html`<span class="tag">expires</span>`}<span class="more nums">${row.keys ?? (row.value && (hidesValues || SECRET.test(`${row.path} ${row.value}`) ? '••••' : visible(row.value)))}</span></li>`)}</ul></div>`
+          ${row.ends && html`<span class="tag">expires</span>`}<span class="more nums">${row.keys ?? (row.value && (hidesValues ? MASK : visible(row.value)))}</span></li>`)}</ul></div>`
       : !why && levels.has(search) && html`<p class="none soft">${search ? html`No key starts with ${visible(search)}.` : 'There are no keys yet.'}</p>`}
       ${search && html`<${Matches} text=${search} at=${at} />`}
       ${isFolderVisible && !at && html`<div class="row below"><button class="button quiet" onClick=${() => clear(folder)}>Delete ${visible(folder)}…</button></div>`}</div>

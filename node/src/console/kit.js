@@ -165,15 +165,32 @@ export const isChangedByBrowsers = key => key.split('/').some(part => part === '
 
 /** @param {number} number */
 export const count = number => number.toLocaleString('en');
-/** @param {number} ms */
+/** Formats a duration as the CLI does. @param {number} ms */
 export function span(ms) {
-  const s = Math.round(ms / 1000);
+  const s = Math.floor(ms / 1000);
   return s < 90 ? `${s} s` : s < 5400 ? `${Math.round(s / 60)} min` : s < 172800 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} days`;
 }
-/** @param {number} bytes */
-export const size = bytes => bytes < 1e3 ? `${bytes} bytes` : bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} KB` : bytes < 1e9 ? `${(bytes / 1e6).toFixed(1)} MB` : `${(bytes / 1e9).toFixed(bytes < 1e10 ? 2 : 0)} GB`;
-/** @param {number} ms */
-export const clock = ms => new Date(ms).toLocaleTimeString('en-GB');
+
+const UNITS = Object.entries({ GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10 });
+/** Formats a number of bytes as the CLI does. @param {number} bytes */
+export function size(bytes) {
+  const [name, unit] = UNITS.find(([, unit]) => bytes >= unit) ?? [];
+  if (!unit) return `${bytes} B`;
+
+  // Rust rounds a tie to the even digit, and JavaScript rounds it up.
+  const tenths = 10 * bytes / unit;
+  const rounded = tenths % 2 === 0.5 ? Math.floor(tenths) : Math.round(tenths);
+  return `${(rounded / 10).toFixed(1)} ${name}`;
+}
+
+/** Formats a time of day. Like the CLI, the console shows and reads all times in UTC. @param {number} ms */
+export const clock = ms => `${new Date(ms).toISOString().slice(11, 19)} UTC`;
+/** Formats a date and time with milliseconds, so that `--at` selects one revision. @param {number} ms */
+export const timestamp = ms => `${new Date(ms).toISOString().slice(0, 23).replace('T', ' ')} UTC`;
+
+const SECRET = /passw|pass\b|pwd|secret|token|credential|private|(api|access|[._-])key|:\/\/[^/\s:]*:[^/\s]*@/i;
+/** Returns whether a key or any of its values suggests a secret. @param {...(string | null | undefined)} texts */
+export const looksSecret = (...texts) => texts.some(text => SECRET.test(text ?? ''));
 
 const HIDDEN = /([\u0000-\u001f\u007f-\u009f\u200e\u200f\u202a-\u202e\u2066-\u2069])/;
 /** @param {string} sign */
@@ -225,11 +242,14 @@ export function copy(text) {
 export const Command = ({ run }) => html`<div class="cmd"><code tabindex="0">${plain(run)}</code>
   <button class="button quiet" aria-label="Copy the command" onClick=${() => copy(run)}>Copy</button></div>`;
 
-/** Shows its children, or a button that reveals them while values are hidden. @param {{ children?: any }} props */
-export function Concealed({ children }) {
+/**
+ * Shows its children. If they are secret or all values are hidden, shows a button that reveals them.
+ * @param {{ isSecret?: boolean, children?: any }} props
+ */
+export function Concealed({ isSecret, children }) {
   const { hidesValues } = usePage(), [isRevealed, setRevealed] = useState(false);
   useEffect(() => setRevealed(false), [hidesValues]);
-  return hidesValues && !isRevealed ? html`<button class="button" onClick=${() => setRevealed(true)}>Reveal this value</button>` : children;
+  return (hidesValues || isSecret) && !isRevealed ? html`<button class="button" onClick=${() => setRevealed(true)}>Reveal this value</button>` : children;
 }
 
 /** Shows an inline error message. @param {{ why: string }} props */

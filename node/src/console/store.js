@@ -1,5 +1,5 @@
 /** The console's data layer: reading, writing and restoring keys. */
-import { ask, isChangedByBrowsers, path, write } from './kit.js';
+import { ask, isChangedByBrowsers, path, timestamp, write } from './kit.js';
 import { parts } from './json.js';
 
 /** @typedef {import('./kit.js').Answer} Answer */
@@ -11,7 +11,7 @@ import { parts } from './json.js';
 const READ_TIMEOUT_MS = 2_000;
 
 /** @param {Answer} answer */
-const failed = answer => Object.assign(new Error(answer.problem?.detail ?? `The node responded with status ${answer.status}.`), { status: answer.status });
+const failed = answer => Object.assign(new Error(answer.problem?.detail ?? `The node responded with status ${answer.status}.`), { status: answer.status, code: answer.problem?.code });
 
 /** Parses an item of a response, and keeps the exact text of its value. @param {string} json @returns {Item} */
 export function item(json) {
@@ -55,6 +55,13 @@ export async function read(key, at, known) {
     found.ttl_ms = lease.status === 200 ? JSON.parse(lease.text).remaining_ms : undefined;
   }
   return { item: found, isOld: answer.isOld };
+}
+
+/** Reads a key before and after a revision. @param {string} key @param {number} revision */
+export async function readChange(key, revision) {
+  const at = async (/** @type {number} */ revision) => (revision ? (await read(key, String(revision))).item : null);
+  const [before, item] = await Promise.all([at(revision - 1), at(revision)]);
+  return { revision, before, item };
 }
 
 /** Returns a value's bytes as a Blob, for upload or download. @param {Content} content */
@@ -147,5 +154,5 @@ export async function revisions(query, limit, signal) {
   }
 }
 
-/** Formats a revision's time and author. The time is in UTC and has milliseconds, so that the command line selects this revision by it. @param {Summary} [summary] */
-export const when = summary => (summary?.time_ms === undefined ? 'unknown' : `${new Date(summary.time_ms).toISOString().slice(0, 23).replace('T', ' ')} UTC by ${summary.author}`);
+/** Formats a revision's time and author. @param {Summary} [summary] */
+export const when = summary => (summary?.time_ms === undefined ? 'unknown' : `${timestamp(summary.time_ms)} by ${summary.author}`);

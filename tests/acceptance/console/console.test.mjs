@@ -87,7 +87,7 @@ test('scheduled backups show their age, their destination and their error, as te
   assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), 'long paths wrap');
   rmSync(destination);
   await finding.waitFor({ state: 'detached' });
-  await until('a backup', async () => /^\d+ s old, \d+ bytes, revision 0$/.test(await page.textContent('.backups dd')));
+  await until('a backup', async () => /^\d+ s old, \d+ B, revision 0$/.test(await page.textContent('.backups dd')));
   await close(page);
   await scheduled.stop();
   rmSync(folder, { recursive: true });
@@ -400,6 +400,135 @@ test('a lease shows its owner and keys, and the last request works in a shell', 
   rmSync(folder, { recursive: true });
 });
 
+test('quotas, sizes and times read as in the CLI, in any time zone', async () => {
+  await cluster.call('PUT', 'v1/prefixes?prefix=team/full/', { max_keys: 1, max_bytes: '10MiB' });
+  await cluster.call('PUT', 'v1/prefixes?prefix=team/near/', { max_bytes: 1280, keep_history: '1MiB' });
+  await cluster.put('team/full/a', 1);
+  await cluster.put('team/near/a', 'x'.repeat(1100));
+
+  const page = await open(cluster.url(0) + '#/limits', { timezoneId: 'Asia/Tokyo' });
+  const cell = (prefix, column) => page.innerText(`tr:has-text("${prefix}") [data-label="${column}"]`);
+  assert.equal(await cell('team/full/', 'Keys'), '1 of 1 full');
+  assert.equal(await cell('team/full/', 'Size'), '12 B of 10.0 MiB');
+  assert.equal(await cell('team/near/', 'Size'), '1.1 KiB of 1.2 KiB 86% full');
+
+  await page.click('nav >> text=Cluster');
+  const { events } = await cluster.call('GET', 'v1/samples');
+  const time = new Date(events[0].at_ms).toLocaleTimeString('en-GB', { timeZone: 'UTC' });
+  await page.waitForSelector(`.events time:text-is("${time} UTC")`);
+  await close(page);
+
+  for (const prefix of ['team/full/', 'team/near/']) await cluster.call('DELETE', `v1/prefixes?prefix=${prefix}`);
+});
+
+test('the tree and Changes mask the same secrets', async () => {
+  await cluster.put('masked/password', 'hunter2');
+  // The @ that marks this URL as a secret lies beyond the tree's preview.
+  await cluster.put('masked/url', `postgres://app:hunter2${'x'.repeat(80)}@db`);
+  await cluster.put('masked/former', { password: 'hunter2' });
+  await cluster.put('masked/former', 'harmless');
+
+  const page = await open(cluster.url(0) + '#/keys/masked/former');
+  await page.waitForSelector('.tree :text("harmless")');
+  assert.doesNotMatch(await page.textContent('body'), /hunter2/);
+
+  await page.click('nav >> text=Changes');
+  for (const key of ['password', 'url', 'former']) {
+    await page.click(`tr:has-text("masked/${key}") >> text=Values`);
+    await page.waitForSelector('text=Reveal this value');
+    assert.doesNotMatch(await page.textContent('body'), /hunter2/);
+
+    await page.click('text=Reveal this value');
+    await page.waitForSelector('.diff:has-text("hunter2")');
+  }
+  await close(page);
+});
+
+test('kept changes are listed and reverted after a compaction', async () => {
+  const cluster = await Cluster.start(1);
+  const value = async () => (await cluster.call('GET', 'v1/kv/kept/a')).value;
+  await cluster.put('other', 1);
+  await cluster.call('POST', 'v1/compact', { revision: 1 });
+  await cluster.call('PUT', 'v1/prefixes?prefix=kept/', { keep_history: '1MiB' });
+  for (const text of ['first', 'second']) await cluster.put('kept/a', text);
+  const then = ['kept/a', 'other'].map(key => ({ put: { key, value: 'third' } }));
+  const { revision } = await cluster.call('POST', 'v1/txn', { then });
+  await cluster.call('POST', 'v1/compact', { revision });
+
+  const page = await open(cluster.url(0) + '#/keys/kept/a?tab=history');
+  await page.waitForSelector('.diff:has-text("third")');
+
+  await page.click('nav >> text=Limits');
+  assert.match(await page.innerText('[data-label="Readable from"]'), /^revision 1, [\d-]+ [\d:.]+ UTC$/);
+
+  await page.click('nav >> text=Changes');
+  await page.fill('main input.field', 'kept/');
+  await page.press('main input.field', 'Enter');
+  for (const listed of [2, 3, 4]) {
+    const row = page.locator(`tr:has(td:text-is("${listed}"))`);
+    await row.locator('text=Values').click();
+    await page.waitForSelector('.diff');
+    await row.locator('text=Revert').click();
+    await page.waitForSelector('dialog:has-text("only the keys under kept/")');
+    await page.click(`dialog button:text-is("${listed === revision ? 'Revert' : 'Close'}")`);
+  }
+  await until('the change is reverted', async () => await value() === 'second');
+
+  await page.goto(cluster.url(0) + '#/keys/kept/a?tab=history');
+  await page.click('text=Created at 2');
+  await page.click('text=Restore this value');
+  await until('the value is restored', async () => await value() === 'first');
+  await close(page);
+  await cluster.stop();
+});
+
+test('every view fits a phone, also with long names', async () => {
+  const long = 'long'.repeat(15);
+  const key = `${long}/${long}`;
+  const cluster = await Cluster.start(1, ['--cluster-name', long]);
+  await cluster.call('PUT', `v1/prefixes?prefix=${long}/`, { max_keys: 1, keep_history: '1MiB' });
+  await cluster.put(key, long);
+  await cluster.call('POST', `v1/locks/${long}`, { ttl: '1h' }, { 'Balsa-Owner': long });
+
+  for (const width of [390, 320]) {
+    const page = await open('about:blank', { viewport: { width, height: 844 } });
+    // On Kubernetes, members have long addresses.
+    const body = JSON.stringify(await cluster.call('GET', 'v1/cluster')).replaceAll('127.0.0.1', long);
+    await page.route('**/v1/cluster', route => route.fulfill({ body }));
+
+    // Fixed elements, such as the navigation, overflow without widening the page.
+    const fits = async content => {
+      await page.waitForSelector(content);
+      const overflowing = await page.$$eval('html, nav, dialog', boxes =>
+        boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.tagName));
+      assert.deepEqual(overflowing, [], `${page.url()} with ${content} at ${width} px`);
+    };
+
+    for (const [view, content] of [
+      ['cluster', '.events li'],
+      ['keys', '[role=treeitem]'],
+      [`keys/${key}`, 'textarea'],
+      [`keys/${key}?tab=history`, '.diff'],
+      [`keys/${key}?tab=use`, '.use'],
+      ['load', '[data-label=Caller]'],
+      ['limits', '[data-label=Size]'],
+      ['access', 'h1:text("Access") + *'],
+      ['locks', '[data-label="Held by"]'],
+      ['changes', 'text=Revert…'],
+    ]) {
+      await page.goto(`${cluster.url(0)}#/${view}`);
+      await fits(content);
+    }
+
+    await page.click('button:text-is("Values")');
+    await fits('.diff');
+    await page.click('text=Revert…');
+    await fits('dialog');
+    await close(page);
+  }
+  await cluster.stop();
+});
+
 test('seven tabs', async () => {
   const context = await browser.newContext();
   for (let tab = 1; tab <= 7; tab++) {
@@ -428,7 +557,7 @@ test('accessibility: keyboard, narrow screens and axe', async () => {
   let views = 0;
   for (const colorScheme of ['light', 'dark']) {
     for (const width of [1280, 320]) {
-      for (const hash of ['', '#/keys/shop%2Fconfig', '#/keys/shop%2Fconfig?tab=history', '#/changes', '#/locks', '#/load']) {
+      for (const hash of ['', '#/keys/shop%2Fconfig', '#/keys/shop%2Fconfig?tab=history', '#/changes', '#/locks', '#/load', '#/limits']) {
         const page = await open(cluster.url(0) + hash, { colorScheme, viewport: { width, height: 800 }, bypassCSP: true });
         await page.waitForSelector('main h1:not(.vh)');
         await page.waitForTimeout(300);
