@@ -91,6 +91,10 @@ impl fmt::Display for Plan {
             }
             None => writeln!(f, " (no node is currently responding);")?,
         }
+        writeln!(
+            f,
+            "   (the new cluster starts without history, so any kept history of a prefix is discarded)"
+        )?;
         for slot in &self.given_up {
             writeln!(f, "   (slot {slot} is excluded: data that exists only on its volume is lost)")?;
         }

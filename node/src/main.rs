@@ -246,6 +246,11 @@ fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>, allow_damage:
     });
     let recovery = repair::recover(&config, args.yes, new_cluster);
     recovery.iter().filter_map(|recovery| recovery.clock_warning.as_ref()).for_each(print_warning);
+    if json {
+        // Only the text form of the report has this warning.
+        recovery.iter().filter_map(|recovery| recovery.history_warning.as_ref()).for_each(print_warning);
+    }
+
     let report = match recovery {
         recovery if !json => recovery.map(|recovery| recovery.to_string()).map_err(Into::into),
         Ok(recovery) if args.yes => to_json(&recovery.to_response()),

@@ -88,6 +88,10 @@ impl fmt::Display for Plan {
             None => "",
         };
         writeln!(f, "2. create a new cluster from the backup on the volume of slot {SLOT}{tokens}{access};")?;
+        writeln!(
+            f,
+            "   (the new cluster starts without history, so any kept history of a prefix is discarded)"
+        )?;
         write!(
             f,
             "3. start {} Pods, which join it. To proceed, run this command again with --yes.",

@@ -73,6 +73,7 @@ impl BootstrapRestore {
         {
             tracing::warn!("{warning}");
         }
+        super::kept_history::log_warning(&store);
         store.jump_to(to)?;
         let backup = download.location().to_string();
         tracing::info!(backup, keys = header.keys, revision = header.revision, "restored a backup");

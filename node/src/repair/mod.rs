@@ -16,6 +16,7 @@ mod etcd_access;
 mod etcd_file;
 mod export;
 mod incoming;
+mod kept_history;
 mod past;
 mod progress;
 mod recover;

@@ -20,7 +20,7 @@
 //! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
 
 use super::successor::{JumpRecord, RepairDir, Successor};
-use super::{RepairError, clock, now_ms};
+use super::{RepairError, clock, kept_history, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
 use crate::data_dir::identity::{self, hex_id};
@@ -60,6 +60,8 @@ struct RecoveryRecord {
     /// The voters of the cluster that lost its quorum.
     #[serde(default)]
     voters: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history_warning: Option<String>,
     /// The recovered cluster's starting log index and revision. `None` until the surviving member's whole log has been
     /// applied.
     #[serde(rename = "leap")]
@@ -90,6 +92,8 @@ pub struct Recovery {
     pub new: Option<(ClusterId, NodeId)>,
     /// A warning if this machine's clock cannot be correct.
     pub clock_warning: Option<String>,
+    /// A warning if prefixes lose their kept history.
+    pub history_warning: Option<String>,
 }
 
 impl Recovery {
@@ -122,6 +126,9 @@ impl fmt::Display for Recovery {
         writeln!(f, "last entry    term {term}, index {index}, state at revision {revision}")?;
         for (slot, address) in others {
             writeln!(f, "excludes      slot {slot} at {address}")?;
+        }
+        if let Some(warning) = &self.history_warning {
+            writeln!(f, "history       {warning}")?;
         }
         match new {
             Some(_) => {
@@ -275,6 +282,8 @@ impl RecoveryJob<'_> {
         for entry in &recovered.entries {
             replay_entry(&mut store, entry)?;
         }
+        store.publish();
+
         let others = directory.members.iter().filter(|other| other.id != own.node.0);
         let found = Recovery {
             old_cluster,
@@ -287,6 +296,7 @@ impl RecoveryJob<'_> {
             others: others.map(|other| (other.slot, other.peer_address.clone())).collect(),
             new: None,
             clock_warning: clock::warning(&store.position(), None),
+            history_warning: kept_history::warning_for(&store),
         };
         // The origin gets its revision once the log has been applied.
         let ancestry = Ancestry::decode(directory.ancestors, &directory.origins).child(origin(
@@ -311,6 +321,7 @@ impl RecoveryJob<'_> {
             voters: found.voters.iter().map(|voter| voter.0).collect(),
             last: (found.last.0.0, found.last.1.0),
             revision: found.revision,
+            history_warning: found.history_warning.clone(),
             jump: None,
         })
     }
@@ -413,6 +424,7 @@ impl RecoveryJob<'_> {
             others: Vec::new(),
             new: Some(begun.successor.names()),
             clock_warning: None,
+            history_warning: begun.history_warning.clone(),
         }
     }
 
@@ -429,6 +441,7 @@ impl RecoveryJob<'_> {
             others: Vec::new(),
             new: Some(begun.successor.names()),
             clock_warning: None,
+            history_warning: begun.history_warning.clone(),
         }
     }
 }

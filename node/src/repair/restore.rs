@@ -19,7 +19,7 @@
 use super::etcd_file::{EtcdFile, EtcdReport};
 use super::past::{Past, RewindReport};
 use super::successor::{JumpRecord, RepairDir, Successor};
-use super::{RepairError, authentication, backup_file, clock, now_ms};
+use super::{RepairError, authentication, backup_file, clock, kept_history, now_ms};
 use crate::config::Config;
 use crate::data_dir::repair_work::{self, RESTORE, ScratchDir, unfinished_command};
 use crate::data_dir::{DataDirLock, cluster_key, identity};
@@ -107,6 +107,8 @@ pub struct Restoration {
     pub new: Option<(ClusterId, NodeId)>,
     /// A warning if this machine's clock cannot be correct.
     pub clock_warning: Option<String>,
+    /// A warning if prefixes lose their kept history.
+    pub history_warning: Option<String>,
 }
 
 impl Restoration {
@@ -119,6 +121,8 @@ impl Restoration {
             report: RestoreReport,
             #[serde(skip_serializing_if = "Option::is_none")]
             rewound: Option<RewindReport>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            history_warning: Option<String>,
         }
         let response = RestorationAnswer {
             backup: self.backup.clone(),
@@ -131,7 +135,7 @@ impl Restoration {
         let keys_with_missing_lease =
             self.etcd.as_ref().map_or(0, |etcd| etcd.totals.keys_with_missing_lease);
         let report = RestoreReport { answer: response, keys_with_missing_lease, source: self.source.clone() };
-        Extended { report, rewound: self.rewound.clone() }
+        Extended { report, rewound: self.rewound.clone(), history_warning: self.history_warning.clone() }
     }
 }
 
@@ -162,6 +166,9 @@ impl fmt::Display for Restoration {
         if !token_owners.is_empty() {
             let owners = token_owners.join(", ");
             writeln!(f, "tokens        of {owners}: valid again, unless you add --without-tokens")?;
+        }
+        if let Some(warning) = &self.history_warning {
+            writeln!(f, "history       {warning}")?;
         }
         match new {
             Some((cluster, node)) => write!(
@@ -240,6 +247,7 @@ pub(super) fn restore_file(
     };
     let rewound = past.as_ref().map(Past::report).transpose()?;
     let mut ancestry = Ancestry::default();
+    let mut history_warning = None;
     let clock_warning;
     let (backup, bytes, token_owners, etcd) = match &source {
         Source::Backup(file, _) => {
@@ -250,6 +258,7 @@ pub(super) fn restore_file(
                 Tokens::Dropped => Vec::new(),
             };
             clock_warning = clock::warning(&verified.position, origin.as_ref().map(|origin| origin.time_ms));
+            history_warning = kept_history::warning(sink.kept_prefixes());
             ancestry = verified.child(origin);
             // After a rewind, only the old cluster's backups have the later writes.
             if let Some((origin, past)) = ancestry.origins.last_mut().zip(past.as_ref())
@@ -275,6 +284,7 @@ pub(super) fn restore_file(
         new_revision: to.revision,
         new: None,
         clock_warning,
+        history_warning,
     };
     if !confirmed && !has_directory {
         return Ok(found);

@@ -4,7 +4,7 @@
 //! ([`balsa_store::RevisionJump`]). A new log starts at that index with a single-node membership, and the data directory
 //! gets a new identity. Each step has a check for its result on disk, so that an interrupted run can be resumed.
 
-use super::RepairError;
+use super::{RepairError, kept_history};
 use crate::config::Config;
 use crate::data_dir::identity::{self, Identity, hex_id};
 use crate::data_dir::random_id;
@@ -52,12 +52,7 @@ impl JumpRecord {
 
     /// Durably advances the store to the new cluster's starting log index and revision.
     pub(super) fn apply(self, store: &mut Store) -> Result<(), RepairError> {
-        for (prefix, _) in store.reader().view().prefix_rules().kept() {
-            tracing::warn!(
-                ?prefix,
-                "the kept history starts again; `balsa export --from` reads the old one in a backup"
-            );
-        }
+        kept_history::log_warning(store);
         Ok(store.jump_to(RevisionJump { applied_index: self.applied_index, revision: self.revision })?)
     }
 }

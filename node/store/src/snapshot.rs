@@ -20,9 +20,10 @@ use crate::access::Token;
 use crate::command::User;
 use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::format::durable::Durable;
-use crate::format::rows::{self, META_KEY, TABLE_TOKENS, TABLE_USERS};
+use crate::format::rows::{self, META_KEY, TABLE_PREFIXES, TABLE_TOKENS, TABLE_USERS};
 use crate::position::Position;
 use crate::row_store::{Replacement, RowIter, RowSnapshot};
+use crate::tables::prefixes::PrefixState;
 
 const FORMAT: u8 = 1;
 const KIND_ROWS: u8 = 0;
@@ -200,6 +201,7 @@ pub struct SnapshotSink {
     /// The caller name of each access token and password received so far in the snapshot.
     token_owners: Vec<String>,
     drops_tokens: bool,
+    kept_prefixes: Vec<Bytes>,
     /// The snapshot's log index, which arrives in the last chunk.
     index: Option<u64>,
 }
@@ -216,6 +218,7 @@ impl SnapshotSink {
             meta: None,
             token_owners: Vec::new(),
             drops_tokens: false,
+            kept_prefixes: Vec::new(),
             index: None,
         }
     }
@@ -228,6 +231,11 @@ impl SnapshotSink {
     /// Returns the caller name of each access token and password received so far in the snapshot.
     pub fn token_owners(&self) -> &[String] {
         &self.token_owners
+    }
+
+    /// Returns the prefixes that keep their history, as far as the snapshot has been received.
+    pub fn kept_prefixes(&self) -> &[Bytes] {
+        &self.kept_prefixes
     }
 
     /// Creates a receiver that verifies a snapshot's chunks, but discards their rows.
@@ -279,6 +287,11 @@ impl SnapshotSink {
     pub(crate) fn add_row(&mut self, key: Bytes, mut value: Bytes) -> Result<(), StoreError> {
         if key == META_KEY {
             self.meta = Some(value.clone());
+        }
+        if let Some((&TABLE_PREFIXES, prefix)) = key.split_first()
+            && rows::decode::<PrefixState>(&key, value.clone())?.kept.is_some()
+        {
+            self.kept_prefixes.push(Bytes::copy_from_slice(prefix));
         }
         if key.first() == Some(&TABLE_TOKENS) {
             self.token_owners.push(rows::decode::<Token>(&key, value.clone())?.name);

@@ -8,7 +8,9 @@ use balsa_engine::apply_stage::ApplyStage;
 use balsa_engine::directory;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, HardState, Raft};
-use balsa_store::command::{Command, Operation, Put, encode, stamp};
+use balsa_store::command::{
+    Command, Operation, PrefixRule, Put, PutPrefixRule, SetFeatureLevel, encode, stamp,
+};
 use balsa_store::{DiskRows, MemoryRows, REVISION_JUMP_MIN, RevisionJump, Store, StoreConfig};
 use bytes::Bytes;
 use std::path::Path;
@@ -251,4 +253,29 @@ fn a_store_near_the_index_limit_has_no_successor() {
     let to = RevisionJump { applied_index: (1 << 53) - 2, revision: 1 << 52 };
     store.jump_to(to).unwrap();
     assert_eq!(store.revision_jump(0), None);
+}
+
+#[test]
+fn the_plan_and_the_result_name_a_kept_history_whose_rule_is_only_in_the_log() {
+    let home = tempfile::tempdir().unwrap();
+    let config = config(home.path());
+    member(home.path());
+
+    let rule = Some(PrefixRule { keep_history_bytes: Some(1024), ..PrefixRule::default() });
+    let entries = [
+        (7, Operation::SetFeatureLevel(SetFeatureLevel { level: balsa_store::PREFIXES_LEVEL })),
+        (8, Operation::PutPrefixRule(PutPrefixRule { prefix: "shop/".into(), rule })),
+    ]
+    .map(|(index, operation)| {
+        let data = stamp(encode(&Command::of(operation)), STAMP_MS);
+        Entry { index: Index(index), term: Term(4), kind: EntryKind::Command, data }
+    });
+    let (mut log, _) = Log::open(boot::log_folder(&folder(home.path())), config.log(), OLD).unwrap();
+    log.append(&balsa_log::LogWrite { hard_state: None, reset: None, entries: &entries }).unwrap();
+    drop(log);
+
+    for confirmed in [false, true] {
+        let report = recover(&config, confirmed, None).unwrap().to_string();
+        assert!(report.contains("discards the kept history of `shop/`"), "{report}");
+    }
 }
