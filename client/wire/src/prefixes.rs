@@ -30,6 +30,11 @@ pub struct PrefixRule {
 }
 
 impl PrefixRule {
+    /// Returns whether this rule asks to keep any history.
+    pub fn keeps_history(&self) -> bool {
+        self.keep_history.is_some_and(|bytes| bytes > 0)
+    }
+
     /// Validates this rule for a prefix. The error describes what is allowed.
     pub fn check(&self, prefix: &str) -> Result<(), String> {
         Err(if !prefix.ends_with('/') || prefix.len() > PREFIX_BYTES_MAX {
@@ -60,18 +65,29 @@ fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Er
     size::parse(&text).map(Some).map_err(|why| D::Error::custom(format!("invalid size: {why}")))
 }
 
-/// Parses and validates a JSON object that maps prefixes to their rules.
+/// Parses a JSON object that maps prefixes to their rules, and validates each rule on its own.
+pub fn parse_each(text: &str) -> Result<BTreeMap<String, Result<PrefixRule, String>>, String> {
+    let entries: BTreeMap<String, Value> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let rules = entries.into_iter().map(|(prefix, entry)| {
+        let parsed = PrefixRule::deserialize(entry).map_err(|error| error.to_string());
+        let checked = parsed.and_then(|rule| rule.check(&prefix).map(|()| rule));
+        (prefix, checked)
+    });
+    Ok(rules.collect())
+}
+
+/// Parses a JSON object that maps prefixes to their rules. Fails unless all rules are valid together.
 pub fn parse(text: &str) -> Result<BTreeMap<String, PrefixRule>, String> {
-    let rules: BTreeMap<String, PrefixRule> =
-        serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let mut last_kept: Option<&String> = None;
-    for (prefix, rule) in &rules {
-        rule.check(prefix).map_err(|why| format!("for `{prefix}`, {why}"))?;
-        if rule.keep_history.is_some()
-            && let Some(outer) = last_kept.replace(prefix).filter(|outer| prefix.starts_with(*outer))
+    let mut rules = BTreeMap::new();
+    let mut last_kept: Option<String> = None;
+    for (prefix, rule) in parse_each(text)? {
+        let rule = rule.map_err(|why| format!("for `{prefix}`, {why}"))?;
+        if rule.keeps_history()
+            && let Some(outer) = last_kept.replace(prefix.clone()).filter(|outer| prefix.starts_with(outer))
         {
             return Err(format!("the history of `{prefix}` is already kept by `{outer}`"));
         }
+        rules.insert(prefix, rule);
     }
     Ok(rules)
 }
@@ -122,6 +138,20 @@ pub struct PrefixStatus {
 }
 
 /// The response to `PUT` and `DELETE /v1/prefixes`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PrefixChanged))]
+#[non_exhaustive]
+pub struct PrefixRuleAnswer {
+    /// The prefix.
+    pub prefix: String,
+    /// Whether the prefix had a rule before.
+    pub existed: bool,
+    /// A description of the kept history that the change discards, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The fields of a [`PrefixRuleAnswer`] that nodes of 0.5 send.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PrefixChanged {
@@ -160,6 +190,7 @@ mod tests {
             PrefixRule { max_bytes: Some(3 << 19), max_keys: Some(7), keep_history: None }
         );
         assert_eq!(rules["a/"].keep_history, Some(9000));
+        assert!(parse(r#"{"a/": {"keep_history": 1024}, "a/b/": {"keep_history": 0}}"#).is_ok());
         for (text, cause) in [
             (r#"{"a": {"max_keys": 1}}"#, "end with a slash"),
             (r#"{"a/*/": {"max_keys": 1}}"#, "the only pattern"),

@@ -4,14 +4,14 @@ use super::error::HttpError;
 use super::extract::RequestHead;
 use super::headers::Replayed;
 use super::{body, query, receive};
-use crate::service::{Caller, Consistency, Error, RequestContext};
+use crate::service::{Caller, Consistency, Error, RequestContext, RuleChange, RuleSet};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_store::access::{ALL, Scope};
-use balsa_store::command::{EACH_FOLDER, Operation, Permission, PrefixRuleChanged, PutPrefixRule};
+use balsa_store::command::{EACH_FOLDER, Permission, PrefixRuleChanged};
 use balsa_store::{HistoryError, PREFIXES_LEVEL, QuotaUse, View};
-use balsa_wire::prefixes::{PrefixChanged, PrefixRule, PrefixStatus, Prefixes};
+use balsa_wire::prefixes::{PrefixRule, PrefixRuleAnswer, PrefixStatus, Prefixes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -65,20 +65,16 @@ pub(super) async fn put(
 ) -> Result<Response, HttpError> {
     let prefix = editable_prefix(&context, &head).await?;
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
-    let mut rule: PrefixRule =
+    let rule: PrefixRule =
         body::parse(&write.body, r#"{"max_bytes"?: SIZE, "max_keys"?: N, "keep_history"?: SIZE}"#)?;
     rule.check(&prefix).map_err(HttpError::Field)?;
-    // Discarding a history is irreversible, so an omission does not do it.
-    let old_budget = || context.view().prefix_rules().all().get(prefix.as_bytes())?.rule.keep_history_bytes;
-    rule.keep_history = rule.keep_history.or_else(old_budget);
-    let stored = context.service.admit_prefix_rule(&context.view(), &prefix, rule)?;
-    let put = PutPrefixRule {
-        prefix: prefix.clone().into(),
-        rule: (stored != Default::default()).then_some(stored),
-    };
-    let (PrefixRuleChanged { existed }, replayed) = write.execute(Operation::PutPrefixRule(put)).await?;
+
+    let rules = current_rules(&context);
+    let change = rules.admit(&prefix, rule).map_err(Error::PrefixRule)?;
+    let (PrefixRuleChanged { existed }, replayed) = write.execute(change.operation()).await?;
+
     context.audit_change(format!("set the rule of {prefix:?} to {}", serde_json::json!(rule)));
-    Ok((Replayed(replayed), Json(PrefixChanged { prefix, existed })).into_response())
+    Ok((Replayed(replayed), response(&rules, change, existed)).into_response())
 }
 
 /// Handles `DELETE /v1/prefixes`, which removes a rule, and discards the history that it has kept.
@@ -88,17 +84,32 @@ pub(super) async fn delete(
     body: Body,
 ) -> Result<Response, HttpError> {
     let prefix = editable_prefix(&context, &head).await?;
+    let rules = current_rules(&context);
+    let change = RuleChange { prefix, rule: None };
+
     // There is no rule yet, and the command would raise the feature level.
-    if context.view().position().level() < PREFIXES_LEVEL {
-        return Ok(Json(PrefixChanged { prefix, existed: false }).into_response());
+    if rules.feature_level < PREFIXES_LEVEL {
+        return Ok(response(&rules, change, false).into_response());
     }
-    let operation = Operation::PutPrefixRule(PutPrefixRule { prefix: prefix.clone().into(), rule: None });
+
     let (PrefixRuleChanged { existed }, replayed) =
-        receive::write_without_body(&context, &head, body, operation).await?;
+        receive::write_without_body(&context, &head, body, change.operation()).await?;
     if existed {
-        context.audit_change(format!("deleted the rule of {prefix:?}"));
+        context.audit_change(format!("deleted the rule of {:?}", change.prefix));
     }
-    Ok((Replayed(replayed), Json(PrefixChanged { prefix, existed })).into_response())
+    Ok((Replayed(replayed), response(&rules, change, existed)).into_response())
+}
+
+fn current_rules(context: &RequestContext) -> RuleSet {
+    RuleSet::new(&context.view(), context.service.store_size().quota_bytes)
+}
+
+fn response(before: &RuleSet, change: RuleChange, existed: bool) -> Json<PrefixRuleAnswer> {
+    let mut response = PrefixRuleAnswer::default();
+    response.warning = before.loss(&change);
+    response.prefix = change.prefix;
+    response.existed = existed;
+    Json(response)
 }
 
 /// Returns the request's prefix, if the caller may change its rule.
@@ -108,7 +119,7 @@ async fn editable_prefix(context: &RequestContext, head: &RequestHead) -> Result
         prefix.ok_or(HttpError::Parameters("`prefix` is missing or empty; name one, as in ?prefix=shop/"))?;
     head.reject_conditions()?;
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    if context.service.declared_prefixes.load().contains(&prefix) {
+    if context.service.declared_prefixes.load().prefixes.contains(&prefix) {
         let why = "this rule is declared in `security.prefixes`, and the leader would undo any change; edit that value instead";
         return Err(Error::PrefixRule(why.to_owned()).into());
     }

@@ -5,16 +5,17 @@
 //! It also deletes the roles that the annotation used to declare.
 
 mod prefixes;
+mod rule_plan;
 
 use crate::config::Roles;
 use crate::kubernetes::{Api, ApiError};
 use crate::roles;
-use crate::service::{Error, Service};
+use crate::service::{Error, RuleChange, Service};
 use balsa_engine::status::{Phase, Role};
 use balsa_store::access::ADMIN;
 use balsa_store::command::{self, Caller, Command, Operation, PutRole};
 use balsa_store::{Access, View};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,14 +34,14 @@ enum SyncError {
     Write(String, String),
     #[error("the StatefulSet's annotation balsa.kv/prefixes is invalid: {0}")]
     InvalidPrefixes(String),
-    #[error("cannot write the rule of `{0}`: {1}")]
-    WritePrefix(String, String),
+    #[error("some prefix rules are not in force: {0:?}")]
+    NotInForce(BTreeMap<String, String>),
 }
 
 /// Runs forever. Writes only while this node is the leader, and roles only if all members have the cluster key.
 pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>) {
     let (mut last_error, mut follower_due) = (None, Instant::now());
-    let mut keeper = Keeper { setting, api, service, recorded: None };
+    let mut keeper = Keeper { setting, api, service, recorded: None, pending_rules: Vec::new() };
     loop {
         tokio::time::sleep(INTERVAL).await;
         let status = keeper.service.handle.status();
@@ -66,6 +67,8 @@ struct Keeper {
     service: Arc<Service>,
     /// The names that this leader has last recorded as declared.
     recorded: Option<BTreeSet<String>>,
+    /// The changes to prefix rules that the previous comparison called for.
+    pending_rules: Vec<RuleChange>,
 }
 
 impl Keeper {

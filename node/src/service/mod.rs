@@ -67,6 +67,8 @@ pub(crate) use limits::value_size::{TXN_BYTES_MAX, TooLarge, unescaped_len};
 pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, ListenerState, listen};
 pub(crate) use locks::{Disconnect, LockWaiter, release_as_node};
 pub(crate) use long_reads::{IncompleteResponse, LongRead};
+pub(crate) use prefixes::declared::DeclaredRules;
+pub(crate) use prefixes::rule_set::{RuleChange, RuleSet, overlap};
 pub(crate) use state::BackupReport;
 pub(crate) use stream_meter::StreamMeter;
 pub(crate) use telemetry::trace::{RequestSummary, RequestTrace, SERVER_TIMING};

@@ -1,46 +1,15 @@
-//! The checks of prefix rules that depend on this node, and the quotas in dry runs.
+//! Prefix rules: their [changes](rule_set), the state of the [declared] ones, and the quotas in dry runs.
+
+pub(super) mod declared;
+pub(super) mod rule_set;
 
 use super::caller::Caller;
 use super::context::RequestContext;
 use super::error::Error;
-use super::state::Service;
+use balsa_store::QuotaUse;
 use balsa_store::access::{Scope, end_of_prefix};
-use balsa_store::command::{self, Operation, Permission};
-use balsa_store::{QuotaUse, View};
-use balsa_wire::prefixes::{PrefixRule, QuotaEffect};
-
-/// Kept history is never discarded for space, so all budgets together may take only the store's capacity divided by this number.
-const KEPT_DIVISOR: u64 = 4;
-
-impl Service {
-    /// Converts a valid rule to its stored form, unless it would keep more history than the store can spare.
-    pub(crate) fn admit_prefix_rule(
-        &self,
-        view: &View,
-        prefix: &str,
-        rule: PrefixRule,
-    ) -> Result<command::PrefixRule, Error> {
-        let PrefixRule { max_bytes, max_keys, keep_history, .. } = rule;
-        let all = view.prefix_rules().all();
-        let others = all.iter().filter(|(other, _)| *other != prefix);
-        let taken =
-            others.filter_map(|(_, state)| state.rule.keep_history_bytes).fold(0, u64::saturating_add);
-        let left = (self.store_size().quota_bytes / KEPT_DIVISOR).saturating_sub(taken);
-        let before = all.get(prefix.as_bytes()).and_then(|state| state.rule.keep_history_bytes);
-        if keep_history > before.max(Some(left)) {
-            return Err(Error::PrefixRule(format!(
-                "`{prefix}` can keep at most {left} bytes of history, because all prefixes together may keep a quarter of the store's \
-                 capacity; keep less, or raise quota_bytes or add disk space"
-            )));
-        }
-        Ok(command::PrefixRule {
-            max_bytes,
-            max_keys,
-            keep_history_bytes: keep_history.filter(|bytes| *bytes > 0),
-            is_declared: false,
-        })
-    }
-}
+use balsa_store::command::{Operation, Permission};
+use balsa_wire::prefixes::QuotaEffect;
 
 impl Caller {
     /// Returns whether the caller may read all keys with a prefix, and so learn of their size.

@@ -102,6 +102,7 @@ impl RequestContext {
                 "prefix list",
             )
         }));
+        findings.extend(self.service.declared_prefixes.load().findings(&caller));
         findings
     }
 }

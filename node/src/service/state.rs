@@ -166,8 +166,8 @@ pub struct Service {
     pub(crate) client_certificates: Option<ClientCertificates>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
     pub(crate) declared_roles: ArcSwap<Vec<String>>,
-    /// The prefixes whose rules the StatefulSet declares.
-    pub(crate) declared_prefixes: ArcSwap<Vec<String>>,
+    /// The prefix rules that the StatefulSet declares.
+    pub(crate) declared_prefixes: ArcSwap<super::DeclaredRules>,
     pub(crate) locations: Locations,
     pub(crate) recent: Recent,
     pub(crate) place: Place,

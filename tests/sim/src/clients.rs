@@ -274,7 +274,7 @@ impl Client {
             max_bytes: self.random.chance(300).then_some(400 * self.keys),
             max_keys: self.random.chance(300).then_some(self.keys * 3 / 4),
             keep_history_bytes: *self.random.pick(&[None, Some(2 << 10), Some(8 << 10), Some(16 << 10)]),
-            is_declared: false,
+            ..PrefixRule::default()
         });
         Operation::PutPrefixRule(PutPrefixRule {
             prefix: Bytes::from(*self.random.pick(&["key/", "key/", "*/"])),

@@ -18,6 +18,8 @@ pub(crate) struct ServerState {
     pub(crate) missing: bool,
     /// The StatefulSet's annotation with the roles.
     pub(crate) roles: Option<String>,
+    /// The StatefulSet's annotation with the prefix rules.
+    pub(crate) prefixes: Option<Value>,
     /// Whether to fail every request with a 503.
     pub(crate) silent: bool,
     /// The data of the ConfigMap that holds the bootstrap mark (the record that a cluster was already bootstrapped).
@@ -55,6 +57,7 @@ impl ApiServer {
             being_deleted: false,
             missing: false,
             roles: None,
+            prefixes: None,
             silent: false,
             mark: None,
             loses_a_response: false,
@@ -119,6 +122,9 @@ async fn stateful_set(State(state): Shared, headers: HeaderMap) -> Response {
     let mut metadata = json!({"name": "kv"});
     if let Some(roles) = &state.roles {
         metadata["annotations"] = json!({"balsa.kv/roles": roles});
+    }
+    if let Some(prefixes) = &state.prefixes {
+        metadata["annotations"]["balsa.kv/prefixes"] = prefixes.to_string().into();
     }
     if state.being_deleted {
         metadata["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();

@@ -2,6 +2,7 @@
 //! outage must not change anything, and a node with an empty disk must never bootstrap a second cluster.
 
 mod api_server;
+mod prefixes;
 mod roles;
 
 use api_server::ApiServer;

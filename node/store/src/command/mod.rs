@@ -369,6 +369,11 @@ impl Operation {
     /// depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
+            Operation::PutPrefixRule(PutPrefixRule { rule: Some(rule), .. })
+                if rule.is_only_quota_declared =>
+            {
+                crate::level::DECLARED_QUOTAS_LEVEL
+            }
             Operation::PutPrefixRule(_) | Operation::CompactKept(_) => crate::level::PREFIXES_LEVEL,
             Operation::Increment(_) => crate::level::INCREMENT_LEVEL,
             Operation::PutUser(_) => crate::level::USERS_LEVEL,

@@ -20,6 +20,9 @@ pub struct PrefixRule {
     /// Whether the leader has created the rule from a declaration, and so deletes it with that declaration.
     #[prost(bool, tag = "4")]
     pub is_declared: bool,
+    /// Whether only the quota comes from a declaration, so that the kept history outlives that declaration.
+    #[prost(bool, tag = "5")]
+    pub is_only_quota_declared: bool,
 }
 
 impl PrefixRule {

@@ -91,7 +91,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<access::NewToken>(&mut all);
     derive::<access::TokenMade>(&mut all);
     derive::<access::Tokens>(&mut all);
-    derive::<balsa_wire::prefixes::PrefixChanged>(&mut all);
+    derive::<balsa_wire::prefixes::PrefixRuleAnswer>(&mut all);
     derive::<balsa_wire::prefixes::PrefixRule>(&mut all);
     derive::<balsa_wire::prefixes::PrefixStatus>(&mut all);
     derive::<balsa_wire::prefixes::Prefixes>(&mut all);

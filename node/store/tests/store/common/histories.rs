@@ -358,7 +358,7 @@ fn any_prefix_rule() -> impl Strategy<Value = Operation> {
             max_bytes,
             max_keys,
             keep_history_bytes,
-            is_declared: false,
+            ..PrefixRule::default()
         });
     (prop::sample::select(vec!["b/", "b/", "b/d/", "c/", "d/", "*/"]), prop::option::weighted(0.85, rule))
         .prop_map(|(prefix, rule)| Operation::PutPrefixRule(PutPrefixRule { prefix: text(prefix), rule }))
