@@ -7,6 +7,7 @@ use balsa_wire::history::{CompactAnswer, CompactRequest};
 use balsa_wire::percent::encode_segment;
 use balsa_wire::prefixes::{PrefixChanged, PrefixRule, PrefixStatus, Prefixes};
 use reqwest::Method;
+use serde::de::DeserializeOwned;
 
 impl Client {
     /// Lists the prefixes that have a quota or keep their history, as far as the caller may read their keys.
@@ -20,14 +21,26 @@ impl Client {
         prefix: &str,
         rule: &PrefixRule,
     ) -> Result<PrefixChanged, WriteError> {
-        let target = format!("/v1/prefixes?prefix={}", encode_segment(prefix));
-        self.write(&with_json(Method::PUT, target, Retry::Deduplicated, rule)?).await
+        self.change_prefix_rule(prefix, Some(rule)).await
     }
 
     /// Deletes the rule of a prefix, and the history that it has kept.
     pub async fn delete_prefix_rule(&self, prefix: &str) -> Result<PrefixChanged, WriteError> {
+        self.change_prefix_rule(prefix, None).await
+    }
+
+    /// Sets the rule of a prefix, or deletes it if `rule` is `None`.
+    pub(crate) async fn change_prefix_rule<T: DeserializeOwned>(
+        &self,
+        prefix: &str,
+        rule: Option<&PrefixRule>,
+    ) -> Result<T, WriteError> {
         let target = format!("/v1/prefixes?prefix={}", encode_segment(prefix));
-        self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await
+        let request = match rule {
+            Some(rule) => with_json(Method::PUT, target, Retry::Deduplicated, rule)?,
+            None => plain(Method::DELETE, target, Retry::Deduplicated),
+        };
+        self.write(&request).await
     }
 
     /// Compacts like [`Client::compact`], and also discards the history that the rule of `prefix` has kept before `revision`.

@@ -5,6 +5,7 @@ use super::batch::{self, Change, Writer, print_applied, print_planned, warn_abou
 use super::difference;
 use super::error::CliError;
 use super::hints::UndoHint;
+use super::kept_history;
 use super::output::{Output, name};
 use super::plan::Plan;
 use super::quota_plan::QuotaPlan;
@@ -187,6 +188,9 @@ impl<'a> Job<'a> {
         }
         print_applied(output, all - deleted, deleted, &revisions);
         undo.print("to undo this", &revisions);
+        if !revisions.is_empty() {
+            kept_history::warn_about_overflow(client, output, &self.plan.prefix).await;
+        }
         self.check_afterwards(&revisions).await
     }
 

@@ -31,6 +31,7 @@ mod exclude;
 mod export;
 mod formats;
 mod history;
+mod kept_history;
 mod keys;
 mod kv;
 mod leases;

@@ -6,7 +6,7 @@ use super::output::Output;
 use super::revisions;
 use super::usage::{bytes, quota_use, render};
 use crate::Client;
-use balsa_wire::prefixes::{EACH_FOLDER, PrefixRule, PrefixStatus, Prefixes};
+use balsa_wire::prefixes::{EACH_FOLDER, PrefixRule, PrefixRuleAnswer, PrefixStatus, Prefixes};
 use balsa_wire::problem::Code;
 use balsa_wire::time::format_exactly;
 use balsa_wire::zone::TypedMoment;
@@ -29,22 +29,35 @@ pub(super) async fn run(client: &Client, output: &Output, command: PrefixCommand
             }
             rule.keep_history = keep_history.map_or(old.keep_history, |limit| limit.0);
             if rule == PrefixRule::default() {
-                return delete(client, output, &prefix).await;
+                return change(client, output, &prefix, None).await;
             }
             rule.keep_history = rule.keep_history.or(old.keep_history.and(Some(0)));
-            let changed = client.put_prefix_rule(&prefix, &rule).await?;
-            let verb = if changed.existed { "changed" } else { "created" };
-            output.print_response(&changed, || format!("{verb} the rule of {}", output.escaped(&prefix)));
+            change(client, output, &prefix, Some(&rule)).await?;
         }
-        PrefixCommand::Delete { prefix } => delete(client, output, &prefix).await?,
+        PrefixCommand::Delete { prefix } => change(client, output, &prefix, None).await?,
     }
     Ok(())
 }
 
-async fn delete(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
-    let changed = client.delete_prefix_rule(prefix).await?;
-    let verb = if changed.existed { "deleted the rule of" } else { "there is no rule for" };
+/// Sets the rule of a prefix, or deletes it if `rule` is `None`.
+async fn change(
+    client: &Client,
+    output: &Output,
+    prefix: &str,
+    rule: Option<&PrefixRule>,
+) -> Result<(), CliError> {
+    let changed: PrefixRuleAnswer = client.change_prefix_rule(prefix, rule).await?;
+
+    let verb = match rule {
+        Some(_) if changed.existed => "changed the rule of",
+        Some(_) => "created the rule of",
+        None if changed.existed => "deleted the rule of",
+        None => "there is no rule for",
+    };
     output.print_response(&changed, || format!("{verb} {}", output.escaped(prefix)));
+    if let Some(warning) = &changed.warning {
+        output.note(&format!("warning: {}", output.escaped(warning)));
+    }
     Ok(())
 }
 
@@ -87,7 +100,7 @@ pub(super) async fn compact(
                     continue;
                 };
                 if prefix == Some(&status.prefix) {
-                    output.note(&format!("`{name}` is readable from revision {oldest}; the history of all other keys is compacted too"));
+                    output.note(&format!("`{name}` is readable from revision {oldest}, and its earlier kept history is discarded; the history of all other keys is compacted too"));
                 } else if oldest < revision {
                     output.note(&format!(
                         "`{name}` keeps its earlier history; to discard that too, name it with --prefix"

@@ -3,6 +3,7 @@
 use super::args::RangeArgs;
 use super::error::CliError;
 use super::hints::UndoHint;
+use super::kept_history;
 use super::output::Output;
 use super::revisions;
 use super::signals::Signals;
@@ -72,6 +73,7 @@ pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliErr
     if done.deleted > 0 {
         UndoHint::new(client, output, "")
             .print(TO_RESTORE, &[done.revision..=done.revision].into_iter().collect());
+        kept_history::warn_about_overflow(client, output, "").await;
     }
     Ok(())
 }
@@ -106,6 +108,9 @@ pub(super) async fn delete_prefix(
         output.no_key_with(&prefix);
     }
     undo.print(TO_RESTORE, &done.revisions);
+    if done.deleted > 0 {
+        kept_history::warn_about_overflow(client, output, &prefix).await;
+    }
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use super::hints::UndoHint;
 use super::output::Output;
 use super::quota_plan::QuotaPlan;
 use super::signals::Signals;
-use super::{hints, revisions};
+use super::{hints, kept_history, revisions};
 use crate::{Cause, Client, ReadError, WriteError};
 use balsa_wire::history::{Denial, RevertAnswer, RevertRequest, RevisionTime};
 use balsa_wire::problem::{Code, Outcome, Problem};
@@ -131,7 +131,15 @@ impl Undo<'_> {
             related.merge(&batch.related);
             !(dry_run || self.request.all_or_nothing) || list_keys(output, batch, dry_run)
         });
-        let planned = preview.await?;
+        let planned = preview.await;
+        if let Err(error) = &planned
+            && error.problem().is_some_and(|problem| problem.code == Code::Compacted)
+            && self.request.key.is_none()
+        {
+            kept_history::suggest_undo(self.hint(), &self.request.revisions).await;
+        }
+
+        let planned = planned?;
         if self.request.all_or_nothing && planned.changed_since + planned.leased > 0 {
             return Err(incomplete());
         }

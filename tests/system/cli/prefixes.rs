@@ -96,3 +96,52 @@ async fn a_rule_that_cannot_work_is_rejected_with_its_cause() -> Outcome<()> {
         .await?;
     Ok(())
 }
+
+#[tokio::test]
+async fn each_command_that_loses_kept_history_says_so() -> Outcome<()> {
+    let store = Store::start(&[]).await?;
+    let script =
+        "for team in a b c d; do $balsa prefix put $team/ --keep-history 2KiB; $balsa put $team/k 1; done
+        $balsa compact 4; $balsa backup file";
+    store.sh(script, "").await?;
+
+    for (script, loses) in [
+        ("$balsa prefix put a/ --max-keys 9", false),
+        ("$balsa prefix put a/ --keep-history 3KiB", false),
+        ("$balsa prefix put a/ --keep-history 1KiB", true),
+        ("$balsa prefix put a/ --keep-history none", true),
+        ("$balsa prefix delete a/", false),
+        ("$balsa prefix delete b/", true),
+        ("$balsa compact 4 --prefix c/", true),
+        ("$balsa delete-prefix c/", false),
+        ("seq 50 | sed 's/.*/k&=1/' >keys.env; $balsa import d/ keys.env", false),
+        ("seq 50 | sed 's/.*/k&=2/' >keys.env; $balsa import d/ keys.env", true),
+        ("$balsa delete-prefix d/k1", true),
+        ("$balsa clear --yes", true),
+        ("$balsa restore file --data restored >&2", true),
+    ] {
+        let (_, notes) = store.sh(script, "").await?;
+        assert_eq!(notes.contains("kept history") && notes.contains("discard"), loses, "{script}: {notes}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_form_of_undo_reverts_a_kept_change() -> Outcome<()> {
+    for undo in [
+        "$balsa undo shop/a",
+        "$balsa undo shop/a --to 1",
+        "$balsa undo --prefix shop/ --to 1",
+        "$balsa undo --prefix shop/a --revision 2",
+        r#"eval "$balsa $($balsa undo --revision 2 2>&1 | sed -n 's/.*run: balsa //p')""#,
+    ] {
+        let store = Store::start(&[]).await?;
+        let script = "$balsa prefix put shop/ --keep-history 1MiB; $balsa put shop/a 1; $balsa put shop/a 2
+            $balsa put other 1; $balsa compact 3";
+        store.sh(script, "").await?;
+
+        store.sh(undo, "").await?;
+        assert_eq!(store.sh("$balsa get shop/a", "").await?.0, "1\n", "{undo}");
+    }
+    Ok(())
+}
