@@ -384,7 +384,7 @@ settings! {
         /// the highest level that all members accept, and an existing one raises its level when a write first needs it,
         /// or with `balsa feature-level`.
         /// After that, members cannot be downgraded to a build without that level. Set a lower value to keep a downgrade
-        /// possible [default: 7]
+        /// possible [default: 8]
         feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
     }
 
