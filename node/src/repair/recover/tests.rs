@@ -272,6 +272,7 @@ fn the_plan_and_the_result_name_a_kept_history_whose_rule_is_only_in_the_log() {
     });
     let (mut log, _) = Log::open(boot::log_folder(&folder(home.path())), config.log(), OLD).unwrap();
     log.append(&balsa_log::LogWrite { hard_state: None, reset: None, entries: &entries }).unwrap();
+    log.mark().unwrap();
     drop(log);
 
     for confirmed in [false, true] {
