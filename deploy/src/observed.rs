@@ -5,7 +5,7 @@ use balsa_wire::access::RoleState;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
 use balsa_wire::verdict::topology::{Domain, MemberLocation, Topology};
-use balsa_wire::verdict::{Diagnostics, Finding, Place, Verdict, assess};
+use balsa_wire::verdict::{Diagnostics, Finding, Place, Platform, Verdict, assess_quorum, plugin_command};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
 
@@ -168,9 +168,13 @@ impl Pod {
     }
 }
 
-/// The advice to print for a Pod that is stuck terminating.
-pub const STUCK_POD_ADVICE: &str = "Kubernetes cannot finish deleting a Pod while its machine is unreachable. \
-     If the machine is permanently lost, run `kubectl delete pod NAME --force`";
+/// Returns the advice for a Pod that is stuck terminating. `pod` has the arguments that select it.
+pub fn stuck_pod_advice(pod: &str) -> String {
+    format!(
+        "Kubernetes cannot finish deleting a Pod while its machine is unreachable. \
+         If the machine is permanently lost, run `kubectl delete pod {pod} --force`"
+    )
+}
 
 /// The state of a PersistentVolumeClaim.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -202,6 +206,11 @@ impl Observed {
         Place::Kubernetes { namespace: self.namespace.clone(), stateful_set: self.name.clone() }
     }
 
+    /// Returns the command that runs the plugin with `arguments` on this installation.
+    pub fn command(&self, arguments: &str) -> String {
+        plugin_command(&self.namespace, &self.name, arguments)
+    }
+
     /// Returns the leader's view of the cluster. If several nodes claim to lead, the highest term wins, because a
     /// deposed leader may not have noticed yet.
     pub fn leader(&self) -> Option<&ClusterAnswer> {
@@ -209,18 +218,20 @@ impl Observed {
         view.filter(|view| view.role == Role::Leader && view.leader.is_some()).max_by_key(|view| view.term)
     }
 
-    /// Assesses the cluster's health from one node's view, and returns the overall verdict with the individual
-    /// findings.
-    pub fn assess(&self, view: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
+    /// Assesses the quorum from one node's view, and from the hosts and zones that Kubernetes knows.
+    pub fn assess_quorum(&self, view: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
         let diagnostics = self.pod(view.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
-        let (mut verdict, mut findings) = assess(view, &[], &diagnostics, &self.place());
+        let place = &self.place();
+        let platform = Platform { place, container_engine: None };
+        let (mut quorum, mut findings) = assess_quorum(view, &[], &diagnostics, platform);
+
         let locate = |member: &Member| {
             let pod = self.pod(member.slot)?;
             Some(MemberLocation { id: member.id.clone(), host: pod.node.clone(), zone: pod.zone.clone() })
         };
         let topology = Topology { members: view.members.iter().filter_map(locate).collect() };
-        topology.add_findings(view, &self.unused_domains, &self.place(), &mut verdict, &mut findings);
-        (verdict, findings)
+        findings.extend(topology.findings(view, &self.unused_domains, place, &mut quorum));
+        (quorum, findings)
     }
 
     /// Returns the Kubernetes node of a Pod or, if it is not scheduled, of its volume.

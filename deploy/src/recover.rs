@@ -18,11 +18,11 @@ mod choice;
 
 use crate::context::Context;
 use crate::maintenance::MaintenancePod;
-use crate::observed::{Observed, Pod, STUCK_POD_ADVICE, is_healthy_voter};
+use crate::observed::{Observed, Pod, is_healthy_voter, stuck_pod_advice};
 use crate::progress::Progress;
 use crate::scale::RETENTION_ADVICE;
 use crate::{Failure, Outcome};
-use balsa_wire::cluster::{ClusterAnswer, Phase};
+use balsa_wire::cluster::{ClusterAnswer, Phase, quorum_size};
 use balsa_wire::repair::{RecoveryAnswer, RecoveryLook};
 use choice::{Choice, choose};
 use std::fmt;
@@ -183,7 +183,7 @@ fn possible_quorum(observed: &Observed, replicas: u32) -> Option<String> {
         ));
     }
     let voters = observed.voters();
-    let needed = voters.len() / 2 + 1;
+    let needed = quorum_size(voters.len());
     let responds = |slot: &&u32| {
         let view = observed.pod(**slot).and_then(|pod| pod.view.as_ref());
         view.is_some_and(|view| view.phase == Phase::Running)
@@ -372,8 +372,9 @@ async fn recover_volume(
 fn describe_stuck_pods(observed: &Observed) -> String {
     let left: Vec<String> = observed.pods.iter().map(Pod::place).collect();
     format!(
-        "Not stopped yet: Pod {}. {STUCK_POD_ADVICE}; if its volume is also lost, exclude its slot with --give-up. Then run this again",
-        left.join(", ")
+        "Not stopped yet: Pod {}. {}; if its volume is also lost, exclude its slot with --give-up. Then run this again",
+        left.join(", "),
+        stuck_pod_advice("NAME")
     )
 }
 

@@ -9,7 +9,7 @@ use crate::context::{Context, REPLACING};
 use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
-use balsa_wire::cluster::Member;
+use balsa_wire::cluster::{Member, quorum_size};
 use balsa_wire::verdict::{INTEGRITY, Tone};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
@@ -55,7 +55,7 @@ pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
         leader.members.iter().partition(|member| set.replacing.contains(&member.id));
     let healthy: Vec<u32> = staying.into_iter().filter(confirms).map(|member| member.slot).collect();
     let others = healthy.iter().filter(|other| **other != slot).count();
-    let needed = observed.voters().len() / 2 + 1;
+    let needed = quorum_size(observed.voters().len());
     if others < needed {
         if let Some(Member { slot: other, .. }) = marked.iter().find(|member| member.slot != slot) {
             return reject(format!(

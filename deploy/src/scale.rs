@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
+use balsa_wire::cluster::quorum_size;
 use std::time::Duration;
 
 /// The advice to print when the retention policy would make Kubernetes delete the volumes of scaled-down Pods.
@@ -49,25 +50,26 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
         if observed.leader().is_none() {
             return reject(format!(
                 "there is no leader, so members cannot be removed, and stopping more Pods could lose the quorum. \
-                 Bring back the Pods of the current {} replicas first, or see `recover`",
-                from
+                 Bring back the Pods of the current {from} replicas first, or see `{}`",
+                observed.command("recover")
             ));
         }
         let stay: Vec<_> = members.iter().filter(|member| member.slot < to).collect();
         let healthy = stay.iter().filter(|member| is_healthy_voter(member)).count();
-        let needed = stay.len() / 2 + 1;
+        let needed = quorum_size(stay.len());
         if stay.is_empty() || healthy < needed {
             return reject(format!(
                 "the {} remaining members would include only {healthy} healthy and up-to-date voters, and {needed} are needed: the \
-                 cluster would lose its quorum. `status` shows what is wrong with the others",
-                stay.len()
+                 cluster would lose its quorum. `{}` shows what is wrong with the others",
+                stay.len(),
+                observed.command("status")
             ));
         }
     }
     // For a managed cluster, this command is also the way to end a pause of the operator.
     if from == 0 && !set.is_managed {
         let volumes = observed.volumes().len();
-        let needed = volumes / 2 + 1;
+        let needed = quorum_size(volumes);
         if volumes > 0 && (to as usize) < needed {
             return reject(format!(
                 "the cluster is scaled to zero and has {volumes} volumes. If they all belong to members, {needed} are needed for \

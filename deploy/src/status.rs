@@ -6,10 +6,10 @@
 mod backups;
 mod roles;
 
-use crate::observed::{Claim, Observed, Pod, STUCK_POD_ADVICE, Set};
-use balsa_wire::backup_status::BackupStatus;
-use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase};
-use balsa_wire::verdict::{AT_RISK, INTEGRITY, Tone, Verdict, feature_level_advice};
+use crate::observed::{Claim, Observed, Pod, Set, stuck_pod_advice};
+use balsa_wire::backup_status::{BACKUP_OLD, BackupStatus};
+use balsa_wire::cluster::{ClusterAnswer, Health, MembershipKind, Phase, quorum_size};
+use balsa_wire::verdict::{self, AT_RISK, Tone, Verdict, feature_level_advice_for};
 use serde::Serialize;
 use std::fmt;
 
@@ -72,7 +72,7 @@ pub struct Report {
     pub term: Option<u64>,
     /// The store's current revision.
     pub revision: Option<u64>,
-    /// The overall health assessment, computed from the leader's view. `None` if there is no leader.
+    /// The overall health assessment, derived from all findings. `None` if there is no leader.
     pub verdict: Option<Verdict>,
     /// The state of scheduled backups according to all members. `None` if backups are disabled, or no member responds.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,21 +94,64 @@ impl Report {
 pub fn diagnose(observed: &Observed) -> Report {
     let leader = observed.leader();
     let view = leader.or_else(|| observed.pods.iter().find_map(|pod| pod.view.as_ref()));
-    let backups = backups::merge(observed);
+    let is_member = |pod: &&Pod| pod.view.as_ref().is_some_and(|view| !view.members.is_empty());
+    let backups =
+        BackupStatus::merge(observed.pods.iter().filter(is_member).filter_map(|pod| pod.backups.as_ref()));
+
+    let (quorum, reported) = leader.map(|view| observed.assess_quorum(view)).unzip();
+    let mut reported = reported.unwrap_or_default();
+    let leader_first = leader.and_then(|view| observed.pod(view.slot)).into_iter().chain(&observed.pods);
+    let reports = leader_first.map(|pod| (pod.ordinal, pod.findings.as_slice()));
+    verdict::merge(&mut reported, reports, backups.as_ref());
+    let mut verdict = quorum.map(|quorum| verdict::conclude(quorum, &mut reported));
+
+    // Members that stop on request are no problem.
+    let is_running = observed.set.as_ref().is_some_and(|set| set.replicas > 0);
     let mut findings = findings(observed);
-    findings.extend(backups.as_ref().and_then(|status| backups::problem(status, observed)));
+    findings.extend(reported.iter().filter(|_| is_running).map(|finding| describe(finding, observed)));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+
+    // Kubernetes may report problems that the nodes cannot see.
+    let has_problems = findings.iter().any(|finding| finding.severity > Severity::Note);
+    if let Some(verdict) = verdict.as_mut().filter(|verdict| has_problems && verdict.tone == Tone::Good) {
+        verdict.tone = Tone::Warning;
+        verdict.title = "The installation needs attention.".to_owned();
+    }
+
     Report {
         cluster: view.and_then(|view| view.cluster.clone()),
         replicas: observed.set.as_ref().map(|set| set.replicas),
         leader: leader.map(|view| view.slot),
         term: view.map(|view| view.term),
         revision: view.map(|view| view.store.revision),
-        verdict: leader.map(|view| observed.assess(view).0),
+        verdict,
         backups,
         rows: rows(observed),
         findings,
     }
+}
+
+/// Converts a finding of the nodes, and adds what Kubernetes knows about its cause.
+fn describe(finding: &verdict::Finding, observed: &Observed) -> Finding {
+    // The operator's condition `Degraded` promises to show even the first failed backup.
+    if finding.code == BACKUP_OLD {
+        let next = backups::advice(&finding.sentence, observed);
+        return Finding { severity: Severity::Warning, what: finding.sentence.clone(), next };
+    }
+
+    let severity = if finding.is_note() {
+        Severity::Note
+    } else if finding.tone == Tone::Bad || finding.code == AT_RISK {
+        Severity::Critical
+    } else {
+        Severity::Warning
+    };
+
+    // The cause of a Pod's failure precedes the steps, because the last step may be to delete a volume.
+    let causes = finding.slots.iter().filter_map(|slot| cause(observed.pod(*slot)?));
+    let sentences = Vec::from_iter(std::iter::once(finding.sentence.clone()).chain(causes));
+    let steps = Vec::from_iter(finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)));
+    Finding { severity, what: sentences.join(" "), next: steps.join(" ") }
 }
 
 fn rows(observed: &Observed) -> Vec<Row> {
@@ -193,9 +236,10 @@ fn findings(observed: &Observed) -> Vec<Finding> {
         for pod in &observed.pods {
             let what = format!("Pod {} has not stopped yet.", pod.place());
             let name = format!("{}-{} --namespace {}", observed.name, pod.ordinal, observed.namespace);
-            report(Severity::Warning, what, &format!("{}.", STUCK_POD_ADVICE.replace("NAME", &name)));
+            report(Severity::Warning, what, &format!("{}.", stuck_pod_advice(&name)));
         }
-        report(Severity::Note, "The cluster is scaled to zero.".into(), "Start it with `scale N`.");
+        let next = format!("Start it with `{}`.", observed.command("scale N"));
+        report(Severity::Note, "The cluster is scaled to zero.".into(), &next);
         return found;
     }
     for pod in &observed.pods {
@@ -219,16 +263,6 @@ fn findings(observed: &Observed) -> Vec<Finding> {
                 format!("{name} has no volume of the storage class \"{class}\" yet."),
                 &next,
             );
-        }
-        for finding in pod.findings.iter().filter(|it| it.code == INTEGRITY && it.slots == [pod.ordinal]) {
-            let severity = match finding.tone {
-                Tone::Good => Severity::Note,
-                Tone::Warning => Severity::Warning,
-                Tone::Bad => Severity::Critical,
-            };
-            let steps: Vec<String> =
-                finding.steps.iter().map(|step| format!("{} `{}`.", step.text, step.run)).collect();
-            report(severity, finding.sentence.clone(), &steps.join(" "));
         }
         let waits =
             pod.view.as_ref().and_then(|view| view.waiting_for.as_ref().map(|waits| (view.phase, waits)));
@@ -302,6 +336,9 @@ fn cause(pod: &Pod) -> Option<String> {
 
 fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, String, &str)) {
     let replicas = set.replicas;
+    let scale = |size: u32| observed.command(&format!("scale {size}"));
+    let fix_access = "Fix the access to the nodes, then check again. Do not run `recover`.";
+
     let unasked = observed.pods.iter().filter(|pod| pod.ready && pod.request_error.is_some());
     let ready: Vec<String> = unasked.map(|pod| pod.ordinal.to_string()).collect();
     if !ready.is_empty() {
@@ -310,11 +347,7 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
              leader.",
             ready.join(", ")
         );
-        report(
-            Severity::Critical,
-            what,
-            "Fix the access to the nodes, then check again. Do not run `recover`.",
-        );
+        report(Severity::Critical, what, fix_access);
         return;
     }
     let running = observed.pods.iter().filter_map(|pod| pod.view.as_ref());
@@ -323,8 +356,11 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
     let voters = slots.len();
     if voters == 0 {
         if observed.unreachable().next().is_some() {
-            let next = "Fix the access to the nodes, then check again. Do not run `recover`.";
-            report(Severity::Critical, "The cluster's state is unknown: no member responds.".into(), next);
+            report(
+                Severity::Critical,
+                "The cluster's state is unknown: no member responds.".into(),
+                fix_access,
+            );
         } else if let Some(claim) =
             observed.claims.iter().rev().find(|claim| claim.bound && claim.ordinal >= replicas)
         {
@@ -332,7 +368,7 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
                 "No member responds. Slot {} has a volume, but the replica count is too low for it to have a Pod.",
                 claim.ordinal
             );
-            let next = format!("If that slot had a member, run `scale {}`.", claim.ordinal + 1);
+            let next = format!("If that slot had a member, run `{}`.", scale(claim.ordinal + 1));
             report(Severity::Critical, what, &next);
         } else if observed.mark.is_some() && running.count() < replicas as usize {
             // The volume of a node that does not run may be intact, so nothing suggests giving it up.
@@ -360,7 +396,7 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
             report(
                 Severity::Critical,
                 what,
-                &format!("Run `scale {initial_size}`; you can scale down later."),
+                &format!("Run `{}`; you can scale down later.", scale(initial_size)),
             );
         } else {
             let Finding { severity, what, next } = backups::bootstrap(observed, set);
@@ -368,17 +404,21 @@ fn no_leader(observed: &Observed, set: &Set, report: &mut impl FnMut(Severity, S
         }
         return;
     }
-    let needed = voters / 2 + 1;
+    let needed = quorum_size(voters);
     let what = format!("There is no leader. {members} members respond, and {needed} of {voters} are needed.");
     let wanted = slots.iter().filter(|slot| **slot < replicas).count();
     let next = if wanted < needed {
-        "The replica count is too low for a quorum: `scale` back to the number of members."
+        let size = slots.iter().max().map_or(0, |slot| slot + 1);
+        format!("The replica count is too low for a quorum: run `{}`.", scale(size))
     } else if members < needed {
-        "Bring the Pods and volumes back. If they are permanently lost, run `recover` to see what can be saved."
+        format!(
+            "Bring the Pods and volumes back. If they are permanently lost, run `{}` to see what can be saved.",
+            observed.command("recover")
+        )
     } else {
-        "An election takes about a second. If this does not change, see the nodes' logs."
+        "An election takes about a second. If this does not change, see the nodes' logs.".to_owned()
     };
-    report(Severity::Critical, what, next);
+    report(Severity::Critical, what, &next);
 }
 
 fn with_leader(
@@ -387,21 +427,6 @@ fn with_leader(
     replicas: u32,
     report: &mut impl FnMut(Severity, String, &str),
 ) {
-    for finding in observed.assess(leader).1 {
-        let is_critical = finding.tone == Tone::Bad || finding.code == AT_RISK;
-        let steps: Vec<String> =
-            finding.steps.iter().map(|step| format!("{} `{}`", step.text, step.run)).collect();
-        let severity = match finding.tone {
-            _ if is_critical => Severity::Critical,
-            Tone::Good => Severity::Note,
-            _ => Severity::Warning,
-        };
-        // Print any known cause of a Pod's failure before the repair steps, because the last step may be to delete a
-        // volume.
-        let causes = finding.slots.iter().filter_map(|slot| cause(observed.pod(*slot)?));
-        let sentences: Vec<String> = std::iter::once(finding.sentence).chain(causes).collect();
-        report(severity, sentences.join(" "), &steps.join(" "));
-    }
     for member in &leader.members {
         if member.membership != MembershipKind::Voter {
             report(
@@ -432,15 +457,15 @@ fn with_leader(
     if versions.len() > 1 {
         report(Severity::Note, format!("Versions differ: {}.", versions.join(", ")), "Finish the update.");
     }
-    if let Some(advice) = feature_level_advice(leader) {
-        let exec = format!("`kubectl -n {} exec {}-0 -- /balsa ", observed.namespace, observed.name);
-        report(Severity::Note, advice.replace("`balsa ", &exec), "");
+    let cli = format!("kubectl -n {} exec {}-0 -- /balsa", observed.namespace, observed.name);
+    if let Some(advice) = feature_level_advice_for(leader, &cli) {
+        report(Severity::Note, advice, "");
     }
     if leader.members.len() == 1 {
         report(
             Severity::Note,
             "A single-node cluster tolerates no failures.".into(),
-            "Run `scale 3` for fault tolerance.",
+            &format!("Run `{}` for fault tolerance.", observed.command("scale 3")),
         );
     }
 }
@@ -485,12 +510,7 @@ impl fmt::Display for Report {
         }
         writeln!(f)?;
         let lines = self.findings.iter().map(ToString::to_string);
-        let verdict = self.verdict.iter().map(|Verdict { tone, title, text }| match *tone {
-            // Omit the headline that calls the cluster healthy if Kubernetes reports problems that the nodes cannot
-            // see.
-            Tone::Good if self.severity() > Severity::Note => text.clone(),
-            _ => format!("{title} {text}"),
-        });
+        let verdict = self.verdict.iter().map(|Verdict { title, text, .. }| format!("{title} {text}"));
         write!(f, "{}", verdict.chain(lines).collect::<Vec<_>>().join("\n"))
     }
 }
@@ -531,6 +551,33 @@ mod tests {
         let report = diagnose(&observed);
         assert!(report.to_string().contains("replace 2 --move`"), "{report}");
         assert_eq!(report.severity(), Severity::Warning);
+    }
+
+    #[test]
+    fn the_verdict_follows_the_findings_of_every_member_and_of_kubernetes() {
+        let warning = |code, slots| verdict::Finding {
+            tone: Tone::Warning,
+            slots,
+            ..verdict::Finding::note(code, format!("{code}."), Vec::new())
+        };
+        let summary = |observed: &Observed| {
+            let report = diagnose(observed);
+            (report.findings.len(), report.severity(), report.verdict.unwrap().tone)
+        };
+
+        let mut observed = installation(3, "0 1 2", Some(0));
+        for pod in &mut observed.pods {
+            pod.findings.push(warning("BalsaQuotaFilling", vec![]));
+        }
+        observed.pods[2].findings.push(warning("BalsaLimitNear", vec![2]));
+        assert_eq!(summary(&observed), (2, Severity::Note, Tone::Good));
+
+        let shared = Observed { same_selector: ["other".to_owned()].into(), ..observed.clone() };
+        assert_eq!(summary(&shared), (3, Severity::Critical, Tone::Warning));
+
+        let diverged = verdict::Finding { tone: Tone::Bad, ..warning(verdict::INTEGRITY, vec![1]) };
+        observed.pods[1].findings.push(diverged);
+        assert_eq!(summary(&observed), (3, Severity::Critical, Tone::Bad));
     }
 
     #[test]
@@ -624,7 +671,7 @@ mod tests {
         assert!(!diagnose(&not_bootstrapped).to_string().contains("nodes to bootstrap"));
         not_bootstrapped.set.as_mut().unwrap().initial_size = Some(3);
         let few = diagnose(&not_bootstrapped).to_string();
-        assert!(few.contains("has only 1 replicas") && few.contains("`scale 3`"), "{few}");
+        assert!(few.contains("has only 1 replicas") && few.contains("--name balsa scale 3`"), "{few}");
         let mut beyond = installation(1, "", None);
         beyond.claims = installation(3, "0 1 2", None).claims;
         let text = diagnose(&beyond).to_string();

@@ -182,3 +182,33 @@ async fn every_member_knows_when_one_host_holds_the_quorum() -> Outcome<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_verdict_and_the_exit_code_agree_about_overdue_backups() -> Outcome<()> {
+    let mut cluster =
+        Cluster::start(3, &["--backup-to=/dev/null/backups", "--backup-interval-ms=2s"]).await?;
+    let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
+    let wait_for_check = async |cluster: &Cluster, title: &str| {
+        eventually(title, WAIT_TIMEOUT, async || {
+            let mut check = shell(cluster, leader, "balsa status --check -o json", &[])?;
+            let output = check.output().await.context("run status")?;
+            let Outlook { verdict, .. } = serde_json::from_slice(&output.stdout).unwrap();
+            assert_eq!(output.status.success(), verdict.tone == Tone::Good, "{output:?}");
+            Ok(verdict.title.starts_with(title).then_some(()))
+        })
+        .await
+    };
+    wait_for_check(&cluster, "Scheduled backups are overdue.").await?;
+    eventually("the leader's own warning", WAIT_TIMEOUT, async || {
+        Ok(outlook(&cluster, leader).await.filter(|outlook| outlook.verdict.title.contains("overdue")))
+    })
+    .await?;
+
+    // One member's backups suffice, although the leader cannot see them.
+    let follower = (leader + 1) % 3;
+    let spec = cluster.process(follower).spec_mut();
+    spec.arguments.retain(|argument| !argument.starts_with("--backup-to"));
+    spec.arguments.push(format!("--backup-to={}", spec.data.with_extension("backups").display()));
+    cluster.restart_gracefully(follower).await?;
+    wait_for_check(&cluster, "The cluster is healthy.").await
+}

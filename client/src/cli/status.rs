@@ -13,8 +13,11 @@ use crate::transport::{BufferedResponse, Retry, parse, plain};
 use backups::Backups;
 use balsa_wire::access::Security;
 use balsa_wire::address;
+use balsa_wire::backup_status::{BACKUP_OLD, BackupStatus};
 use balsa_wire::cluster::{Health, Member, Phase, Role};
-use balsa_wire::verdict::{Finding, Outlook, Place, Tone, Verdict, feature_level_advice, judge};
+use balsa_wire::verdict::{
+    Finding, Outlook, Place, Tone, Verdict, conclude, feature_level_advice, judge, merge, quorum_of,
+};
 use reqwest::Method;
 use serde::Deserialize as _;
 use std::cmp::Reverse;
@@ -39,13 +42,9 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         let round = query_all(client, output.format()).await;
         let mut keys: Keys = round.responses.iter().filter_map(keys_of).collect();
         let mut backups: Backups = round.responses.iter().filter_map(backups::of).collect();
-        // Only a node itself knows how near it is to its own limits.
-        let all_findings = round.responses.iter().flat_map(|report| verdict(report).1);
-        let mut limits =
-            Vec::from_iter(all_findings.filter(|it| it.code == "BalsaLimitNear" && !it.slots.is_empty()));
         let waits: BTreeMap<u32, String> = round.responses.iter().filter_map(wait_of).collect();
-        let report = match best(round.responses) {
-            Some(report) => report,
+        let mut report = match best(&round.responses) {
+            Some(NodeStatus { state, raw }) => NodeStatus { state: state.clone(), raw: raw.clone() },
             None if args.watch => {
                 output.note("no node answers");
                 tokio::time::sleep(PAUSE).await;
@@ -56,12 +55,18 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         if args.watch && output.is_terminal() {
             output.bytes(CLEAR_SCREEN);
         }
-        let (verdict, mut findings) = verdict(&report);
-        limits.retain(|limit| limit.slots != [report.state.slot]);
-        findings.extend(limits);
-        print_verdict(output, &report, &verdict, &findings);
+
         keys.extend(keys_of(&report));
         backups.extend(backups::of(&report));
+        let (verdict, findings) = merged_verdict(&report, &round.responses, &backups);
+        // JSON output is the node's response, and must agree with the exit code.
+        if report.raw.get("verdict").is_some() {
+            report.raw["verdict"] = serde_json::json!(verdict);
+            report.raw["findings"] = serde_json::json!(findings);
+        }
+
+        let verdict = with_name(verdict, &report);
+        print_verdict(output, &report, &verdict, &findings);
         let keys = describe_keys(&report.state.members, &keys, &round.rejecting);
         let is_open = output.status(&report, keys, &backups::describe(&backups));
         for (address, why) in &round.silent {
@@ -85,11 +90,12 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
             continue;
         }
         return match report.state.leader {
-            Some(_) if args.check && verdict.tone != Tone::Good => Err(CliError::Failed(verdict.title)),
-            Some(_) if args.check && backups::are_overdue(&backups) => {
+            Some(_) if !args.check || verdict.tone == Tone::Good => Ok(()),
+            // Scripts may look for this message.
+            Some(_) if findings.first().is_some_and(|worst| worst.code == BACKUP_OLD && !worst.is_note()) => {
                 Err(CliError::Failed("scheduled backups are overdue".to_owned()))
             }
-            Some(_) => Ok(()),
+            Some(_) => Err(CliError::Failed(verdict.title)),
             None if matches!(report.state.phase, Phase::Founding | Phase::Joining) => {
                 Err(CliError::Failed("there is no leader: this node is not in a cluster yet".to_owned()))
             }
@@ -109,8 +115,9 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
 pub(super) async fn outage(endpoints: &str) -> Option<String> {
     let client =
         Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
-    let report = best(query_all(&client, Format::Json).await.responses)?;
-    let (Verdict { tone, title, text }, _) = verdict(&report);
+    let round = query_all(&client, Format::Json).await;
+    let report = best(&round.responses)?;
+    let Verdict { tone, title, text } = with_name(own_verdict(report).0, report);
     (tone == Tone::Bad).then(|| format!("slot {} is running, and reports: {title} {text}", report.state.slot))
 }
 
@@ -130,7 +137,7 @@ struct Poll {
 ///
 /// Always waits for the configured endpoints. Waits for other members only until the leader has responded, because
 /// their addresses may be unreachable from this machine. The exception is text output for a cluster with cluster keys
-/// or scheduled backups, which needs every member's response.
+/// or scheduled backups, which needs every member's response. So do backups that seem overdue, in any format.
 async fn query_all(client: &Client, format: Format) -> Poll {
     let (transport, limit) = (client.transport(), STATUS_TIMEOUT.min(client.timeout()));
     let given = transport.given();
@@ -179,7 +186,9 @@ async fn query_all(client: &Client, format: Format) -> Poll {
             && round.responses.iter().any(|report| {
                 keys_of(report).is_some_and(|(_, keys)| !keys.is_empty()) || backups::of(report).is_some()
             });
+        let seems_overdue = round.responses.iter().filter_map(backups::of).any(|(_, it)| it.is_overdue());
         if given_left == 0
+            && !seems_overdue
             && !needs_all
             && round.responses.iter().any(|report| report.state.role == Role::Leader)
         {
@@ -191,8 +200,8 @@ async fn query_all(client: &Client, format: Format) -> Poll {
 
 /// Picks the most authoritative status: from a running member that knows a leader, with the highest term, preferably
 /// from the leader itself. Ties go to the lowest slot, because only that node knows why the restore at bootstrap fails.
-fn best(responses: Vec<NodeStatus>) -> Option<NodeStatus> {
-    responses.into_iter().max_by_key(|NodeStatus { state, .. }| {
+fn best(responses: &[NodeStatus]) -> Option<&NodeStatus> {
+    responses.iter().max_by_key(|NodeStatus { state, .. }| {
         let is_member = state.phase == Phase::Running;
         (
             is_member && state.leader.is_some(),
@@ -241,16 +250,31 @@ fn describe_keys(members: &[Member], keys: &Keys, rejecting: &BTreeSet<String>) 
     Some(groups.collect::<Vec<_>>().join("; "))
 }
 
-/// Returns the cluster health verdict from a node's status. Older nodes send no verdict, so the client then computes
-/// it.
-fn verdict(NodeStatus { state, raw }: &NodeStatus) -> (Verdict, Vec<Finding>) {
+/// Returns the verdict and the findings of `report`, completed by the other members of its cluster.
+fn merged_verdict(report: &NodeStatus, all: &[NodeStatus], backups: &Backups) -> (Verdict, Vec<Finding>) {
+    let is_member =
+        |it: &&NodeStatus| it.state.phase == Phase::Running && it.state.cluster == report.state.cluster;
+    let members: BTreeMap<u32, Vec<Finding>> =
+        all.iter().filter(is_member).map(|member| (member.state.slot, own_verdict(member).1)).collect();
+    let reports = members.iter().map(|(slot, findings)| (*slot, findings.as_slice()));
+
+    let (verdict, mut findings) = own_verdict(report);
+    merge(&mut findings, reports, BackupStatus::merge(backups.values()).as_ref());
+    (conclude(quorum_of(&report.state, verdict), &mut findings), findings)
+}
+
+/// Returns one node's verdict and findings. Older nodes send none, so the client then computes them.
+fn own_verdict(NodeStatus { state, raw }: &NodeStatus) -> (Verdict, Vec<Finding>) {
     match Outlook::deserialize(raw) {
-        Ok(Outlook { name: Some(name), verdict, findings, .. }) => {
-            (Verdict { title: format!("{name}: {}", verdict.title), ..verdict }, findings)
-        }
         Ok(Outlook { verdict, findings, .. }) => (verdict, findings),
         Err(_) => judge(state, &[], &Place::Machines),
     }
+}
+
+/// Starts the title with the cluster's name, if it has one.
+fn with_name(verdict: Verdict, report: &NodeStatus) -> Verdict {
+    let Some(name) = report.raw["name"].as_str() else { return verdict };
+    Verdict { title: format!("{name}: {}", verdict.title), ..verdict }
 }
 
 /// Prints the health verdict and the suggested repairs. On a terminal they precede the table. In a pipe, standard
@@ -340,9 +364,9 @@ mod tests {
             (vec![removed(), isolated()], "isolated"),
             (vec![removed()], "removed"),
         ] {
-            assert_eq!(best(responses).unwrap().state.node.as_deref(), Some(expected));
+            assert_eq!(best(&responses).unwrap().state.node.as_deref(), Some(expected));
         }
-        assert!(best(Vec::new()).is_none());
+        assert!(best(&[]).is_none());
     }
 
     #[test]
@@ -352,6 +376,6 @@ mod tests {
             report.state.slot = slot;
             report
         };
-        assert_eq!(best([1, 0, 2].map(waiting).into()).unwrap().state.slot, 0);
+        assert_eq!(best(&[1, 0, 2].map(waiting)).unwrap().state.slot, 0);
     }
 }

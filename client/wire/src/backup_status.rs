@@ -49,12 +49,20 @@ pub struct NewestBackup {
 }
 
 impl BackupStatus {
+    /// Merges the members' views into the one with the newest backup or, if there is none, the longest wait.
+    /// It gets the first error of any member, because only the node that made an attempt knows why it failed.
+    pub fn merge<'a>(mut views: impl Iterator<Item = &'a BackupStatus> + Clone) -> Option<BackupStatus> {
+        let newest = views.clone().filter(|view| view.newest.is_some()).min_by_key(|view| view.age_ms);
+        let best = newest.or_else(|| views.clone().max_by_key(|view| view.age_ms))?;
+        Some(BackupStatus { error: views.find_map(|view| view.error.clone()), ..best.clone() })
+    }
+
     /// Returns whether [`OVERDUE_INTERVALS`] have passed without a verified backup.
     pub fn is_overdue(&self) -> bool {
         self.age_ms > self.interval_ms.saturating_mul(OVERDUE_INTERVALS)
     }
 
-    /// Returns a health finding if backups fail or are overdue.
+    /// Returns a health finding if backups fail or are overdue. It is a note until they are overdue.
     pub fn finding(&self) -> Option<Finding> {
         let problem = match &self.error {
             Some(error) => format!("Scheduled backups have a problem: {}.", error.trim_end_matches('.')),
@@ -69,7 +77,7 @@ impl BackupStatus {
             code: BACKUP_OLD.to_owned(),
             tone: Tone::Warning,
             slots: Vec::new(),
-            for_ms: None,
+            for_ms: self.is_overdue().then_some(self.age_ms),
             sentence: format!("{problem} {newest}"),
             steps: Vec::new(),
         })

@@ -55,6 +55,18 @@ pub struct ClusterAnswer {
     pub members: Vec<Member>,
 }
 
+impl ClusterAnswer {
+    /// Returns the members that vote.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().filter(|member| member.membership == MembershipKind::Voter)
+    }
+}
+
+/// Returns the size of a majority of `voters`.
+pub fn quorum_size(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// The state of a node's store at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

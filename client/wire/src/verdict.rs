@@ -1,18 +1,21 @@
 //! Cluster health assessment: whether the cluster works, how many failures it can tolerate, and what an operator should
 //! do.
 //!
-//! The assessment is a pure function of one node's view of the cluster. The node includes it in `GET /v1/cluster`, and
-//! the CLI, the console and the kubectl plugin display it. Each finding is named after the corresponding Prometheus
-//! alert.
+//! [`assess_quorum`] is a pure function of one node's view of the cluster. Other sources, such as backups and
+//! quotas, add findings, and [`conclude`] derives the verdict from the whole list. The node includes both in
+//! `GET /v1/cluster`, which the console displays. The CLI, the kubectl plugin and the operator [`merge`] the
+//! reports of all members first. Each finding is named after the corresponding Prometheus alert.
 
 mod damage;
+mod findings;
 mod steps;
 pub mod topology;
 
-use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase};
+use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase, quorum_size};
 use crate::duration::spoken;
+pub use findings::{conclude, merge, quorum_of};
 use serde::{Deserialize, Serialize};
-pub use steps::advise_for_containers;
+pub use steps::plugin_command;
 use steps::{step_for_recovery, steps_for_unreachable, steps_to_enlarge, steps_to_free_space};
 
 /// The number of log entries by which a responsive member must trail to count as lagging. The alert `BalsaMemberLags`
@@ -24,6 +27,7 @@ pub const AT_RISK: &str = "BalsaQuorumAtRisk";
 pub const INTEGRITY: &str = "BalsaIntegrityProblem";
 /// A member counts as reachable if this node heard from it within this many milliseconds.
 const REACHED_MS: u64 = 3_000;
+const HEALTHY: &str = "The cluster is healthy.";
 
 /// The health assessment and statistics that `GET /v1/cluster` returns next to the fields of [`ClusterAnswer`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -92,6 +96,11 @@ pub struct Finding {
 pub const LOST_DATA: &str = "has lost data that it had acknowledged";
 
 impl Finding {
+    fn new(code: &str, tone: Tone, members: &[&Member], sentence: String, steps: Vec<Step>) -> Finding {
+        let slots = members.iter().map(|member| member.slot).collect();
+        Finding { code: code.to_owned(), tone, slots, for_ms: None, sentence, steps }
+    }
+
     /// Returns whether the finding says that the member in `slot` waits to heal. Its health is `unreachable` meanwhile.
     pub fn is_healing(&self, slot: u32) -> bool {
         self.code == INTEGRITY && self.slots == [slot] && self.sentence.contains(LOST_DATA)
@@ -208,6 +217,15 @@ pub enum Place {
     },
 }
 
+/// A [`Place`], and the container engine that runs the nodes there.
+#[derive(Clone, Copy, Debug)]
+pub struct Platform<'a> {
+    /// The machines or the StatefulSet.
+    pub place: &'a Place,
+    /// The engine's command, such as `docker`. Without one, the advice for machines assumes systemd.
+    pub container_engine: Option<&'a str>,
+}
+
 impl Verdict {
     fn new(tone: Tone, title: impl Into<String>, text: impl Into<String>) -> Verdict {
         Verdict { tone, title: title.into(), text: text.into() }
@@ -229,6 +247,18 @@ pub fn assess(
     diagnostics: &Diagnostics,
     place: &Place,
 ) -> (Verdict, Vec<Finding>) {
+    let platform = Platform { place, container_engine: None };
+    let (quorum, mut findings) = assess_quorum(seen, standing, diagnostics, platform);
+    (conclude(quorum, &mut findings), findings)
+}
+
+/// Returns the verdict on the quorum alone, and the findings about the members. Pass both to [`conclude`].
+pub fn assess_quorum(
+    seen: &ClusterAnswer,
+    standing: &[Standing],
+    diagnostics: &Diagnostics,
+    platform: Platform<'_>,
+) -> (Verdict, Vec<Finding>) {
     let waits = seen.waiting_for.as_deref().unwrap_or("its peers");
     let (title, text) = match seen.phase {
         Phase::Founding | Phase::Joining => {
@@ -242,15 +272,13 @@ pub fn assess(
         }
         Phase::Stopping => ("This node is stopping.", "Send requests to another node.".to_owned()),
         Phase::Running | Phase::Other => {
-            if let Some(assessment) = damage::without_intact_copy(seen, standing, diagnostics, place) {
+            if let Some(assessment) = damage::without_intact_copy(seen, standing, diagnostics, platform) {
                 return assessment;
             }
-            let (verdict, mut findings) = match seen.leader {
-                Some(_) => with_leader(seen, standing, diagnostics, place),
-                None => without_leader(seen, standing, diagnostics, place),
+            return match seen.leader {
+                Some(_) => with_leader(seen, standing, diagnostics, platform),
+                None => without_leader(seen, standing, diagnostics, platform),
             };
-            findings.sort_by_key(|finding| std::cmp::Reverse(finding.tone));
-            return (verdict, findings);
         }
     };
     (Verdict::new(Tone::Bad, title, text), Vec::new())
@@ -267,6 +295,11 @@ pub fn without_member(seen: &ClusterAnswer, id: &str) -> Verdict {
 
 /// Returns advice to raise the feature level, if all members support a higher one than the cluster has.
 pub fn feature_level_advice(seen: &ClusterAnswer) -> Option<String> {
+    feature_level_advice_for(seen, "balsa")
+}
+
+/// Returns the [`feature_level_advice`] for someone who runs the CLI with the command `cli`.
+pub fn feature_level_advice_for(seen: &ClusterAnswer, cli: &str) -> Option<String> {
     const SHARES_LEVEL: u32 = 7;
     let supported = seen.members.iter().map(|member| member.feature_level).min().flatten()?;
     (seen.caught_up && (1..supported).contains(&seen.feature_level)).then(|| {
@@ -274,30 +307,26 @@ pub fn feature_level_advice(seen: &ClusterAnswer) -> Option<String> {
         let risk = if adds_shares { " Until then, principals have no shares of the cluster's tables." } else { "" };
         format!(
             "All members support feature level {supported}. Once you no longer need to roll back to an older version, \
-             enable its features with `balsa feature-level {supported}`.{risk}"
+             enable its features with `{cli} feature-level {supported}`.{risk}"
         )
     })
-}
-
-fn voters(seen: &ClusterAnswer) -> impl Iterator<Item = &Member> + Clone {
-    seen.members.iter().filter(|member| member.membership == MembershipKind::Voter)
 }
 
 fn without_leader(
     seen: &ClusterAnswer,
     standing: &[Standing],
     diagnostics: &Diagnostics,
-    place: &Place,
+    platform: Platform<'_>,
 ) -> (Verdict, Vec<Finding>) {
-    let all = voters(seen).count();
-    let needed = all / 2 + 1;
+    let all = seen.voters().count();
+    let needed = quorum_size(all);
     let is_reached = |member: &&Member| is_reached(seen, standing, member);
-    let reached = voters(seen).filter(is_reached).count();
-    let mut findings = fault_findings(seen, diagnostics, place, Tone::Bad, "BalsaNoLeader");
+    let reached = seen.voters().filter(is_reached).count();
+    let mut findings = fault_findings(seen, diagnostics, platform.place, Tone::Bad, "BalsaNoLeader");
     if all == 0 || reached >= needed {
-        let low: Vec<&Member> = voters(seen).filter(|member| member.disk_low).collect();
+        let low: Vec<&Member> = seen.voters().filter(|member| member.disk_low).collect();
         if !low.is_empty() {
-            return no_leader_for_lack_of_space(&low, place);
+            return no_leader_for_lack_of_space(&low, platform.place);
         }
         let text = match &seen.waiting_for {
             Some(what) => format!("It is waiting for {what}."),
@@ -305,10 +334,10 @@ fn without_leader(
         };
         return (Verdict::new(Tone::Bad, "This node knows no leader.", text), findings);
     }
-    let silent: Vec<&Member> = voters(seen).filter(|member| !is_reached(member)).collect();
+    let silent: Vec<&Member> = seen.voters().filter(|member| !is_reached(member)).collect();
     let others: Vec<&str> = silent.iter().map(|member| member.client_address.as_str()).collect();
-    let mut steps = steps_for_unreachable(&silent, place, None);
-    steps.push(step_for_recovery(place));
+    let mut steps = steps_for_unreachable(&silent, platform, None);
+    steps.push(step_for_recovery(platform.place));
     let finding = Finding {
         code: "BalsaNoLeader".to_owned(),
         tone: Tone::Bad,
@@ -325,7 +354,7 @@ fn without_leader(
     findings.insert(0, finding);
     let reach = match reached {
         0 => "no voter".to_owned(),
-        _ if voters(seen).any(|member| Some(&member.id) == seen.node.as_ref()) => {
+        _ if seen.voters().any(|member| Some(&member.id) == seen.node.as_ref()) => {
             format!("only {} of {} nodes, including itself", words(reached), words(all))
         }
         _ => format!("only {} of {} voters", words(reached), words(all)),
@@ -348,14 +377,10 @@ fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<
         slots(low).to_lowercase()
     );
     let steps = steps_to_enlarge(low, place);
-    let finding = Finding {
-        code: "BalsaDiskFilling".to_owned(),
-        tone: Tone::Bad,
-        slots: low.iter().map(|member| member.slot).collect(),
-        for_ms: None,
-        sentence: format!("Free space on the {disks}. Writes then resume automatically."),
-        steps,
-    };
+    let sentence = format!(
+        "Free space on the {disks}. Writes resume automatically once more than `disk_headroom_bytes` is free."
+    );
+    let finding = Finding::new("BalsaDiskFilling", Tone::Bad, low, sentence, steps);
     (Verdict::new(Tone::Bad, "This node knows no leader.", text), vec![finding])
 }
 
@@ -381,14 +406,14 @@ struct VoterCounts {
 
 impl VoterCounts {
     fn of(seen: &ClusterAnswer, diagnostics: &Diagnostics) -> VoterCounts {
-        let all = voters(seen).count();
-        let healthy = voters(seen).filter(|member| member.health == Health::Healthy).count();
+        let all = seen.voters().count();
+        let healthy = seen.voters().filter(|member| member.health == Health::Healthy).count();
         let still_acknowledges = |member: &&Member| {
             member.health != Health::Healthy
                 && matches!(diagnostics.fault_of(member), Some(Fault::Partitioned | Fault::StoreDamaged))
         };
-        let acknowledging = healthy + voters(seen).filter(still_acknowledges).count();
-        VoterCounts { all, needed: all / 2 + 1, acknowledging, healthy }
+        let acknowledging = healthy + seen.voters().filter(still_acknowledges).count();
+        VoterCounts { all, needed: quorum_size(all), acknowledging, healthy }
     }
 
     /// Returns how many more voter failures the cluster can tolerate.
@@ -401,9 +426,9 @@ fn with_leader(
     seen: &ClusterAnswer,
     standing: &[Standing],
     diagnostics: &Diagnostics,
-    place: &Place,
+    platform: Platform<'_>,
 ) -> (Verdict, Vec<Finding>) {
-    if voters(seen).any(|member| member.health == Health::Unknown) {
+    if seen.voters().any(|member| member.health == Health::Unknown) {
         let title = "This node has no recent report from the leader.";
         let text = "It cannot tell how many failures the cluster can tolerate. Try again in a second.";
         return (Verdict::new(Tone::Warning, title, text), Vec::new());
@@ -414,18 +439,13 @@ fn with_leader(
     let code = if counts.spare() == 0 { AT_RISK } else { "BalsaMemberDown" };
     let is_silent =
         |member: &&Member| member.health == Health::Unreachable && diagnostics.fault_of(member).is_none();
-    let silent: Vec<&Member> = voters(seen).filter(is_silent).collect();
+    let silent: Vec<&Member> = seen.voters().filter(is_silent).collect();
     let mut findings = Vec::new();
     let low: Vec<&Member> = seen.members.iter().filter(|member| member.disk_low).collect();
     if let Some(why) = &seen.storage_full {
-        findings.push(Finding {
-            code: "BalsaDiskFilling".to_owned(),
-            tone: Tone::Bad,
-            slots: low.iter().map(|member| member.slot).collect(),
-            for_ms: None,
-            sentence: format!("New data is rejected: {why}."),
-            steps: steps_to_free_space(&low, diagnostics, place),
-        });
+        let sentence = format!("New data is rejected: {why}.");
+        let steps = steps_to_free_space(&low, diagnostics, platform.place);
+        findings.push(Finding::new("BalsaDiskFilling", Tone::Bad, &low, sentence, steps));
     }
     if !silent.is_empty() {
         let for_ms = silent.iter().filter_map(|member| heard_ago(standing, member)).max();
@@ -442,17 +462,21 @@ fn with_leader(
         } else {
             "Do not replace their disks: they may hold the last copies of recent writes."
         };
-        let healthy = voters(seen).find(|member| member.health == Health::Healthy);
+        let healthy = seen.voters().find(|member| member.health == Health::Healthy);
         findings.push(Finding {
             code: code.to_owned(),
             tone,
             slots: silent.iter().map(|member| member.slot).collect(),
             for_ms,
             sentence: format!("{} {state}. {outlook}", slots(&silent)),
-            steps: steps_for_unreachable(&silent, place, healthy.filter(|_| counts.healthy >= counts.needed)),
+            steps: steps_for_unreachable(
+                &silent,
+                platform,
+                healthy.filter(|_| counts.healthy >= counts.needed),
+            ),
         });
     }
-    findings.extend(fault_findings(seen, diagnostics, place, tone, code));
+    findings.extend(fault_findings(seen, diagnostics, platform.place, tone, code));
     for member in seen.members.iter().filter(is_silent).filter(|it| it.membership != MembershipKind::Voter) {
         findings.push(Finding {
             code: "BalsaMemberDown".to_owned(),
@@ -468,33 +492,22 @@ fn with_leader(
     }
     if seen.storage_full.is_none() {
         for member in low.iter().filter(|member| diagnostics.fault_of(member) != Some(Fault::DiskFull)) {
-            findings.push(Finding {
-                code: "BalsaDiskFilling".to_owned(),
-                tone: Tone::Warning,
-                slots: vec![member.slot],
-                for_ms: None,
-                sentence: format!("The disk of slot {} is nearly full.", member.slot),
-                steps: steps_to_free_space(&[member], diagnostics, place),
-            });
+            let sentence = format!("The disk of slot {} is nearly full.", member.slot);
+            let steps = steps_to_free_space(&[member], diagnostics, platform.place);
+            findings.push(Finding::new("BalsaDiskFilling", Tone::Warning, &[member], sentence, steps));
         }
     }
     let lags =
         |member: &&Member| member.health == Health::Healthy && member.lag.is_some_and(|lag| lag >= LAG_MAX);
     for member in seen.members.iter().filter(lags) {
-        findings.push(Finding {
-            code: "BalsaMemberLags".to_owned(),
-            tone: Tone::Warning,
-            slots: vec![member.slot],
-            for_ms: None,
-            sentence: format!(
-                "Slot {} is {} log entries behind. If it does not catch up, its disk or network is too slow.",
-                member.slot,
-                member.lag.unwrap_or_default()
-            ),
-            steps: Vec::new(),
-        });
+        let sentence = format!(
+            "Slot {} is {} log entries behind. If it does not catch up, its disk or network is too slow.",
+            member.slot,
+            member.lag.unwrap_or_default()
+        );
+        findings.push(Finding::new("BalsaMemberLags", Tone::Warning, &[member], sentence, Vec::new()));
     }
-    (verdict(seen, &counts, silent.len(), &findings), findings)
+    (quorum_verdict(seen, &counts, silent.len()), findings)
 }
 
 /// Returns a health finding for each member that responds but has a fault. The severity `tone` and the alert name
@@ -523,22 +536,17 @@ fn fault_findings(
             Fault::StoreDamaged => damage::advice(seen),
             Fault::Other => "See its log.",
         };
-        Some(Finding {
-            code: code.to_owned(),
-            tone,
-            slots: vec![member.slot],
-            for_ms: None,
-            sentence: format!("Slot {} {}. {advice}", member.slot, fault.describe()),
-            steps: match fault {
-                Fault::DiskFull => steps_to_free_space(&[member], diagnostics, place),
-                _ => Vec::new(),
-            },
-        })
+        let sentence = format!("Slot {} {}. {advice}", member.slot, fault.describe());
+        let steps = match fault {
+            Fault::DiskFull => steps_to_free_space(&[member], diagnostics, place),
+            _ => Vec::new(),
+        };
+        Some(Finding::new(code, tone, &[member], sentence, steps))
     };
     diagnostics.faults.iter().filter_map(finding).collect()
 }
 
-fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: &[Finding]) -> Verdict {
+fn quorum_verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize) -> Verdict {
     let (all, spare) = (counts.all, counts.spare());
     if counts.acknowledging < counts.needed {
         let needed = words(counts.needed);
@@ -556,7 +564,7 @@ fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: 
         let text = "Reads and deletes work. Writes that need space fail with status 507.";
         return Verdict::new(Tone::Bad, "New data is rejected for lack of space.", text);
     }
-    let unhealthy: Vec<&Member> = voters(seen).filter(|member| member.health != Health::Healthy).collect();
+    let unhealthy: Vec<&Member> = seen.voters().filter(|member| member.health != Health::Healthy).collect();
     if !unhealthy.is_empty() {
         let number = capital(&words(unhealthy.len()));
         let are = if unhealthy.len() == 1 { "node is" } else { "nodes are" };
@@ -575,29 +583,17 @@ fn verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize, findings: 
         };
         return Verdict::new(Tone::Warning, format!("{number} {are} {state}. Writes continue."), text);
     }
-    let text = match (all, spare) {
-        (1, _) => "One node holds every write. If its disk is lost, so is the data.".to_owned(),
-        (all, 0) => {
-            format!("{} nodes hold every write. The cluster cannot tolerate a failure.", capital(&words(all)))
-        }
-        (all, 1) => {
-            format!("{} nodes hold every write. The cluster can tolerate one failure.", capital(&words(all)))
-        }
-        (all, spare) => {
-            format!(
-                "{} nodes hold every write. The cluster can tolerate {} failures.",
-                capital(&words(all)),
-                words(spare)
-            )
-        }
+
+    let tolerance = match spare {
+        0 => "cannot tolerate a failure".to_owned(),
+        1 => "can tolerate one failure".to_owned(),
+        more => format!("can tolerate {} failures", words(more)),
     };
-    match findings.first() {
-        None => Verdict::new(Tone::Good, "The cluster is healthy.", text),
-        Some(finding) => {
-            let title = finding.sentence.split_inclusive('.').next().unwrap_or_default();
-            Verdict::new(finding.tone, format!("{title} Writes continue."), text)
-        }
-    }
+    let text = match all {
+        1 => "One node holds every write. If its disk is lost, so is the data.".to_owned(),
+        _ => format!("{} nodes hold every write. The cluster {tolerance}.", capital(&words(all))),
+    };
+    Verdict::new(Tone::Good, HEALTHY, text)
 }
 
 /// Formats the members' slot numbers as `Slot 2` or `Slots 1 and 2`.

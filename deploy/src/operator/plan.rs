@@ -66,10 +66,9 @@ pub(super) fn plan(snapshot: &Snapshot) -> Plan {
     match &snapshot.observed.set {
         Some(set) if set.is_paused => {
             plan.accepted.iter_mut().for_each(Accepted::reset_deadline);
-            plan.report(
-                Reason::Paused,
-                "A recovery or restore is in progress. If it was interrupted, run it again, or cancel it with `scale N`.",
-            );
+            let cancel = snapshot.observed.command("scale N");
+            let advice = format!("If it was interrupted, run it again, or cancel it with `{cancel}`.");
+            plan.report(Reason::Paused, format!("A recovery or restore is in progress. {advice}"));
         }
         None if !snapshot.observed.same_selector.is_empty() => {
             plan.report(Reason::NameConflict, name_conflict(snapshot))

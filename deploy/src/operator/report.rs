@@ -1,7 +1,7 @@
 //! The resource's status and conditions, computed from the plan and the plugin's diagnosis.
 
 use super::snapshot::Snapshot;
-use crate::observed::{Observed, Pod};
+use crate::observed::Pod;
 use crate::resource::ClusterStatus;
 use crate::status::{Severity, diagnose};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -74,13 +74,10 @@ pub(super) fn update(status: &mut ClusterStatus, snapshot: &Snapshot, states: Ve
         }
         None => (Reason::MembersNotReady, problems.clone()),
     };
-    let condition = |type_: &str, holds: Option<bool>, reason: &str, message: &str| {
-        let message = with_full_commands(message, observed);
-        Condition {
-            message,
-            observed_generation: generation,
-            ..condition(status, type_, holds, reason, snapshot.now)
-        }
+    let condition = |type_: &str, holds: Option<bool>, reason: &str, message: &str| Condition {
+        message: message.to_owned(),
+        observed_generation: generation,
+        ..condition(status, type_, holds, reason, snapshot.now)
     };
     let (is_available, availability) = match report.leader {
         Some(_) => (Some(true), "HasLeader"),
@@ -126,7 +123,7 @@ pub(super) fn update(status: &mut ClusterStatus, snapshot: &Snapshot, states: Ve
     if report.leader.is_some() {
         status.last_backup_time = backup_s.and_then(|seconds| Timestamp::from_second(seconds).ok()).map(Time);
     }
-    State { reason, message: with_full_commands(&message, observed) }
+    State { reason, message }
 }
 
 /// Updates `status` after a reconciliation that failed, which leaves the cluster's state unknown.
@@ -172,12 +169,4 @@ fn condition(
         observed_generation: None,
         last_transition_time: unchanged.map_or(Time(now), |old| old.last_transition_time.clone()),
     }
-}
-
-/// Expands the subcommands that the plugin's advice names into commands that can be pasted.
-fn with_full_commands(advice: &str, observed: &Observed) -> String {
-    let plugin = format!("kubectl balsa --namespace {} --name {}", observed.namespace, observed.name);
-    ["recover`", "scale ", "status`"].iter().fold(advice.to_owned(), |text, command| {
-        text.replace(&format!("`{command}"), &format!("`{plugin} {command}"))
-    })
 }

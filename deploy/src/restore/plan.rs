@@ -1,7 +1,7 @@
 //! The plan of a restore, computed from the verified source and a snapshot of the installation.
 
 use super::source::Contents;
-use crate::observed::{Observed, STUCK_POD_ADVICE};
+use crate::observed::{Observed, stuck_pod_advice};
 use crate::{Failure, Outcome};
 use balsa_etcd_snapshot::Authentication;
 use balsa_wire::cluster::ACCESS_LEVEL;
@@ -120,8 +120,9 @@ pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outco
     }
     if let Some(pod) = observed.pods.first() {
         return Err(Failure(format!(
-            "Pod {} has not stopped yet: run this again once it has. {STUCK_POD_ADVICE}",
-            pod.place()
+            "Pod {} has not stopped yet: run this again once it has. {}",
+            pod.place(),
+            stuck_pod_advice("NAME")
         )));
     }
     if replicas == Some(0) {

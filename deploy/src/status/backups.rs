@@ -5,19 +5,6 @@ use crate::observed::{Observed, Set};
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::duration::{format_ms, spoken};
 
-/// Merges the members' views. Only the node that attempted a backup knows why it failed, and a node that has just
-/// restarted may not know the newest backup.
-pub(super) fn merge(observed: &Observed) -> Option<BackupStatus> {
-    let members =
-        observed.pods.iter().filter(|pod| pod.view.as_ref().is_some_and(|view| !view.members.is_empty()));
-    let mut views = members.filter_map(|pod| pod.backups.as_ref());
-    let best =
-        views.clone().max_by_key(|view| (view.newest.as_ref().map(|newest| newest.time_ms), view.age_ms));
-    let mut merged = best?.clone();
-    merged.error = views.find_map(|view| view.error.clone());
-    Some(merged)
-}
-
 /// Describes the newest backup and the schedule in one line.
 pub(super) fn summary(status: &BackupStatus) -> String {
     let newest = match &status.newest {
@@ -28,11 +15,10 @@ pub(super) fn summary(status: &BackupStatus) -> String {
     format!("{newest} (every {} to {}{encrypted})", format_ms(status.interval_ms), status.destination)
 }
 
-/// Returns a warning if backups fail or are overdue. It is never critical, because the cluster still serves requests.
-pub(super) fn problem(status: &BackupStatus, observed: &Observed) -> Option<Finding> {
-    let what = status.finding()?.sentence;
+/// Returns the advice for backups that fail or are overdue, as the sentence `what` describes.
+pub(super) fn advice(what: &str, observed: &Observed) -> String {
     let secret = observed.set.as_ref().and_then(|set| set.backups.secret.as_ref());
-    let next = match secret.filter(|_| what.contains("AWS_")) {
+    match secret.filter(|_| what.contains("AWS_")) {
         Some(secret) if observed.set.as_ref().is_some_and(|set| set.is_managed) => {
             format!("Correct the Secret {secret}; the operator then restarts the Pods.")
         }
@@ -42,8 +28,7 @@ pub(super) fn problem(status: &BackupStatus, observed: &Observed) -> Option<Find
             observed.namespace, observed.name
         ),
         None => "See BalsaBackupOld in docs/runbook.md.".to_owned(),
-    };
-    Some(Finding { severity: Severity::Warning, what, next })
+    }
 }
 
 /// Describes an installation that has no cluster yet. A rolling update waits for each new Pod to be ready, so it never
@@ -135,6 +120,18 @@ mod tests {
         assert!(text.contains("check AWS_SECRET_ACCESS_KEY") && text.contains("the Secret s3"), "{text}");
         assert_eq!(report.severity(), Severity::Warning);
         assert!(scale::plan(&observed, 5).is_ok());
+        let step = |observed: &Observed| upgrade::next(observed, "balsa:2").unwrap();
+        assert_eq!(step(&observed), step(&installation(3, "0 1 2", Some(0))));
+    }
+
+    #[test]
+    fn overdue_backups_change_the_verdict_and_block_nothing() {
+        let observed = with_views([200, 200, 200].map(|age| view(age, true, None)));
+        let report = diagnose(&observed);
+        assert_eq!(report.severity(), Severity::Warning);
+        assert_eq!(report.verdict.unwrap().title, "Scheduled backups are overdue. Writes continue.");
+
+        assert!(observed.is_healthy(3) && scale::plan(&observed, 1).is_ok());
         let step = |observed: &Observed| upgrade::next(observed, "balsa:2").unwrap();
         assert_eq!(step(&observed), step(&installation(3, "0 1 2", Some(0))));
     }

@@ -26,7 +26,7 @@ use balsa_wire::cluster::{
 };
 use balsa_wire::history::HistoryStatus;
 use balsa_wire::verdict::topology::Topology;
-use balsa_wire::verdict::{self, Diagnostics, Outlook};
+use balsa_wire::verdict::{self, Diagnostics, Outlook, Platform};
 use serde::Serialize;
 
 /// Handles `GET /v1/cluster`, which returns the cluster status. Works without a leader.
@@ -45,17 +45,17 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let cluster = describe(&status, store);
     let standing = context.service.recent.load().standing(&status, recent::now_ms());
     let diagnostics = diagnostics(&status);
-    let (mut verdict, mut findings) =
-        verdict::assess(&cluster, &standing, &diagnostics, &context.service.place);
     let topology = context.service.locations.of(&status);
-    topology.add_findings(&cluster, &[], &context.service.place, &mut verdict, &mut findings);
-    balsa_status::notices::add_findings(&status, &context.service.place, &mut verdict, &mut findings);
     let backups = context.service.scheduled_backups.load().as_ref().map(|report| report.at(recent::now_ms()));
+
+    let place = &context.service.place;
+    let platform = Platform { place, container_engine: crate::container::engine() };
+    let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
+    balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
+    findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
     findings.extend(backups.as_ref().and_then(BackupStatus::finding));
     findings.extend(context.pressure_findings(&view));
-    if let Some(engine) = crate::container::engine() {
-        verdict::advise_for_containers(&mut findings, &cluster, engine);
-    }
+    let verdict = verdict::conclude(quorum, &mut findings);
 
     let outlook = Outlook {
         name: context.service.cluster_name.clone(),

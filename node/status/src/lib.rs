@@ -11,7 +11,9 @@ mod tests;
 use balsa_engine::evidence::NoticeKind;
 use balsa_engine::health::Impairment;
 use balsa_engine::status::{MemberStatus, Phase, Role, Status};
-use balsa_wire::cluster::{self as wire, ClusterAnswer, Health, Member, MembershipKind, StoreState};
+use balsa_wire::cluster::{
+    self as wire, ClusterAnswer, Health, Member, MembershipKind, StoreState, quorum_size,
+};
 use balsa_wire::verdict::{Diagnostics, Fault, MemberFault};
 use std::collections::BTreeMap;
 
@@ -110,12 +112,10 @@ fn fault_of(impairment: Impairment) -> Fault {
 /// Returns whether the cluster would lose its quorum without the node that produced this status. Always `false` for
 /// clusters of one or two voters, where every voter is needed anyway.
 pub fn is_needed(cluster: &ClusterAnswer) -> bool {
-    let voters = || cluster.members.iter().filter(|member| member.membership == MembershipKind::Voter);
-    let others = voters().filter(|member| cluster.node.as_ref() != Some(&member.id));
-    let quorum = voters().count() / 2 + 1;
-    cluster.leader.is_some()
-        && voters().count() > 2
-        && others.filter(|member| member.health == Health::Healthy).count() < quorum
+    let voters = cluster.voters().count();
+    let others = cluster.voters().filter(|member| cluster.node.as_ref() != Some(&member.id));
+    let healthy_others = others.filter(|member| member.health == Health::Healthy).count();
+    cluster.leader.is_some() && voters > 2 && healthy_others < quorum_size(voters)
 }
 
 /// Produces one log warning for each persistent fault, and one notice when the fault clears.
@@ -203,7 +203,8 @@ fn faults(status: &Status) -> Vec<(Topic, String)> {
         found.push((Topic::Notice(*slot, notice.kind()), notices::sentence(*slot, notice)));
     }
     let voters = status.members.iter().filter(|member| member.voter);
-    let (all, needed) = (voters.clone().count(), voters.clone().count() / 2 + 1);
+    let all = voters.clone().count();
+    let needed = quorum_size(all);
     let acknowledges = |member: &&MemberStatus| {
         member.active != Some(false)
             || matches!(member.impairment, Some(Impairment::Partitioned | Impairment::StoreDamaged))

@@ -2,17 +2,21 @@
 
 use balsa_engine::evidence::{DivergedData, Notice, NoticeKind};
 use balsa_engine::status::{Phase, Status};
-use balsa_wire::verdict::{AT_RISK, Finding, INTEGRITY, LOST_DATA, Place, Step, Tone, Verdict};
-use std::cmp::Reverse;
+use balsa_wire::verdict::{
+    AT_RISK, Finding, INTEGRITY, LOST_DATA, Place, Step, Tone, Verdict, plugin_command,
+};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Adds a finding for each notice, and replaces a verdict that is better than the worst of them.
-pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findings: &mut Vec<Finding>) {
+/// Adds a finding for each notice, and removes those that blame the network for a member that a notice
+/// explains. The title of the `quorum` then names the real cause too.
+pub fn add_findings(status: &Status, place: &Place, quorum: &mut Verdict, findings: &mut Vec<Finding>) {
     let has =
         |slot: u32, kind| status.notices.iter().any(|(of, notice)| *of == slot && notice.kind() == kind);
     // Such a member runs, so the advice for an unreachable one would mislead.
-    let is_explained = |slot: &u32| has(*slot, NoticeKind::LostData) || has(*slot, NoticeKind::Diverged);
+    let is_silencing = |notice: &Notice| matches!(notice.kind(), NoticeKind::LostData | NoticeKind::Diverged);
+    let is_explained =
+        |slot: &u32| status.notices.iter().any(|(of, notice)| of == slot && is_silencing(notice));
     let count = findings.len();
     findings.retain_mut(|finding| {
         let is_about_silence = [AT_RISK, "BalsaMemberDown"].contains(&finding.code.as_str());
@@ -21,35 +25,24 @@ pub fn add_findings(status: &Status, place: &Place, verdict: &mut Verdict, findi
         }
         !is_about_silence || !finding.slots.iter().all(is_explained)
     });
-    let is_verdict_explained = findings.len() < count;
-    let shown = without_redundant(&status.notices);
-    let shown = shown.iter().copied();
-    let added = shown.clone().map(|(slot, notice)| Finding {
+
+    let cause = status.notices.iter().find(|(_, notice)| is_silencing(notice));
+    if status.phase == Phase::Removed && has(status.slot, NoticeKind::Diverged) {
+        quorum.title = "This node has diverged from the majority.".to_owned();
+    } else if let Some((slot, notice)) =
+        cause.filter(|_| findings.len() < count && quorum.tone == Tone::Warning)
+    {
+        quorum.title = format!("Slot {slot} {}.", headline(notice));
+    }
+
+    findings.extend(without_redundant(&status.notices).into_iter().map(|(slot, notice)| Finding {
         code: INTEGRITY.to_owned(),
         tone: tone(notice),
         slots: vec![*slot],
         for_ms: None,
         sentence: sentence(*slot, notice),
         steps: steps(*slot, notice, place),
-    });
-    // A notice comes first among equally severe findings, because it is often their cause.
-    findings.splice(..0, added);
-    findings.sort_by_key(|finding| Reverse(finding.tone));
-    let worst = shown.max_by_key(|(_, notice)| tone(notice));
-    if let Some((slot, notice)) = worst.filter(|(_, notice)| tone(notice) > verdict.tone) {
-        let title = format!("Slot {slot} {}.", headline(notice));
-        *verdict = Verdict {
-            tone: tone(notice),
-            title,
-            text: "The cluster has a leader, but needs attention.".to_owned(),
-        };
-    } else if let Some((slot, notice)) =
-        worst.filter(|(_, notice)| is_verdict_explained && tone(notice) == verdict.tone)
-    {
-        verdict.title = format!("Slot {slot} {}.", headline(notice));
-    } else if status.phase == Phase::Removed && has(status.slot, NoticeKind::Diverged) {
-        verdict.title = "This node has diverged from the majority.".to_owned();
-    }
+    }));
 }
 
 /// Returns the notices that say something which no other notice says.
@@ -141,7 +134,7 @@ fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
     let recover = match place {
         Place::Machines => "balsa-node recover --data DIR".to_owned(),
         Place::Kubernetes { namespace, stateful_set } => {
-            format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover --rolled-back")
+            plugin_command(namespace, stateful_set, "recover --rolled-back")
         }
     };
     let is_on_machines = *place == Place::Machines;

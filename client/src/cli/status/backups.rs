@@ -19,14 +19,9 @@ pub(super) fn of(NodeStatus { state, raw }: &NodeStatus) -> Option<(u32, BackupS
     (state.phase == Phase::Running).then_some((state.slot, report))
 }
 
-/// Returns whether the cluster has gone without a backup for too long.
-pub(super) fn are_overdue(backups: &Backups) -> bool {
-    best(backups).is_some_and(BackupStatus::is_overdue)
-}
-
 /// Returns a line about the schedule and the newest backup, followed by a line for each distinct error.
 pub(super) fn describe(backups: &Backups) -> Vec<String> {
-    let Some(report) = best(backups) else { return Vec::new() };
+    let Some(report) = BackupStatus::merge(backups.values()) else { return Vec::new() };
     let newest = match &report.newest {
         Some(newest) => {
             format!("the newest is {} old, at revision {}", spoken(report.age_ms), newest.revision)
@@ -54,16 +49,14 @@ pub(super) fn describe(backups: &Backups) -> Vec<String> {
     lines
 }
 
-/// Picks the report with the newest backup. If no node knows one, picks the node that has waited longest for it.
-fn best(backups: &Backups) -> Option<&BackupStatus> {
-    let newest = backups.values().filter(|report| report.newest.is_some()).min_by_key(|report| report.age_ms);
-    newest.or_else(|| backups.values().max_by_key(|report| report.age_ms))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    fn are_overdue(backups: &Backups) -> bool {
+        BackupStatus::merge(backups.values()).is_some_and(|merged| merged.is_overdue())
+    }
 
     fn report(age_ms: u64, revision: Option<u64>, error: Option<&str>) -> BackupStatus {
         let newest = revision.map(|it| json!({ "name": "n", "time_ms": 1, "revision": it, "bytes": 1 }));

@@ -1,7 +1,7 @@
 //! The assessment of a cluster with damaged stores.
 
 use super::steps::{step_for_damaged_file, steps_to_restore};
-use super::{Diagnostics, Fault, Finding, Place, Standing, Tone, Verdict, is_reached, slots, voters};
+use super::{Diagnostics, Fault, Finding, Platform, Standing, Tone, Verdict, is_reached, slots};
 use crate::cluster::{ClusterAnswer, Health, Member};
 
 /// The name of the alert for a damaged store.
@@ -24,12 +24,12 @@ pub(super) fn without_intact_copy(
     seen: &ClusterAnswer,
     standing: &[Standing],
     diagnostics: &Diagnostics,
-    place: &Place,
+    platform: Platform<'_>,
 ) -> Option<(Verdict, Vec<Finding>)> {
     let is_damaged = |member: &&Member| {
         diagnostics.faults.iter().any(|found| found.id == member.id && found.fault == Fault::StoreDamaged)
     };
-    let (damaged, others): (Vec<&Member>, Vec<&Member>) = voters(seen).partition(is_damaged);
+    let (damaged, others): (Vec<&Member>, Vec<&Member>) = seen.voters().partition(is_damaged);
     let may_repair =
         |member: &&Member| member.leader || (seen.leader.is_none() && is_reached(seen, standing, member));
     if damaged.is_empty() || others.iter().any(may_repair) {
@@ -41,7 +41,7 @@ pub(super) fn without_intact_copy(
         seen.members.iter().filter(|member| !is_damaged(member) && !others.contains(member)).collect();
     let has_all = |learner: &&&Member| learner.health == Health::Healthy && learner.lag == Some(0);
     let absent: Vec<&Member> = others.iter().chain(&learners).copied().collect();
-    let mut steps = vec![step_for_damaged_file(first, place)];
+    let mut steps = vec![step_for_damaged_file(first, platform)];
     let sentence = if let Some(learner) = learners.iter().find(has_all) {
         format!(
             "The learner in slot {} has the data. It becomes a voter, takes over and repairs the others automatically.",
@@ -54,7 +54,7 @@ pub(super) fn without_intact_copy(
             first.slot
         )
     } else {
-        steps.extend(steps_to_restore(first, place));
+        steps.extend(steps_to_restore(first, platform.place));
         if absent.is_empty() {
             "No member has an intact store. Each reads its file again every few seconds.".to_owned()
         } else {
@@ -64,14 +64,7 @@ pub(super) fn without_intact_copy(
             )
         }
     };
-    let finding = Finding {
-        code: CODE.to_owned(),
-        tone: Tone::Bad,
-        slots: damaged.iter().map(|member| member.slot).collect(),
-        for_ms: None,
-        sentence,
-        steps,
-    };
+    let finding = Finding::new(CODE, Tone::Bad, &damaged, sentence, steps);
     let text = format!(
         "{}: the store is damaged or unreadable, and the node's log names the file. Nothing has been deleted.",
         slots(&damaged)

@@ -1,38 +1,47 @@
 //! The commands that findings suggest, ordered from the least to the most destructive.
 
-use super::{Diagnostics, Finding, Place, Step};
+use super::{Diagnostics, Place, Platform, Step};
 use crate::address::host_and_port;
-use crate::cluster::{ClusterAnswer, Member};
+use crate::cluster::Member;
 use std::net::SocketAddr;
 
 /// The store size, in bytes, below which deleting keys cannot relieve a full disk.
 const SMALL_STORE_BYTES: u64 = 32 << 20;
 
-// The commands for a node that systemd runs.
-const SHOW_STATE: &str = "systemctl status balsa";
-const SHOW_LOG: &str = "journalctl -u balsa -n 20";
-const SHOW_DAMAGE: &str = "journalctl -u balsa | grep 'store is damaged'";
-const RESTART: &str = "systemctl restart balsa";
+/// Returns the command that runs the kubectl plugin with `arguments` on one installation.
+pub fn plugin_command(namespace: &str, stateful_set: &str, arguments: &str) -> String {
+    format!("kubectl balsa --namespace {namespace} --name {stateful_set} {arguments}")
+}
 
-/// Replaces systemd's commands with those of a container engine, such as `docker`.
-pub fn advise_for_containers(findings: &mut [Finding], seen: &ClusterAnswer, engine: &str) {
-    for finding in findings {
-        let member = seen.members.iter().find(|member| finding.slots.first() == Some(&member.slot));
-        let host = member.and_then(|member| host_and_port(&member.peer_address)).map(|(host, _)| host);
+/// The commands that manage a member's process on its machine.
+struct ProcessCommands {
+    state: String,
+    log: String,
+    log_tail: String,
+    restart: String,
+}
+
+impl ProcessCommands {
+    fn new(member: &Member, platform: Platform<'_>) -> ProcessCommands {
+        let Some(engine) = platform.container_engine else {
+            return ProcessCommands {
+                state: "systemctl status balsa".to_owned(),
+                log: "journalctl -u balsa".to_owned(),
+                log_tail: "journalctl -u balsa -n 20".to_owned(),
+                restart: "systemctl restart balsa".to_owned(),
+            };
+        };
 
         // On a container network, a host name without dots is a part of the container's name.
         let is_name =
             |host: &&str| host.chars().all(|sign| sign.is_ascii_alphanumeric() || "-_".contains(sign));
-        let list = format!("{engine} ps --latest --filter name={}", host.filter(is_name).unwrap_or("balsa"));
-
-        for step in &mut finding.steps {
-            step.run = match step.run.as_str() {
-                SHOW_STATE => list.clone(),
-                SHOW_LOG => format!("{engine} logs --tail 20 $({list} --quiet)"),
-                SHOW_DAMAGE => format!("{engine} logs $({list} --quiet) 2>&1 | grep 'store is damaged'"),
-                RESTART => format!("{engine} restart $({list} --quiet)"),
-                _ => continue,
-            };
+        let name = host_and_port(&member.peer_address).map(|(host, _)| host).filter(is_name);
+        let list = format!("{engine} ps --latest --filter name={}", name.unwrap_or("balsa"));
+        ProcessCommands {
+            log: format!("{engine} logs $({list} --quiet) 2>&1"),
+            log_tail: format!("{engine} logs --tail 20 $({list} --quiet)"),
+            restart: format!("{engine} restart $({list} --quiet)"),
+            state: list,
         }
     }
 }
@@ -43,14 +52,14 @@ pub fn advise_for_containers(findings: &mut [Finding], seen: &ClusterAnswer, eng
 /// because replacing a disk could then lose data.
 pub(super) fn steps_for_unreachable(
     silent: &[&Member],
-    place: &Place,
+    platform: Platform<'_>,
     responding: Option<&Member>,
 ) -> Vec<Step> {
     let Some(first) = silent.first() else { return Vec::new() };
     let slot = first.slot;
     let step = |text: &str, run: String| Step { text: text.to_owned(), run };
     let look = "If it is running, it cannot reach the other nodes. If not, the end of its log says why:";
-    let mut steps = match place {
+    let mut steps = match platform.place {
         Place::Kubernetes { namespace, stateful_set } => {
             let pod = format!("{stateful_set}-{slot}");
             vec![
@@ -76,10 +85,11 @@ pub(super) fn steps_for_unreachable(
             )],
             machine => {
                 let machine = machine.map_or("", |(machine, _)| machine);
+                let commands = ProcessCommands::new(first, platform);
                 vec![
-                    step(&format!("Check whether the node is running on {machine}:"), SHOW_STATE.to_owned()),
-                    step(look, SHOW_LOG.to_owned()),
-                    step("Start it again with its data, and it catches up by itself:", RESTART.to_owned()),
+                    step(&format!("Check whether the node is running on {machine}:"), commands.state),
+                    step(look, commands.log_tail),
+                    step("Start it again with its data, and it catches up by itself:", commands.restart),
                 ]
             }
         },
@@ -89,11 +99,11 @@ pub(super) fn steps_for_unreachable(
         steps.push(step(text, "balsa get KEY --stale".to_owned()));
         return steps;
     };
-    steps.push(match place {
+    steps.push(match platform.place {
         Place::Kubernetes { namespace, stateful_set } => {
             let text = "If its disk or host is lost, replace the member, which deletes its volume. This is safe, because a \
                         majority is healthy:";
-            step(text, format!("kubectl balsa --namespace {namespace} --name {stateful_set} replace {slot}"))
+            step(text, plugin_command(namespace, stateful_set, &format!("replace {slot}")))
         }
         Place::Machines => {
             let text = "If its disk or machine is lost, start the node with an empty data directory. Add its other settings, such as \
@@ -133,7 +143,7 @@ pub(super) fn step_for_recovery(place: &Place) -> Step {
     match place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: format!("{lost}, see what can be recovered. This changes nothing yet:"),
-            run: format!("kubectl balsa --namespace {namespace} --name {stateful_set} recover"),
+            run: plugin_command(namespace, stateful_set, "recover"),
         },
         Place::Machines => Step {
             text: format!(
@@ -145,9 +155,10 @@ pub(super) fn step_for_recovery(place: &Place) -> Step {
 }
 
 /// Returns the step that shows which file of a member is damaged.
-pub(super) fn step_for_damaged_file(member: &Member, place: &Place) -> Step {
+pub(super) fn step_for_damaged_file(member: &Member, platform: Platform<'_>) -> Step {
     let text = "If a file is unreadable, bring its volume back, and the node resumes by itself. The log names the file";
-    match place {
+    let manager = platform.container_engine.unwrap_or("systemd");
+    match platform.place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: format!("{text}:"),
             run: format!(
@@ -156,8 +167,8 @@ pub(super) fn step_for_damaged_file(member: &Member, place: &Place) -> Step {
             ),
         },
         Place::Machines => Step {
-            text: format!("{text}. With systemd, run this on the machine of slot {}:", member.slot),
-            run: SHOW_DAMAGE.to_owned(),
+            text: format!("{text}. With {manager}, run this on the machine of slot {}:", member.slot),
+            run: format!("{} | grep 'store is damaged'", ProcessCommands::new(member, platform).log),
         },
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the cluster health assessment: the overall verdict and the individual findings.
 
 use super::*;
+use crate::backup_status::{BackupStatus, NewestBackup};
 use crate::cluster::{Role, StoreState};
 
 /// Builds a node's view of a cluster. `members` has one character per member: `+` healthy, `?` unreachable, `!` low on
@@ -376,4 +377,51 @@ fn every_message_is_a_sentence() {
         }
     }
     assert!(messages.contains("Bring two of the unreachable nodes back online."));
+}
+
+/// Tries every state of the backups on two members, in clusters with and without other problems.
+#[test]
+fn only_backups_that_are_overdue_on_every_member_change_the_merged_verdict() {
+    let states =
+        [(1, None), (1, Some("full")), (9, None), (9, Some("full"))].map(|(age_ms, error)| BackupStatus {
+            interval_ms: 1,
+            age_ms,
+            newest: Some(NewestBackup::default()),
+            error: error.map(str::to_owned),
+            ..BackupStatus::default()
+        });
+    let note = Finding::note("BalsaNew", "A note.".into(), Vec::new());
+    let notes = [Finding { code: "BalsaQuotaFilling".into(), tone: Tone::Warning, ..note.clone() }, note];
+
+    for members in ["+++", "++!", "++<", "++?", "+??"] {
+        for (own, other) in states.iter().flat_map(|own| states.iter().map(move |other| (own, other))) {
+            let seen = seen(members, true);
+            let (plain, mut findings) = judge(&seen, &[], &Place::Machines);
+            let expected = |is_overdue: bool| {
+                let title = "Scheduled backups are overdue. Writes continue.";
+                let overdue = Verdict::new(Tone::Warning, title, &plain.text);
+                if is_overdue && members == "+++" { overdue } else { plain.clone() }
+            };
+
+            findings.extend(own.finding());
+            let of_node = conclude(plain.clone(), &mut findings);
+            assert_eq!(of_node, expected(own.is_overdue()));
+
+            let backups = BackupStatus::merge([own, other].into_iter());
+            merge(&mut findings, [(1, &notes[..]), (2, &notes[..])], backups.as_ref());
+            let merged = conclude(quorum_of(&seen, of_node), &mut findings);
+            assert_eq!(merged, expected(own.is_overdue() && other.is_overdue()));
+            assert_eq!(findings.iter().filter(|finding| notes.contains(finding)).count(), 2);
+            assert!(findings.is_sorted_by_key(Finding::is_note));
+        }
+    }
+}
+
+#[test]
+fn the_advice_for_a_container_names_the_affected_member() {
+    let mut cluster = seen("++?", true);
+    cluster.members[2].peer_address = "kv-2:3300".into();
+    let platform = Platform { place: &Place::Machines, container_engine: Some("podman") };
+    let (_, findings) = assess_quorum(&cluster, &[], &Diagnostics::default(), platform);
+    assert_eq!(findings[0].steps[2].run, "podman restart $(podman ps --latest --filter name=kv-2 --quiet)");
 }

@@ -3,8 +3,8 @@
 //! That is a warning if spreading the members can help, which takes at least three hosts or zones. Otherwise, as on a laptop or
 //! in a region with two zones, it is a note.
 
-use super::{Finding, Place, Step, Tone, Verdict, slots, voters};
-use crate::cluster::{ClusterAnswer, Health, Member};
+use super::{Finding, Place, Step, Tone, Verdict, conclude, plugin_command, slots};
+use crate::cluster::{ClusterAnswer, Health, Member, quorum_size};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,13 +54,13 @@ pub struct CriticalDomain<'a> {
 impl Topology {
     /// Returns the number of different hosts or zones that the voters are known to be in.
     pub fn count(&self, seen: &ClusterAnswer, domain: Domain) -> usize {
-        voters(seen).filter_map(|member| self.name(member, domain)).collect::<BTreeSet<_>>().len()
+        seen.voters().filter_map(|member| self.name(member, domain)).collect::<BTreeSet<_>>().len()
     }
 
     /// Returns the host or zone that is a single point of failure, if the cluster otherwise tolerates a failed member.
     pub fn critical<'a>(&'a self, seen: &'a ClusterAnswer, domain: Domain) -> Option<CriticalDomain<'a>> {
-        let healthy = voters(seen).filter(|member| member.health == Health::Healthy);
-        let spare = healthy.clone().count().saturating_sub(voters(seen).count() / 2 + 1);
+        let healthy = seen.voters().filter(|member| member.health == Health::Healthy);
+        let spare = healthy.clone().count().saturating_sub(quorum_size(seen.voters().count()));
         let mut groups: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
         for (name, member) in healthy.filter_map(|member| Some((self.name(member, domain)?, member))) {
             groups.entry(name).or_default().push(member);
@@ -69,8 +69,7 @@ impl Topology {
         (spare > 0 && members.len() > spare).then_some(CriticalDomain { name, members })
     }
 
-    /// Adds a finding for a critical host and zone, and corrects the verdict's claim about fault tolerance. `unused` has
-    /// an entry for each further host and zone that the caller knows of, and that a member could move to.
+    /// Adds the [findings](Topology::findings) to a finished assessment, and updates its verdict.
     pub fn add_findings(
         &self,
         seen: &ClusterAnswer,
@@ -79,9 +78,24 @@ impl Topology {
         verdict: &mut Verdict,
         findings: &mut Vec<Finding>,
     ) {
-        if verdict.tone == Tone::Bad || voters(seen).any(|member| member.health == Health::Unknown) {
-            return;
+        findings.extend(self.findings(seen, unused, place, verdict));
+        *verdict = conclude(verdict.clone(), findings);
+    }
+
+    /// Returns a finding for a critical host and zone, and qualifies the fault tolerance that `quorum` claims.
+    /// `unused` has an entry for each further host and zone that a member could move to.
+    pub fn findings(
+        &self,
+        seen: &ClusterAnswer,
+        unused: &[Domain],
+        place: &Place,
+        quorum: &mut Verdict,
+    ) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if quorum.tone == Tone::Bad || seen.voters().any(|member| member.health == Health::Unknown) {
+            return findings;
         }
+
         let mut reported = Vec::new();
         for (domain, kind) in [(Domain::Host, "host"), (Domain::Zone, "zone")] {
             let Some(CriticalDomain { name, members }) = self.critical(seen, domain) else { continue };
@@ -91,26 +105,18 @@ impl Topology {
             let can_spread = self.can_spread(seen, domain, unused, place);
             let tone = if can_spread { Tone::Warning } else { Tone::Good };
             let title = format!("{} share the {kind} {name}.", slots(&members));
-            if tone > verdict.tone {
-                (verdict.tone, verdict.title) = (tone, format!("{title} Writes continue."));
-            }
             if reported.is_empty() {
-                let claim = verdict.text.trim_end_matches('.');
-                verdict.text = format!("{claim}, but not the loss of the {kind} {name}.");
+                let claim = quorum.text.trim_end_matches('.');
+                quorum.text = format!("{claim}, but not the loss of the {kind} {name}.");
             }
-            findings.push(Finding {
-                code: NOT_SPREAD.to_owned(),
-                tone,
-                slots: members.iter().map(|member| member.slot).collect(),
-                for_ms: None,
-                sentence: format!(
-                    "{title} If it fails, writes stop. To survive that, spread the members evenly over at least three {kind}s."
-                ),
-                steps: step_to_move(&members, kind, place).filter(|_| can_spread).into_iter().collect(),
-            });
+            let sentence = format!(
+                "{title} If it fails, writes stop. To survive that, spread the members evenly over at least three {kind}s."
+            );
+            let steps = step_to_move(&members, kind, place).filter(|_| can_spread).into_iter().collect();
+            findings.push(Finding::new(NOT_SPREAD, tone, &members, sentence, steps));
             reported = members;
         }
-        findings.sort_by_key(|finding| std::cmp::Reverse(finding.tone));
+        findings
     }
 
     /// Returns whether the voters could be placed so that the quorum survives the loss of any one host or zone.
@@ -122,9 +128,9 @@ impl Topology {
         }
 
         let available = used + unused.iter().filter(|kind| **kind == domain).count();
-        let voters = voters(seen).count();
+        let voters = seen.voters().count();
         let largest_share = voters.div_ceil(available);
-        2 * largest_share < voters
+        voters - largest_share >= quorum_size(voters)
     }
 
     fn name(&self, member: &Member, domain: Domain) -> Option<&str> {
@@ -143,6 +149,6 @@ fn step_to_move(members: &[&Member], kind: &str, place: &Place) -> Option<Step> 
         text: format!(
             "Once a {kind} without a member has capacity, move one there. It gets a new volume, and catches up:"
         ),
-        run: format!("kubectl balsa --namespace {namespace} --name {stateful_set} replace {slot} --move"),
+        run: plugin_command(namespace, stateful_set, &format!("replace {slot} --move")),
     })
 }
