@@ -5,8 +5,9 @@
 mod directory;
 mod hooks;
 mod render;
+mod trial;
 
-pub(super) use directory::STATE_DIRECTORY;
+pub(super) use directory::{STATE_DIRECTORY, is_reserved};
 
 use super::args::SyncArgs;
 use super::child::by_signal;
@@ -20,11 +21,14 @@ use crate::{Cause, Client, Mirror};
 use directory::{Directory, Files, has_contents};
 use hooks::Hooks;
 use render::Contents;
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use trial::Trial;
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -38,8 +42,8 @@ const BURST_FACTOR: u32 = 10;
 /// Runs the command, and returns its exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Result<u8, CliError> {
     if args.is_directory() {
-        if args.raw || args.nested || args.format.is_some() {
-            let why = "is a directory, which gets one file for each key; name a file to use --raw, --nested or --format";
+        if args.raw || args.nested || args.format.is_some() || args.render.is_some() {
+            let why = "is a directory, which gets one file for each key; name a file to use --raw, --nested, --format or --render";
             return Err(CliError::Usage(format!("{} {why}", args.file.display())));
         }
     } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
@@ -53,6 +57,8 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
         args: &args,
         hooks,
         is_command_due: true,
+        may_switch_prefix: args.switch_prefix,
+        last_render: None,
         warned: Warnings::new(),
         problem: None,
         outage: None,
@@ -86,12 +92,21 @@ struct FileSync<'a> {
     /// Whether the command has yet to succeed with the current file. That is so at startup, because an earlier process may have
     /// stopped just after writing the file.
     is_command_due: bool,
+    /// Whether `--switch-prefix` is still unused. It applies once, or two processes would take turns forever.
+    may_switch_prefix: bool,
+    last_render: Option<RenderRun>,
     /// The warnings about the last file, which are not repeated.
     warned: Warnings,
     /// The last problem that was reported, until it is solved.
     problem: Option<String>,
     /// The outage that was reported, until it ends.
     outage: Option<Outage>,
+}
+
+/// A run of the render command. It is reused, or output with a timestamp would cause a reload at each refresh.
+struct RenderRun {
+    input: Vec<u8>,
+    output: Vec<u8>,
 }
 
 /// The kind of reason why the keys cannot be read.
@@ -106,7 +121,7 @@ enum Outage {
 enum Setback {
     /// The keys or the file have a problem that points to a wrong setup at startup.
     Setup(CliError),
-    /// There are no keys, or the check or the command has failed.
+    /// There are no keys, a local file is in the way, or one of the user's commands has failed.
     Passing(CliError),
 }
 
@@ -135,6 +150,7 @@ impl FileSync<'_> {
                 Err(Setback::Setup(error)) if is_starting => return error,
                 Err(Setback::Setup(error) | Setback::Passing(error)) => {
                     self.report(error.to_string());
+                    self.last_render = None; // the user may correct the template
                     let doubled = RETRY_PAUSE_MAX.min(2 * retry_pause);
                     std::mem::replace(&mut retry_pause, doubled)
                 }
@@ -153,6 +169,7 @@ impl FileSync<'_> {
                 }
                 () = reload.notified() => {
                     self.output.note("received SIGHUP; updating the file and running the command");
+                    self.last_render = None;
                     self.is_command_due = true;
                 }
             }
@@ -170,33 +187,38 @@ impl FileSync<'_> {
 
     /// Brings the file up to date, and runs the command if it is due.
     async fn update(&mut self, mirror: &Mirror) -> Result<(), Setback> {
-        let (file, snapshot) = (&self.args.file, mirror.snapshot());
-        let keeping = |why: &dyn std::fmt::Display| CliError::Failed(format!("{why}; keeping the file"));
+        let file = &self.args.file;
+        let snapshot = mirror.snapshot();
         let rendered = match render::render(self.client, self.args, &snapshot).await {
             Ok(Some(rendered)) => rendered,
             Ok(None) => {
-                return Err(Setback::Passing(keeping(&format!("no key matches `{}`", self.args.prefix))));
+                let hint = if self.args.once { "" } else { ", and --allow-empty is not set" };
+                return Err(Setback::Passing(keeping(format!(
+                    "no key matches `{}`{hint}",
+                    self.args.prefix
+                ))));
             }
             Err(error @ CliError::Read(_)) => return Err(Setback::Passing(error)),
-            Err(error) => return Err(Setback::Setup(keeping(&error))),
+            Err(error) => return Err(Setback::Setup(keeping(error))),
         };
+
         for (problem, keys) in &rendered.warnings {
             let known = self.warned.get(problem).map_or(&[][..], Vec::as_slice);
             self.output.warn_about(keys.iter().filter(|key| known.binary_search(key).is_err()), problem);
         }
         self.warned = rendered.warnings;
-        match &rendered.contents {
-            Contents::File(contents) if has_contents(file, contents, self.args.mode) => {}
+
+        let mut obstacles = BTreeSet::new();
+        match rendered.contents {
             Contents::File(contents) => {
-                self.hooks.check(contents).await.map_err(|error| Setback::Passing(keeping(&error)))?;
-                export::replace(self.output, file, contents, self.args.mode).map_err(Setback::Setup)?;
-                self.is_command_due = true;
-                self.warn_if_exposed(file, contents);
+                let contents = self.apply_render_command(contents).await?;
+                self.update_file(&contents).await?;
             }
-            Contents::Directory(files) => self.update_directory(files).await?,
+            Contents::Directory(files) => obstacles = self.update_directory(files).await?,
         }
+
         if self.is_command_due {
-            if !self.args.once {
+            if !self.args.once && obstacles.is_empty() {
                 self.output.note(&format!("{} is at revision {}", file.display(), snapshot.revision));
             }
             self.hooks.reload().await.map_err(|error| match error {
@@ -205,23 +227,102 @@ impl FileSync<'_> {
             })?;
             self.is_command_due = false;
         }
+
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        Err(Setback::Passing(CliError::Failed(format!(
+            "{} is current except for `{}`, which Balsa did not write; move that out of the way",
+            file.display(),
+            Vec::from_iter(obstacles).join("`, `")
+        ))))
+    }
+
+    /// Passes the keys through the render command, if there is one.
+    async fn apply_render_command(&mut self, input: Vec<u8>) -> Result<Vec<u8>, Setback> {
+        let Some(script) = &self.args.render else { return Ok(input) };
+        if let Some(last) = self.last_render.as_ref().filter(|last| last.input == input) {
+            return Ok(last.output.clone());
+        }
+
+        let output =
+            self.hooks.render(script, &input).await.map_err(|error| Setback::Passing(keeping(error)))?;
+        self.last_render = Some(RenderRun { input, output: output.clone() });
+        Ok(output)
+    }
+
+    async fn update_file(&mut self, contents: &[u8]) -> Result<(), Setback> {
+        let SyncArgs { file, mode, check_in_place, .. } = self.args;
+        let failed = |error: std::io::Error| cannot_update(file, error);
+        let rejected = |error: CliError| Setback::Passing(keeping(error));
+
+        if check_in_place.is_some() {
+            trial::roll_back(file).map_err(failed)?;
+        }
+        if has_contents(file, contents, *mode) {
+            return Ok(());
+        }
+
+        self.hooks.check(contents).await.map_err(rejected)?;
+        if let Some(script) = check_in_place {
+            let trial = Trial::begin(file).map_err(failed)?;
+            export::replace(self.output, file, contents, *mode).map_err(Setback::Setup)?;
+            self.hooks.check_in_place(script).await.map_err(rejected)?;
+            self.is_command_due = true;
+            trial.accept().map_err(failed)?;
+        } else {
+            export::replace(self.output, file, contents, *mode).map_err(Setback::Setup)?;
+            self.is_command_due = true;
+        }
+
+        self.warn_if_exposed(file, contents);
         Ok(())
     }
 
-    async fn update_directory(&mut self, files: &Files) -> Result<(), Setback> {
-        let SyncArgs { file: path, mode, .. } = self.args;
-        let failed = |error: anyhow::Error| {
-            Setback::Setup(CliError::Failed(format!("cannot update {}: {error:#}", path.display())))
-        };
-        let directory = Directory::open(path).map_err(failed)?;
-        if directory.has(files, *mode) {
-            return Ok(());
+    /// Updates every file that it can, and returns the local entries that are in the way of the others.
+    async fn update_directory(&mut self, mut files: Files) -> Result<BTreeSet<String>, Setback> {
+        let SyncArgs { prefix, file: path, mode, .. } = self.args;
+        let failed = |error: anyhow::Error| cannot_update(path, error);
+
+        let mut directory = Directory::open(path).map_err(failed)?;
+        directory::check_names(&files).map_err(failed)?;
+        if !self.may_switch_prefix {
+            directory.check_prefix(prefix, &files).map_err(failed)?;
         }
-        let staged = directory.stage(files, *mode).map_err(failed)?;
+
+        let copies = directory.adopt(&files).map_err(failed)?;
+        self.output.warn_about(copies.iter(), "saved a local edit here, because the file follows its key");
+        let obstacles = directory.skip_blocked(&mut files);
+
+        if !directory.has(&files, *mode) {
+            self.publish(&mut directory, &files).await?;
+        }
+
+        directory.record_prefix(prefix).map_err(failed)?;
+        self.may_switch_prefix = false;
+        Ok(obstacles)
+    }
+
+    /// Makes the files the directory's current version, if the checks accept them.
+    async fn publish(&mut self, directory: &mut Directory, files: &Files) -> Result<(), Setback> {
+        let SyncArgs { file: path, mode, check_in_place, .. } = self.args;
+        let failed = |error: anyhow::Error| cannot_update(path, error);
         let rejected = |error| Setback::Passing(CliError::Failed(format!("{error}; keeping the directory")));
+
+        let staged = directory.stage(files, *mode).map_err(failed)?;
         self.hooks.check_path(staged.path()).await.map_err(rejected)?;
-        self.is_command_due = true;
-        directory.switch_to(staged, *mode).map_err(failed)?;
+
+        // The command is due before the last step, which can fail after it has taken effect.
+        if let Some(script) = check_in_place {
+            directory.begin_trial(staged).map_err(failed)?;
+            self.hooks.check_in_place(script).await.map_err(rejected)?;
+            self.is_command_due = true;
+            directory.accept().map_err(failed)?;
+        } else {
+            self.is_command_due = true;
+            directory.switch_to(staged).map_err(failed)?;
+        }
+
         files.iter().for_each(|(name, contents)| self.warn_if_exposed(&path.join(name), contents));
         Ok(())
     }
@@ -288,4 +389,12 @@ impl FileSync<'_> {
             self.output.note(&format!("{} is current again", self.args.file.display()));
         }
     }
+}
+
+fn keeping(why: impl Display) -> CliError {
+    CliError::Failed(format!("{why}; keeping the file"))
+}
+
+fn cannot_update(path: &Path, why: impl Display) -> Setback {
+    Setback::Setup(CliError::Failed(format!("cannot update {}: {why:#}", path.display())))
 }

@@ -45,6 +45,60 @@ async fn a_rejected_file_does_not_replace_the_good_one() -> Outcome<()> {
 }
 
 #[tokio::test]
+async fn a_file_that_is_not_accepted_in_place_is_rolled_back() -> Outcome<()> {
+    let script = r#"try() { $balsa sync a file --raw --once --check-in-place "$1" -- echo reloaded || cat file || echo none; }
+        ln -s target file; try false; try 'grep -q 1 file'; chmod 640 file
+        put 2; try 'grep -q 1 file'; try 'kill $PPID; exec sleep 100'
+        try 'kill -9 $PPID'; try false; try 'grep -q 2 "$1"'
+        ls -A; ls -l target | cut -c1-10; [ -L file ]"#;
+    assert_eq!(scenario(script).await?, "none\nreloaded\n1121reloaded\nfile\ntarget\n-rw-r-----\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_last_key_leaves_only_on_request() -> Outcome<()> {
+    let script = r#"for target in 's/ f.json' 's/ f.yaml --nested' 's/ f.env' 's/ f.toml' 's/ d/' 's/A raw --raw'; do
+            $balsa put s/A instance >&2; $balsa sync $target --once; $balsa delete s/A >&2
+            if $balsa sync $target --once; then exit 1; fi; grep -rq instance .
+            $balsa sync $target --once --allow-empty; if grep -r instance .; then exit 1; fi
+        done
+        cat f.json f.yaml raw; ls d"#;
+    assert_eq!(scenario(script).await?, "{}\n{}\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_successful_render_replaces_the_file() -> Outcome<()> {
+    let script = r#"render() { $balsa sync s/ f.yaml --once --render "$@" || printf 'kept '; cat f.yaml; echo; }
+        $balsa put s/d/x 1 >&2; TMPDIR=missing render 'tr -d " \n"' --nested
+        render 'printf good' --check 'grep -q good "$1"'; render 'printf bad' --check 'grep -q good "$1"'
+        render 'echo half; false'; render 'false | cat'; render 'echo half; sleep 100' --command-timeout 100ms
+        render ' ' --allow-empty; render true --allow-empty
+        $balsa sync s/ d/ --once --render cat || echo $?"#;
+    let kept = "kept good\n".repeat(5);
+    assert_eq!(scenario(script).await?, format!("{}\ngood\n{kept}\n2\n", r#"{"d":{"x":1}}"#));
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_render_command_runs_again_only_for_new_keys_or_sighup() -> Outcome<()> {
+    let script = r#"$balsa put s/x 1 >&2
+        $balsa sync s/ file --settle 10ms --render 'tr -dc 0-9 >>runs; cat runs' >log 2>&1 & sync=$!
+        await '[ "$(cat file)" = 1 ]'; rm file; $balsa put s/x 1 >&2; await '[ "$(cat file)" = 1 ]'
+        $balsa put s/x 2 >&2; await '[ "$(cat file)" = 12 ]'; kill -HUP $sync; await '[ "$(cat file)" = 122 ]'"#;
+    scenario(script).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_running_sync_does_not_take_its_directory_back() -> Outcome<()> {
+    let script = r#"{ $balsa put s/x 1; $balsa put t/y 2; } >&2
+        $balsa sync s/ d/ --switch-prefix >log 2>&1 & sync=$!; await 'grep -q "at revision" log'
+        $balsa sync t/ d/ --switch-prefix --once; kill -HUP $sync; await 'grep -q "files of the prefix" log'; ls d"#;
+    assert_eq!(scenario(script).await?, "y\n");
+    Ok(())
+}
+
+#[tokio::test]
 async fn no_command_outlives_its_timeout_or_a_signal() -> Outcome<()> {
     let script = r#"follow --command-timeout 1s -- sh -c 'sleep 100 & [ -s first ] || echo $! >first; wait'
         await 'grep -q "timed out" log'; await 'gone first'; kill $sync; wait $sync

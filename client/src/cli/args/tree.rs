@@ -255,6 +255,15 @@ pub struct SyncArgs {
     /// Treat PREFIX as one key, and write its value byte for byte
     #[arg(long, conflicts_with_all = ["format", "nested"])]
     pub raw: bool,
+    /// Shell command that reads the keys as a JSON object, and prints the file
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["format", "raw"], value_parser = script)]
+    pub render: Option<String>,
+    /// Update the file or directory even if there are no keys, or if --render prints nothing
+    #[arg(long)]
+    pub allow_empty: bool,
+    /// Replace the files that another prefix has written to the directory
+    #[arg(long)]
+    pub switch_prefix: bool,
     /// Wait until the keys have been unchanged for this long, but at most ten times as long
     #[arg(long, value_name = "TIME", default_value = "500ms", value_parser = duration)]
     pub settle: Duration,
@@ -264,7 +273,10 @@ pub struct SyncArgs {
     /// Shell command that must accept a new file or directory, which is "$1", before it replaces the old one
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
-    /// Stop the check, the command or the request after this time, and retry [default: 30s for a request; otherwise only warn]
+    /// Shell command that checks the new files at their final path, such as 'nginx -t'; a failure restores the old ones
+    #[arg(long, value_name = "COMMAND", value_parser = script)]
+    pub check_in_place: Option<String>,
+    /// Stop any command or the request after this time, and retry [default: 30s for a request; otherwise only warn]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub command_timeout: Option<Duration>,
     /// After a change, signal the processes with this name, such as nginx; in a Pod, this needs shareProcessNamespace
@@ -289,6 +301,11 @@ impl SyncArgs {
     pub(in crate::cli) fn is_directory(&self) -> bool {
         self.file.as_os_str().as_encoded_bytes().ends_with(b"/") || self.file.is_dir()
     }
+}
+
+/// Rejects a blank shell command, as from an unset variable, because it would always succeed.
+fn script(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("expected a shell command") } else { Ok(text.to_owned()) }
 }
 
 fn mode(text: &str) -> Result<u32, &'static str> {

@@ -4,7 +4,7 @@ use super::unfinished;
 use crate::cli::args::{FileFormat, Hazard};
 use crate::cli::exclude::Exclusions;
 use crate::cli::formats::{PLAIN_TEXT, Parsed, Warnings};
-use crate::cli::sync::STATE_DIRECTORY;
+use crate::cli::sync::{STATE_DIRECTORY, is_reserved};
 use crate::cli::value::json_item;
 use anyhow::{Context as _, ensure};
 use balsa_wire::base64;
@@ -36,7 +36,7 @@ pub(super) fn read(
         let name = name_of(entry.path());
         let mut warn = |problem| warnings.entry(problem).or_default().push(name.clone());
         let is_excluded = excluded.covers_name(&name);
-        if is_excluded || entry.file_name() == ".git" || name == STATE_DIRECTORY {
+        if is_excluded || entry.file_name() == ".git" || is_reserved(&name) {
             if !is_excluded {
                 warn("left out, because it holds the state of Git or of `balsa sync`");
             }

@@ -1,65 +1,81 @@
-//! A directory whose files change together, by one rename. It may be a mount point, and may contain files of other programs.
+//! A directory whose files change together, by one rename. It may be a mount point, and may contain files of
+//! other programs, which are called foreign.
 //!
 //! ```text
 //! cert.pem -> .balsa/current/cert.pem
 //! .balsa/current -> version-x7Kq2a/files
+//! .balsa/prefix
 //! .balsa/version-x7Kq2a/files/cert.pem
 //! .balsa/version-x7Kq2a/written.json
 //! ```
 //!
-//! Invariant: a published file is deleted only if its version's manifest lists it, or if it has another hard link. The manifest is written
-//! first, so the next update cleans up after a crash at any point.
+//! Programs such as Traefik load every file below the directory, also hidden ones, after each inotify event
+//! in it. So preparing a version causes no event, and every update, even a rejected or interrupted one, ends
+//! with a single version and then an event.
 
-use crate::file_access;
+mod ownership;
+mod version;
+
+pub(super) use version::has_contents;
+
 use anyhow::{Context as _, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use walkdir::{DirEntry, WalkDir};
+use version::{TRAVERSABLE, Version, set_directory_mode};
 
 /// The subdirectory that has the versions.
 pub(in crate::cli) const STATE_DIRECTORY: &str = ".balsa";
+/// A file that appears for a moment, to wake the directory's watchers.
+const EVENT: &str = ".balsa-changed";
+/// A file that exists from the start of an update until the watchers have been woken.
+const PENDING_EVENT: &str = ".balsa/changed";
 const CURRENT: &str = ".balsa/current";
-const VERSION_PREFIX: &str = "version-";
-const FILES: &str = "files";
-const MANIFEST: &str = "written.json";
-/// The mode of the directories above a version's files. The synced directory's own mode decides who can reach them.
-const TRAVERSABLE: u32 = 0o755;
+/// A link to the version to roll back to. It exists while the current version is being checked in place.
+const PREVIOUS: &str = ".balsa/previous";
+/// The temporary name of a link that is about to replace another entry.
+const NEXT: &str = ".balsa/next";
 
 /// The contents of files by their relative paths.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
-/// A synced directory, which is locked against other updates.
+/// A synced directory, which is locked against other updates. Dropping it ends the update.
 pub(super) struct Directory {
     root: PathBuf,
     state: File,
-    current: Option<Version>,
+    current: Version,
 }
-
-/// The directory that has one version's files.
-#[derive(Clone, PartialEq)]
-struct Version(PathBuf);
 
 /// A version that is deleted on drop, unless it has become the current one.
 pub(super) struct Staged {
     version: Version,
+    mode: Option<u32>,
     is_current: bool,
 }
 
-/// Returns whether a file has these bytes, and this mode if one is given.
-pub(super) fn has_contents(path: &Path, contents: &[u8], mode: Option<u32>) -> bool {
-    let is_similar = |file: fs::Metadata| {
-        file.is_file()
-            && file.len() == contents.len() as u64
-            && mode.is_none_or(|mode| file.mode() & 0o777 == mode)
-    };
-    path.metadata().is_ok_and(is_similar) && fs::read(path).is_ok_and(|old| old == contents)
+/// Returns whether `balsa sync` uses this name in a directory for itself.
+pub(in crate::cli) fn is_reserved(name: &str) -> bool {
+    name == STATE_DIRECTORY || name == EVENT
+}
+
+/// Fails unless each key names a file inside the directory.
+pub(super) fn check_names(files: &Files) -> anyhow::Result<()> {
+    for name in files.keys() {
+        let top = name.split_once('/').map_or(name.as_str(), |(top, _)| top);
+        let is_inside = name.split('/').all(|part| !matches!(part, "" | "." | "..")) && !is_reserved(top);
+        ensure!(is_inside, "the key `{name}` is not a valid path inside the directory");
+
+        for folder in name.match_indices('/').map(|(end, _)| &name[..end]) {
+            ensure!(!files.contains_key(folder), "`{folder}` is both a key and a folder");
+        }
+    }
+    Ok(())
 }
 
 impl Directory {
-    /// Creates or opens a directory, and deletes its outdated versions.
+    /// Creates or opens a directory, and cleans up after an interrupted update.
     pub(super) fn open(root: &Path) -> anyhow::Result<Directory> {
         fs::create_dir_all(root)?;
         let root = root.canonicalize()?;
@@ -69,144 +85,181 @@ impl Directory {
             set_directory_mode(&path, TRAVERSABLE)?;
         }
         ensure!(path.symlink_metadata()?.is_dir(), "`{STATE_DIRECTORY}` is not a directory");
-        let state = File::open(&path)?;
+
         // Some file systems have no locks.
+        let state = File::open(&path)?;
         ensure!(
             !matches!(state.try_lock(), Err(TryLockError::WouldBlock)),
             "another `balsa sync` is writing it"
         );
-        let (linked, mut current) =
-            (root.join(CURRENT).read_link().ok().map(|target| path.join(target)), None);
-        for entry in path.read_dir()? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() && entry.file_name().to_string_lossy().starts_with(VERSION_PREFIX)
-            {
-                let version = Version(entry.path().join(FILES));
-                if Some(&version.0) == linked.as_ref() { current = Some(version) } else { version.delete() }
+
+        let current = match linked_version(&root, CURRENT)? {
+            Some(current) => current,
+            None => {
+                let empty = Version::create(&path)?;
+                empty.finish(&empty, None)?;
+                replace(&root, CURRENT, |next| symlink(empty.link_target(), next))?;
+                state.sync_all()?;
+                empty
             }
-        }
-        let directory = Directory { root, state, current };
-        directory.remove_dangling_links()?;
+        };
+
+        let mut directory = Directory { root, state, current };
+        directory.clean_up()?;
         Ok(directory)
     }
 
     /// Returns whether exactly these files are in place.
     pub(super) fn has(&self, files: &Files, mode: Option<u32>) -> bool {
-        self.current
-            .as_ref()
-            .is_some_and(|current| current.written() == files.keys().map(PathBuf::from).collect())
+        self.current.written() == files.keys().map(PathBuf::from).collect()
             && files.iter().all(|(name, contents)| has_contents(&self.root.join(name), contents, mode))
     }
 
-    /// Writes a new version durably, with the files that others have added to the current one.
+    /// Writes a new version, with the foreign files of the current one.
     pub(super) fn stage(&self, files: &Files, mode: Option<u32>) -> anyhow::Result<Staged> {
-        files.keys().try_for_each(|name| self.check_name(name, files))?;
-        let home = tempfile::Builder::new()
-            .prefix(VERSION_PREFIX)
-            .tempdir_in(self.root.join(STATE_DIRECTORY))?
-            .keep();
-        set_directory_mode(&home, 0o700)?;
-        let staged = Staged { version: Version(home.join(FILES)), is_current: false };
-        write_file(
-            &home.join(MANIFEST),
-            &serde_json::to_vec(&Vec::from_iter(files.keys()))?,
-            None,
-            Some(0o600),
-        )?;
-        let old = |name: &Path| self.current.as_ref().map(|current| current.0.join(name));
+        self.schedule_event()?;
+        let version = Version::create(&self.root.join(STATE_DIRECTORY))?;
+        let staged = Staged { version, mode, is_current: false };
+
+        staged.version.set_written(&files.keys().map(PathBuf::from).collect())?;
         for (name, contents) in files {
-            let write = |path: PathBuf| match old(Path::new(name)) {
-                Some(old)
-                    if !old.is_symlink()
-                        && has_contents(&old, contents, mode)
-                        && fs::hard_link(&old, &path).is_ok() =>
-                {
-                    Ok(())
-                }
-                old => write_file(&path, contents, old, mode),
-            };
-            staged.version.prepare(Path::new(name)).and_then(write).with_context(|| format!("`{name}`"))?;
+            let written = staged.version.write(Path::new(name), contents, &self.current, mode);
+            written.with_context(|| format!("`{name}`"))?;
         }
-        self.carry_foreign_files(&staged.version)?;
-        self.finish(&staged.version, mode)?;
+
+        staged.version.carry_foreign_files(&self.current)?;
+        staged.version.finish(&self.current, mode)?;
         Ok(staged)
     }
 
-    /// Gives a new version exactly the files and empty directories that others have added to the current one.
-    fn carry_foreign_files(&self, new: &Version) -> anyhow::Result<()> {
-        let written = new.written();
-        new.remove_files(|name| !written.contains(name));
-        let Some(current) = &self.current else { return Ok(()) };
-        for (name, entry) in current.foreign_files() {
-            let linked = new.prepare(&name).and_then(|path| fs::hard_link(entry.path(), path));
-            linked.with_context(|| in_the_way(&name))?;
-        }
-        for (name, entry) in current.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
-            if entry.path().read_dir()?.next().is_none() {
-                fs::create_dir_all(new.0.join(&name)).with_context(|| in_the_way(&name))?;
-            }
-        }
-        Ok(())
+    /// Makes a version current, and deletes the previous one.
+    pub(super) fn switch_to(&mut self, staged: Staged) -> anyhow::Result<()> {
+        let previous = self.swap(staged)?;
+        Ok(self.retire(&previous)?)
     }
 
-    /// Sets the permissions of a new version's directories, and syncs them.
-    fn finish(&self, new: &Version, mode: Option<u32>) -> io::Result<()> {
-        for (name, entry) in new.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
-            let folder = File::open(entry.path())?;
-            copy_access(self.current.as_ref().map(|current| current.0.join(name)), &folder)?;
-            if entry.depth() == 0 {
-                set_directory_mode(entry.path(), TRAVERSABLE)?;
-            } else if let Some(mode) = mode {
-                set_directory_mode(entry.path(), 0o700 | mode & 0o044 | (mode & 0o044) >> 2)?;
-            }
-            folder.sync_all()?;
-        }
-        set_directory_mode(new.home(), TRAVERSABLE)?;
-        File::open(new.home())?.sync_all()?;
-        self.state.sync_all()
+    /// Makes a version current on trial. It is rolled back, also after a crash, unless [`Self::accept`] follows.
+    pub(super) fn begin_trial(&mut self, staged: Staged) -> anyhow::Result<()> {
+        replace(&self.root, PREVIOUS, |next| symlink(self.current.link_target(), next))?;
+        self.swap(staged)?;
+        Ok(self.remove_dangling_links()?)
     }
 
-    /// Makes a version current. The previous one stays until the next update, for readers that are just opening its files.
-    pub(super) fn switch_to(self, mut staged: Staged, mode: Option<u32>) -> anyhow::Result<()> {
-        // Other programs may have changed their files during the check.
-        self.carry_foreign_files(&staged.version)?;
-        self.finish(&staged.version, mode)?;
-        for entry in staged.path().read_dir()? {
-            let name = PathBuf::from(entry?.file_name());
-            if !self.is_own_link(&name) {
-                symlink(Path::new(CURRENT).join(&name), self.root.join(&name))
-                    .with_context(|| format!("`{}`", name.display()))?;
-            }
-        }
-        File::open(&self.root)?.sync_all()?;
-        let state = self.root.join(STATE_DIRECTORY);
-        let next = state.join("next");
-        let _ = fs::remove_file(&next); // it exists only after a crash
-        symlink(staged.path().strip_prefix(&state)?, &next)?;
-        fs::rename(next, self.root.join(CURRENT))?;
-        staged.is_current = true;
-        self.remove_dangling_links()?;
+    /// Keeps the version that is on trial, and deletes the previous one.
+    pub(super) fn accept(&self) -> anyhow::Result<()> {
+        let previous = linked_version(&self.root, PREVIOUS)?.context("its previous version is gone")?;
+        fs::remove_file(self.root.join(PREVIOUS))?;
         self.state.sync_all()?;
-        self.current.iter().for_each(|previous| previous.retire(&staged.version, mode));
+        Ok(self.retire(&previous)?)
+    }
+
+    /// Makes a version durable and current, and returns the previous one.
+    fn swap(&mut self, mut staged: Staged) -> anyhow::Result<Version> {
+        for name in staged.version.written() {
+            // Other programs may have changed their files during the check.
+            ensure!(!self.is_occupied(top_of(&name)), "`{}` was changed meanwhile", top_of(&name).display());
+            self.persist_file(&staged.version, &name).with_context(|| format!("`{}`", name.display()))?;
+        }
+        staged.version.carry_foreign_files(&self.current)?;
+        staged.version.finish(&self.current, staged.mode)?;
+        self.state.sync_all()?;
+
+        self.add_links(&staged.version)?;
+        replace(&self.root, CURRENT, |next| symlink(staged.version.link_target(), next))?;
+        staged.is_current = true;
+        let previous = std::mem::replace(&mut self.current, staged.version.clone());
+
+        self.state.sync_all()?;
+        Ok(previous)
+    }
+
+    /// Syncs a new version's file, or reuses the current one if it is unchanged. This must follow the check,
+    /// because a new hard link wakes the file's watchers.
+    fn persist_file(&self, new: &Version, name: &Path) -> io::Result<()> {
+        let path = new.path().join(name);
+        let reuse = |next: &Path| fs::hard_link(self.current.path().join(name), next);
+        if new.has_same_file(&self.current, name) && replace(&self.root, &path, reuse).is_ok() {
+            return Ok(());
+        }
+        File::open(path)?.sync_all()
+    }
+
+    /// Deletes the version that was current until now.
+    fn retire(&self, old: &Version) -> io::Result<()> {
+        let written = self.current.written();
+        let changed = written.iter().filter(|name| !self.current.has_same_file(old, name));
+        let changed: BTreeSet<&Path> = changed.map(|name| top_of(name)).collect();
+
+        old.hand_over_foreign_files(&self.current);
+        old.delete();
+        self.remove_dangling_links()?;
+
+        // Some watchers react only to an event that has their file's name.
+        for name in changed.into_iter().filter(|name| self.is_own_link(name)) {
+            let _ = self.link(name); // the old link is still correct
+        }
         Ok(())
     }
 
-    /// Fails unless a key names a file inside the directory that replaces nobody else's.
-    fn check_name(&self, name: &str, files: &Files) -> anyhow::Result<()> {
-        let top = name.split_once('/').map_or(name, |(top, _)| top);
-        let is_inside =
-            name.split('/').all(|part| !matches!(part, "" | "." | "..")) && top != STATE_DIRECTORY;
-        ensure!(is_inside, "the key `{name}` is not a valid path inside the directory");
-        for folder in name.match_indices('/').map(|(end, _)| &name[..end]) {
-            ensure!(!files.contains_key(folder), "`{folder}` is both a key and a folder");
+    /// Leaves only the last accepted version, and wakes the watchers if they may have seen another one.
+    fn clean_up(&mut self) -> io::Result<()> {
+        if let Some(previous) = linked_version(&self.root, PREVIOUS)? {
+            self.roll_back(previous)?;
         }
-        let top = Path::new(top);
-        ensure!(self.is_own_link(top) || self.root.join(top).symlink_metadata().is_err(), in_the_way(top));
+
+        for version in Version::list(&self.root.join(STATE_DIRECTORY))? {
+            if version != self.current {
+                if !version.written().is_empty() {
+                    let _ = self.schedule_event(); // a full disk must not prevent the deletion
+                }
+                version.delete();
+            }
+        }
+        self.remove_dangling_links()?;
+
+        // Both steps fail if no event is pending.
+        let _ = fs::rename(self.root.join(PENDING_EVENT), self.root.join(EVENT));
+        let _ = fs::remove_file(self.root.join(EVENT));
         Ok(())
+    }
+
+    fn roll_back(&mut self, previous: Version) -> io::Result<()> {
+        self.add_links(&previous)?;
+        fs::rename(self.root.join(PREVIOUS), self.root.join(CURRENT))?;
+        let rejected = std::mem::replace(&mut self.current, previous);
+        self.state.sync_all()?;
+
+        // A trial may have been interrupted before its swap.
+        if rejected == self.current { Ok(()) } else { self.retire(&rejected) }
+    }
+
+    fn schedule_event(&self) -> io::Result<()> {
+        replace(&self.root, PENDING_EVENT, |next| File::create_new(next).map(drop))
+    }
+
+    /// Creates the missing links for a version that is about to become current.
+    fn add_links(&self, version: &Version) -> io::Result<()> {
+        for entry in version.path().read_dir()? {
+            let name = entry?.file_name();
+            if self.root.join(&name).symlink_metadata().is_err() {
+                symlink(Path::new(CURRENT).join(&name), self.root.join(&name))?;
+            }
+        }
+        File::open(&self.root)?.sync_all()
+    }
+
+    /// Replaces a top-level entry with a link into the current version.
+    fn link(&self, name: &Path) -> io::Result<()> {
+        replace(&self.root, name, |next| symlink(Path::new(CURRENT).join(name), next))
     }
 
     fn is_own_link(&self, name: &Path) -> bool {
         self.root.join(name).read_link().is_ok_and(|target| target == Path::new(CURRENT).join(name))
+    }
+
+    /// Returns whether a top-level entry exists that is not a link into the current version.
+    fn is_occupied(&self, name: &Path) -> bool {
+        !self.is_own_link(name) && self.root.join(name).symlink_metadata().is_ok()
     }
 
     fn remove_dangling_links(&self) -> io::Result<()> {
@@ -220,90 +273,18 @@ impl Directory {
     }
 }
 
-impl Version {
-    fn home(&self) -> &Path {
-        self.0.parent().expect("the files are in a subdirectory")
-    }
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _ = self.clean_up(); // the next update tries again, and reports the error
 
-    /// Returns the paths in the manifest.
-    fn written(&self) -> BTreeSet<PathBuf> {
-        serde_json::from_slice(&fs::read(self.0.with_file_name(MANIFEST)).unwrap_or_default())
-            .unwrap_or_default()
-    }
-
-    /// Returns all entries with their relative paths, each directory after its contents.
-    fn entries(&self) -> impl Iterator<Item = (PathBuf, DirEntry)> {
-        let all = WalkDir::new(&self.0).follow_root_links(false).contents_first(true).into_iter().flatten();
-        all.filter_map(|entry| Some((entry.path().strip_prefix(&self.0).ok()?.to_owned(), entry)))
-    }
-
-    fn foreign_files(&self) -> impl Iterator<Item = (PathBuf, DirEntry)> {
-        let written = self.written();
-        self.entries().filter(move |(name, entry)| !entry.file_type().is_dir() && !written.contains(name))
-    }
-
-    /// Creates the directories above a file, and returns its path.
-    fn prepare(&self, name: &Path) -> io::Result<PathBuf> {
-        let path = self.0.join(name);
-        path.parent().map_or(Ok(()), fs::create_dir_all).map(|()| path)
-    }
-
-    /// Removes this version's links to the foreign files that another version has too.
-    fn unlink_carried_files(&self) {
-        for (_, entry) in
-            self.foreign_files().filter(|(_, entry)| entry.metadata().is_ok_and(|file| file.nlink() > 1))
-        {
-            let _ = fs::remove_file(entry.path()); // the next update tries again
-        }
-    }
-
-    /// Moves the foreign files that were written during the switch to the successor, and removes the files that have another mode.
-    fn retire(&self, successor: &Version, mode: Option<u32>) {
-        self.unlink_carried_files();
-        let (modified, taken) = (
-            |path: &Path| path.symlink_metadata().and_then(|file| file.modified()).ok(),
-            successor.written(),
-        );
-        for (name, entry) in self.foreign_files() {
-            if !taken.contains(&name) && modified(entry.path()) > modified(&successor.0.join(&name)) {
-                let _ = successor.prepare(&name).and_then(|path| fs::rename(entry.path(), path)); // or else it stays here
-            }
-        }
-        if let Some(mode) = mode {
-            let written = self.written();
-            self.remove_files(|name| {
-                written.contains(name)
-                    && self.0.join(name).metadata().is_ok_and(|file| file.mode() & 0o777 != mode)
-            });
-        }
-    }
-
-    /// Removes some files, and all empty subdirectories. Errors are ignored, because the next update tries again.
-    fn remove_files(&self, is_unwanted: impl Fn(&Path) -> bool) {
-        for (name, entry) in self.entries().filter(|(_, entry)| entry.depth() > 0) {
-            if entry.file_type().is_dir() {
-                let _ = fs::remove_dir(entry.path());
-            } else if is_unwanted(&name) {
-                let _ = fs::remove_file(entry.path());
-            }
-        }
-    }
-
-    /// Deletes as much of the version as the invariant allows.
-    fn delete(&self) {
-        self.unlink_carried_files();
-        let written = self.written();
-        self.remove_files(|name| written.contains(name));
-        if fs::remove_dir(&self.0).is_ok() || !self.0.exists() {
-            let _ = fs::remove_file(self.0.with_file_name(MANIFEST));
-            let _ = fs::remove_dir(self.home());
-        }
+        // A child that has been forked, but has not yet executed its program, shares the lock.
+        let _ = self.state.unlock();
     }
 }
 
 impl Staged {
     pub(super) fn path(&self) -> &Path {
-        &self.version.0
+        self.version.path()
     }
 }
 
@@ -316,32 +297,80 @@ impl Drop for Staged {
     }
 }
 
-fn write_file(path: &Path, contents: &[u8], old: Option<PathBuf>, mode: Option<u32>) -> io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(mode.unwrap_or(0o666)).open(path)?;
-    copy_access(old, &file)?;
-    if let Some(mode) = mode {
-        file.set_permissions(Permissions::from_mode(mode))?;
+/// Returns the version that a link in the state directory points to.
+fn linked_version(root: &Path, link: &str) -> io::Result<Option<Version>> {
+    let Ok(target) = root.join(link).read_link() else { return Ok(None) };
+    let versions = Version::list(&root.join(STATE_DIRECTORY))?;
+    Ok(versions.into_iter().find(|version| version.link_target() == target && version.path().is_dir()))
+}
+
+/// Atomically replaces an entry below `root` with the one that `create` makes under a temporary name.
+fn replace(
+    root: &Path,
+    name: impl AsRef<Path>,
+    create: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let next = root.join(NEXT);
+    let _ = fs::remove_file(&next); // it exists only after a failure
+    create(&next)?;
+    fs::rename(next, root.join(name))
+}
+
+/// Returns the first component of a relative path.
+fn top_of(name: &Path) -> &Path {
+    name.iter().next().map_or(name, Path::new)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+    use std::mem::MaybeUninit;
+    use std::os::fd::OwnedFd;
+
+    fn stage(root: &Path, value: u8) -> (Directory, Staged) {
+        let files = Files::from([("same".to_owned(), vec![0]), ("changing".to_owned(), vec![value])]);
+        let directory = Directory::open(root).unwrap();
+        let staged = directory.stage(&files, None).unwrap();
+        (directory, staged)
     }
-    file.write_all(contents)?;
-    file.sync_all()
-}
 
-/// Gives a file or directory the owner, group, mode and ACL of its predecessor, if it has one.
-fn copy_access(old: Option<PathBuf>, new: &File) -> io::Result<()> {
-    if let Some(old) = old
-        && let Ok(metadata) = old.symlink_metadata()
-        && metadata.file_type() == new.metadata()?.file_type()
-    {
-        file_access::copy(&old, &metadata, new)?;
+    fn publish(root: &Path, value: u8) {
+        let (mut directory, staged) = stage(root, value);
+        directory.switch_to(staged).unwrap();
     }
-    Ok(())
-}
 
-/// Sets a directory's permissions. It keeps its setgid bit, by which a Pod's `fsGroup` reaches the files.
-fn set_directory_mode(path: &Path, mode: u32) -> io::Result<()> {
-    fs::set_permissions(path, Permissions::from_mode(path.metadata()?.mode() & 0o2000 | mode))
-}
+    /// Returns the names in the queued events. An event of a watched file has an empty name.
+    fn events(watcher: &OwnedFd) -> Vec<String> {
+        let mut buffer = [MaybeUninit::uninit(); 1024];
+        let mut reader = inotify::Reader::new(watcher, &mut buffer);
+        let mut names = Vec::new();
+        while let Ok(event) = reader.next() {
+            names.push(event.file_name().unwrap_or_default().to_string_lossy().into_owned());
+        }
+        names
+    }
 
-fn in_the_way(name: &Path) -> String {
-    format!("`{}` was not written by Balsa, and is in the way; move it elsewhere", name.display())
+    #[test]
+    fn watchers_wake_after_an_update_but_not_for_an_unchecked_version() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        publish(root, 1);
+
+        let watcher = inotify::init(CreateFlags::NONBLOCK).unwrap();
+        for path in [root, &root.join("same")] {
+            inotify::add_watch(&watcher, path, WatchFlags::CREATE | WatchFlags::MOVE | WatchFlags::ATTRIB)
+                .unwrap();
+        }
+
+        let (directory, rejected) = stage(root, 2);
+        assert!(events(&watcher).is_empty());
+        drop(rejected);
+        drop(directory);
+        assert_eq!(events(&watcher), [EVENT]);
+
+        publish(root, 3);
+        let named: Vec<_> = events(&watcher).into_iter().filter(|name| !name.is_empty()).collect();
+        assert_eq!(named, ["changing", EVENT]);
+    }
 }

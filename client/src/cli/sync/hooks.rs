@@ -1,4 +1,4 @@
-//! The check and the reload action of `balsa sync`. At most one of them runs at a time.
+//! The render command, the checks and the reload action of `balsa sync`. At most one runs at a time.
 
 use crate::AtomicFile;
 use crate::cli::args::SyncArgs;
@@ -10,8 +10,8 @@ use crate::cli::signals::{Received, Signals};
 use balsa_wire::duration::format_ms;
 use rustix::process::{Pid, Signal};
 use std::ffi::OsString;
-use std::fs::Permissions;
-use std::io::{IsTerminal as _, Write as _};
+use std::fs::{File, Permissions};
+use std::io::{self, IsTerminal as _, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -41,9 +41,39 @@ impl<'a> Hooks<'a> {
             .is_some_and(|check| !["$1", "${1", "$@"].iter().any(|name| check.contains(name)))
         {
             let why = r#"--check must use the new file, which is "$1"; in a shell, put the command in single quotes"#;
-            return Err(CliError::Usage(why.to_owned()));
+            return Err(CliError::Usage(format!("{why}, or use --check-in-place")));
         }
         Ok(Hooks { output, args, running: None })
+    }
+
+    /// Runs the render command on the keys, and returns its output.
+    pub(super) async fn render(&mut self, script: &str, json: &[u8]) -> Result<Vec<u8>, CliError> {
+        let failed = |error| CliError::Failed(format!("cannot use a temporary file for --render: {error}"));
+
+        // Unlike pipes, files let the command ignore its input, or leave a process that holds its output open.
+        let mut input = self.anonymous_file().map_err(failed)?;
+        input.write_all(json).and_then(|()| input.rewind()).map_err(failed)?;
+        let mut output = self.anonymous_file().map_err(failed)?;
+
+        let mut command = shell(script);
+        command.stdin(input).stdout(output.try_clone().map_err(failed)?);
+        self.run("the render command", command).await?;
+
+        let mut contents = Vec::new();
+        output.rewind().and_then(|()| output.read_to_end(&mut contents)).map_err(failed)?;
+
+        // A pipeline succeeds without output when its first command fails.
+        if contents.is_empty() && !self.args.allow_empty {
+            return Err(CliError::Failed(
+                "the render command printed nothing, which needs --allow-empty".to_owned(),
+            ));
+        }
+        Ok(contents)
+    }
+
+    /// Creates a file without a name. In a container, only the synced file's directory may be writable.
+    fn anonymous_file(&self) -> io::Result<File> {
+        tempfile::tempfile().or_else(|_| tempfile::tempfile_in(self.args.file.with_file_name(".")))
     }
 
     /// Runs the check on a private copy of the new file. The copy is next to the file, so that relative includes work.
@@ -73,8 +103,16 @@ impl<'a> Hooks<'a> {
     /// Runs the check on a new file or directory.
     pub(super) async fn check_path(&mut self, path: &Path) -> Result<(), CliError> {
         let Some(check) = &self.args.check else { return Ok(()) };
-        let mut command = Command::new("sh");
-        command.args(["-c", check, "sh"]).arg(path);
+        let mut command = shell(check);
+        command.arg(path);
+        self.run("the check of the new file", command).await
+    }
+
+    /// Runs the check of a new file or directory that is already in place.
+    pub(super) async fn check_in_place(&mut self, script: &str) -> Result<(), CliError> {
+        let file = &self.args.file;
+        let mut command = shell(script);
+        command.arg(std::path::absolute(file).unwrap_or_else(|_| file.clone()));
         self.run("the check of the new file", command).await
     }
 
@@ -117,7 +155,7 @@ impl<'a> Hooks<'a> {
     async fn run(&mut self, name: &str, command: Command) -> Result<(), CliError> {
         let limit = self.args.command_timeout;
         let mut signals = Signals::for_child()?;
-        let may_prompt = limit.is_none() && std::io::stdin().is_terminal();
+        let may_prompt = limit.is_none() && io::stdin().is_terminal();
         let running = self.running.insert(ChildProcess::start(command, !may_prompt, GRACE)?);
         let (started, mut slow) = (Instant::now(), SLOW);
         let failure = loop {
@@ -153,4 +191,11 @@ impl<'a> Hooks<'a> {
         self.running = None;
         failure.map_or(Ok(()), |why| Err(CliError::Failed(format!("{name} {why}"))))
     }
+}
+
+/// Returns a shell command whose next argument becomes `$1`.
+fn shell(script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-c", script, "sh"]);
+    command
 }

@@ -19,18 +19,22 @@ pub(super) struct Rendered {
     pub(super) warnings: Warnings,
 }
 
-/// Returns the file for a snapshot, or `None` if there are no keys.
+/// Returns the file for a snapshot, or the input of `--render`. Returns `None` if keys are required and missing.
 pub(super) async fn render(
     client: &Client,
     args: &SyncArgs,
     snapshot: &Snapshot,
 ) -> Result<Option<Rendered>, CliError> {
-    let SyncArgs { prefix, file, format, nested, raw, .. } = args;
+    let SyncArgs { prefix, file, format, nested, raw, allow_empty, .. } = args;
     if *raw {
-        let Some(item) = snapshot.items.get("") else { return Ok(None) };
-        let contents = Contents::File(bytes_of(client, item).await);
+        let contents = match snapshot.items.get("") {
+            Some(item) => Contents::File(bytes_of(client, item).await),
+            None if *allow_empty => Contents::File(Vec::new()),
+            None => return Ok(None),
+        };
         return Ok(Some(Rendered { contents, warnings: Warnings::new() }));
     }
+
     if snapshot.items.keys().any(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
         keys::read(client, prefix, None).await?; // fails for a key that is not UTF-8
     }
@@ -43,31 +47,38 @@ pub(super) async fn render(
             "`{prefix}` is a key or a folder; use --raw for a key, or add a slash for a folder"
         )));
     }
+
     // Consul marks a folder with an empty value.
     items.retain(|item| {
         !((item.key.is_empty() || item.key.ends_with('/'))
             && item.json::<String>().is_ok_and(|text| text.is_empty()))
     });
+    if items.is_empty() && !allow_empty {
+        return Ok(None);
+    }
+
     if args.is_directory() {
         let mut files = Files::new();
         for Item { key: name, .. } in items {
             let bytes = bytes_of(client, &snapshot.items[&name]).await;
             files.insert(name, bytes);
         }
-        return Ok((!files.is_empty())
-            .then(|| Rendered { contents: Contents::Directory(files), warnings: Warnings::new() }));
+        return Ok(Some(Rendered { contents: Contents::Directory(files), warnings: Warnings::new() }));
     }
+
     if let Some(item) = items.iter().find(|item| item.value.is_none()) {
         return Err(CliError::Failed(format!(
             "the value of `{prefix}{}` is not text; only --raw or a directory can hold it",
             item.key
         )));
     }
-    let format = format.or(formats::by_name(file)).unwrap_or(FileFormat::Json);
+
+    let by_name = formats::by_name(file).filter(|_| args.render.is_none());
+    let format = format.or(by_name).unwrap_or(FileFormat::Json);
     let text =
         formats::write(&items, format, *nested).map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let warnings = formats::losses(&items, format);
-    Ok((!items.is_empty()).then(|| Rendered { contents: Contents::File(text.into_bytes()), warnings }))
+    Ok(Some(Rendered { contents: Contents::File(text.into_bytes()), warnings }))
 }
 
 /// Returns a string without its quotes, and any other value as it was stored.
