@@ -2,6 +2,8 @@
 //! watcher follow. All keys of a version have the same value, so a mixture of versions is easy to see.
 
 mod certificates;
+mod includes;
+mod watchers;
 
 use balsa_client::{Client, WatchEvent};
 use balsa_harness::binary;
@@ -82,11 +84,13 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
         })?;
     }
     let handshakes = certificates::rotate(&lab, &mut cluster, rounds).await?;
+    includes::check(&lab).await?;
+    let changes = watchers::follow(&lab).await?;
     let Figures { conflicts, undos, kills } = figures;
     Ok(format!(
         "{rounds} applies of {KEYS} keys, {kills} leader kills, {conflicts} conflicts, {undos} undos; no mixture in {revisions} \
          revisions and {} files; other writes p99 {p99:.0?} (target {P99_TARGET:?}); {rounds} rotations of a \
-         certificate, {handshakes} handshakes",
+         certificate, {handshakes} handshakes; Traefik and Prometheus followed {changes} changes",
         delivered.lines().count()
     ))
 }

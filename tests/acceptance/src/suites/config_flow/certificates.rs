@@ -88,7 +88,7 @@ async fn issue(lab: &Lab<'_>, round: u64) -> Outcome<()> {
     printed_undo(lab.run("apply tls/ issued --hide-values").await?).map(drop)
 }
 
-async fn shell(lab: &Lab<'_>, script: &str) -> Outcome<String> {
+pub(super) async fn shell(lab: &Lab<'_>, script: &str) -> Outcome<String> {
     let output = Command::new("sh")
         .args(["-c", script])
         .current_dir(lab.work)
