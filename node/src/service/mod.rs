@@ -6,8 +6,8 @@
 //! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords, and
 //!    `challenge` requests them.
 //! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for old feature levels
-//!    and `renewals`), `watch`, `locks`, `long_reads`, `backup`, `prefixes` and `key_hash`.
-//! 4. `limits` bounds the resources that they use, and `pressure` reports who is near a limit.
+//!    and `renewals`), `watch`, `locks`, `backup`, `prefixes` and `key_hash`.
+//! 4. `limits` bounds the resources that they use, and reports who is near a limit.
 //! 5. `state` holds the shared state, and records each finished request in the metrics and in `telemetry`. `stream_meter` does
 //!    that for streams.
 //!
@@ -29,15 +29,11 @@ mod limits;
 mod listener;
 mod locks;
 mod login;
-mod long_reads;
 mod prefixes;
-mod pressure;
 mod renewals;
-mod reservation;
 mod state;
 mod store_size;
 mod stream_meter;
-mod table_space;
 mod telemetry;
 mod watch;
 mod write;
@@ -61,12 +57,12 @@ pub use context::Consistency;
 pub(crate) use context::RequestContext;
 pub(crate) use error::{Error, ErrorReport};
 pub(crate) use limits::admission::WritePermit;
+pub(crate) use limits::long_reads::{IncompleteResponse, LongRead};
 pub(crate) use limits::response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use limits::unread::UnreadGuard;
 pub(crate) use limits::value_size::{TXN_BYTES_MAX, TooLarge, unescaped_len};
 pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, ListenerState, listen};
 pub(crate) use locks::{Disconnect, LockWaiter, release_as_node};
-pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use prefixes::declared::DeclaredRules;
 pub(crate) use prefixes::rule_set::{RuleChange, RuleSet, overlap};
 pub(crate) use state::BackupReport;
