@@ -53,7 +53,8 @@ impl RequestContext {
     pub(crate) async fn start_backup(&self, ending: BackupEnding) -> Result<(Header, BackupStream), Error> {
         let service = &self.service;
         self.authorize(Permission::Read, ALL).await?;
-        let permit = service.backups.permits.try_acquire(self.trace.holder()).ok_or(Error::TooManyBackups)?;
+        let permit =
+            service.limiters.backups.try_acquire(self.trace.holder()).ok_or(Error::TooManyBackups)?;
         self.confirm_read().await?;
         self.view_if(|caller| caller.check_backup(&self.view()))?;
         service.stream_backup(ending, Some(permit)).await
@@ -85,7 +86,7 @@ impl Service {
         let reader = BackupReader {
             source,
             ending,
-            pace: Arc::clone(&self.backups.pace),
+            pace: Arc::clone(&self.limiters.backup_pace),
             metrics: Arc::clone(&self.metrics),
             _permit: permit,
         };

@@ -392,7 +392,7 @@ impl RequestContext {
         let _timer = self.trace.time(Stage::ReadIndex);
         self.check_intact()?;
         let overloaded = ReadError::from(Unavailable::Overloaded { what: "too many pending reads" });
-        let _claim = self.service.pending_reads.claim(self.trace.holder(), 1).ok_or(overloaded)?;
+        let _claim = self.service.limiters.pending_reads.claim(self.trace.holder(), 1).ok_or(overloaded)?;
         match within_grace(deadline, self.service.handle.confirm_read(deadline)).await {
             Ok(confirmed) => Ok(confirmed?),
             Err(Error::EngineTimeout) => Err(ReadError::NotConfirmed.into()),
@@ -403,7 +403,7 @@ impl RequestContext {
     /// Reads one key on the calling thread, or on the blocking pool while the disk is slow.
     pub(crate) async fn read_key(&self, view: &View, key: &str) -> Result<Option<Value>, Error> {
         let _timer = self.trace.time(Stage::Read);
-        self.service.reads.get(view, key, self.trace.holder(), self.deadline()).await
+        self.service.limiters.reads.get(view, key, self.trace.holder(), self.deadline()).await
     }
 
     /// Reads a few keys on the calling thread, or on the blocking pool while the disk is slow.
@@ -412,7 +412,7 @@ impl RequestContext {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let _timer = self.trace.time(Stage::Read);
-        self.service.reads.small(self.trace.holder(), self.deadline(), read).await
+        self.service.limiters.reads.small(self.trace.holder(), self.deadline(), read).await
     }
 
     /// Reads many keys on the blocking thread pool. The number of concurrent reads of this kind is limited.
@@ -421,7 +421,7 @@ impl RequestContext {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         let _timer = self.trace.time(Stage::Read);
-        self.service.history_reads.read_by(self.trace.holder(), self.deadline(), read).await
+        self.service.limiters.history_reads.read_by(self.trace.holder(), self.deadline(), read).await
     }
 
     /// Reads on the blocking pool at a revision that may have been compacted. The number of such reads is limited.

@@ -10,17 +10,14 @@ use super::auth::service_accounts::ServiceAccounts;
 use super::connection::ConnectionInfo;
 use super::error::{Error, ErrorReport};
 use super::leader::LeaderMonitor;
-use super::limits::admission::WriteAdmission;
-use super::limits::reads::{HISTORY_READS_MAX, LONG_READS_MAX, Permits, Reads, WATCHER_READS_MAX};
-use super::limits::response_budget::ResponseBudget;
+use super::limits::limiters::Limiters;
 use super::limits::settings::{ConnectionLimits, Limits};
-use super::limits::unread::{OpenConnections, Unread};
+use super::limits::unread::OpenConnections;
 use super::telemetry::audit::{AuditLog, Entry};
 use super::telemetry::trace::{RequestSummary, RequestTrace, SlowLog};
 use super::telemetry::traffic::TrafficLog;
-use crate::fair::{Budget, FairSemaphore, Holder};
+use crate::fair::{Budget, Holder};
 use crate::metrics::Metrics;
-use crate::pace::Pace;
 use crate::recent::Recent;
 use crate::shell::Handle;
 use crate::topology::Locations;
@@ -55,28 +52,6 @@ pub struct Console {
 impl Default for Console {
     fn default() -> Console {
         Console { is_on: true, hosts: Vec::new(), origins: Default::default() }
-    }
-}
-
-/// Maximum number of linearizable reads that wait for the engine. Together with its reserve, it is below the engine's own limit.
-const PENDING_READS_MAX: usize = 49_152;
-/// Maximum number of concurrent backups of one client. Each needs a thread, and pins old files of the store. One more is
-/// reserved for other clients.
-const BACKUPS_MAX: usize = 2;
-
-/// The concurrency and rate limits that all backups of a node share.
-#[derive(Debug)]
-pub(super) struct Backups {
-    pub(super) permits: FairSemaphore,
-    pub(super) pace: Arc<Pace>,
-}
-
-impl Backups {
-    fn new(bytes_per_second: u64) -> Backups {
-        Backups {
-            permits: FairSemaphore::new(BACKUPS_MAX + 1, BACKUPS_MAX),
-            pace: Arc::new(Pace::new(bytes_per_second)),
-        }
     }
 }
 
@@ -177,26 +152,15 @@ pub struct Service {
     /// The number of client connections on all ports.
     pub(super) connections: Budget,
     pub(super) open_connections: OpenConnections,
-    pub(super) pending_reads: Budget,
+    pub(super) limiters: Limiters,
     /// The highest revision that this node has returned for a write of the etcd API. A follower may not have applied it yet.
     pub(crate) acknowledged_revision: AtomicU64,
     /// Held during a change to a role, so that this node can check the change's precondition if the store cannot.
     pub(crate) role_change: Mutex<()>,
-    pub(super) admission: WriteAdmission,
-    pub(super) reads: Reads,
-    pub(super) history_reads: Permits,
-    /// Permits for watchers' history reads. They are separate from `history_reads`, because thousands of watchers may
-    /// be catching up, and requests must not queue behind them.
-    pub(super) watcher_reads: Permits,
-    pub(super) unread_events: Unread,
-    /// A semaphore with one permit for each long read.
-    pub(super) long_reads: FairSemaphore,
     pub(super) renewals: Arc<super::renewals::Renewals>,
-    pub(super) backups: Backups,
     /// The state of scheduled backups, if they are enabled.
     pub(crate) scheduled_backups: ArcSwapOption<BackupReport>,
     pub(super) leader: LeaderMonitor,
-    pub(super) responses: ResponseBudget,
     audit: AuditLog,
     slow_log: SlowLog,
     pub(super) traffic: TrafficLog,
@@ -206,31 +170,16 @@ pub struct Service {
 impl Service {
     /// Creates the service.
     pub fn new(parts: ServiceParts) -> Arc<Service> {
-        let limits = &parts.limits;
         let open_connections = OpenConnections::default();
-        let unread = || Unread::new(open_connections.clone(), limits.response_stall);
         Arc::new(Service {
             started: Instant::now(),
             connections: Budget::new(parts.connection_limits.connections),
-            pending_reads: Budget::with_connection_shares(PENDING_READS_MAX),
+            limiters: Limiters::new(&parts.limits, &open_connections, &parts.metrics),
             acknowledged_revision: AtomicU64::new(0),
             role_change: Mutex::default(),
             passwords: Passwords::new(),
-            admission: WriteAdmission::new(
-                limits.writes_in_flight,
-                limits.write_bytes_in_flight,
-                limits.request_timeout,
-                Arc::clone(&parts.metrics),
-            ),
-            reads: Reads::default(),
-            history_reads: Permits::new(HISTORY_READS_MAX),
-            watcher_reads: Permits::new(WATCHER_READS_MAX),
             renewals: Arc::default(),
-            long_reads: FairSemaphore::new(2 * LONG_READS_MAX, LONG_READS_MAX),
-            backups: Backups::new(limits.backup_bytes_per_second),
             scheduled_backups: ArcSwapOption::empty(),
-            responses: ResponseBudget::new(limits.response_bytes, unread()),
-            unread_events: unread(),
             open_connections,
             leader: LeaderMonitor::default(),
             audit: AuditLog::new(),
@@ -330,24 +279,24 @@ impl Service {
         large: usize,
         is_owed: bool,
     ) -> Result<Bytes, Error> {
-        self.responses.count(holder, body, large, is_owed).ok_or(Error::ResponsesOverloaded)
+        self.limiters.responses.count(holder, body, large, is_owed).ok_or(Error::ResponsesOverloaded)
     }
 
     /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a response that has
     /// begun can no longer be rejected.
     pub(super) fn track_chunk(&self, holder: Holder, chunk: Bytes) -> Bytes {
-        self.responses.count(holder, chunk.clone(), 0, true).unwrap_or(chunk)
+        self.limiters.responses.count(holder, chunk.clone(), 0, true).unwrap_or(chunk)
     }
 
     /// Returns whether a long read may prepare a chunk before its client has received the previous one.
     pub(super) fn may_read_ahead(&self) -> bool {
-        self.responses.is_mostly_free()
+        self.limiters.responses.is_mostly_free()
     }
 
     /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write
     /// cannot be rejected, but new writes can.
     pub(crate) fn check_response_budget(&self, holder: Holder) -> Result<(), Error> {
-        if self.responses.is_overfull(holder) { Err(Error::ResponsesOverloaded) } else { Ok(()) }
+        if self.limiters.responses.is_overfull(holder) { Err(Error::ResponsesOverloaded) } else { Ok(()) }
     }
 
     /// Counts an error in `balsa_rejected_total`, if it is of a kind that is counted.

@@ -102,7 +102,7 @@ impl RequestContext {
 
     /// Admits a write of `bytes` bytes, or rejects it if too many are in flight.
     pub(crate) fn admit(&self, bytes: usize) -> Result<WritePermit<'_>, Error> {
-        self.service.admission.admit(self.trace.holder(), bytes).map_err(Error::WritesOverloaded)
+        self.service.limiters.admission.admit(self.trace.holder(), bytes).map_err(Error::WritesOverloaded)
     }
 
     /// Admits a write like [`RequestContext::admit`], or else to the reserve of its priority class.
@@ -115,7 +115,9 @@ impl RequestContext {
             let priority = priority
                 .filter(|priority| *priority != Priority::Administration || self.caller.rights().is_admin());
             priority
-                .and_then(|priority| self.service.admission.admit_reserved(self.trace.holder(), priority))
+                .and_then(|priority| {
+                    self.service.limiters.admission.admit_reserved(self.trace.holder(), priority)
+                })
                 .ok_or(error)
         })
     }
@@ -224,7 +226,7 @@ impl RequestContext {
         if !matches!(reply, Ok(Ok(_))) {
             self.service.metrics.proposals_failed.inc();
         }
-        self.service.admission.record_latency(progress.submitted().elapsed());
+        self.service.limiters.admission.record_latency(progress.submitted().elapsed());
         let mut notes = self.trace.notes();
         notes.load.writes = 1.0;
         notes.timings.add_write(&progress, was_leader, matches!(reply, Ok(Ok(_))));

@@ -49,12 +49,16 @@ impl AsRef<[u8]> for UnsentChunk {
 impl RequestContext {
     /// Starts a long read. Fails if it cannot start by the request's deadline.
     pub(crate) async fn start_long_read(&self) -> Result<LongRead, Error> {
-        self.long_read_by(self.deadline().into(), self.service.long_reads.acquire(self.trace.holder())).await
+        self.long_read_by(
+            self.deadline().into(),
+            self.service.limiters.long_reads.acquire(self.trace.holder()),
+        )
+        .await
     }
 
     /// Starts a long read, and waits for its turn as long as another one can last.
     pub(crate) async fn queue_long_read(&self) -> Result<LongRead, Error> {
-        let permit = self.service.long_reads.acquire_patiently(self.trace.holder());
+        let permit = self.service.limiters.long_reads.acquire_patiently(self.trace.holder());
         self.long_read_by(Instant::now() + DURATION_MAX, permit).await
     }
 
@@ -99,7 +103,7 @@ impl LongRead {
         if Instant::now() >= self.deadline {
             return Err(Error::ReadsOverloaded);
         }
-        self.service.history_reads.read_by(self.holder, self.deadline.into_std(), step).await
+        self.service.limiters.history_reads.read_by(self.holder, self.deadline.into_std(), step).await
     }
 
     /// Streams `chunks` under backpressure. The stream ends with an error unless it has returned every chunk.
@@ -147,7 +151,7 @@ impl LongRead {
                 if let Ok(reserved) = timeout(CONTENDED_STALL.min(stall), room).await {
                     break reserved;
                 }
-                if started.elapsed() >= stall || self.service.long_reads.is_contended() {
+                if started.elapsed() >= stall || self.service.limiters.long_reads.is_contended() {
                     return Err(format!("the client stopped reading for {:.0?}", started.elapsed()));
                 }
             };

@@ -1,6 +1,7 @@
 //! Bounds on the memory, threads and time that requests may use. A limit rejects a request instead of queueing it without bound.
 
 pub(super) mod admission;
+pub(super) mod limiters;
 pub(super) mod long_reads;
 pub(super) mod pressure;
 pub(super) mod reads;

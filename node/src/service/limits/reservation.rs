@@ -15,8 +15,9 @@ impl RequestContext {
     pub(crate) async fn reserve_response<T>(&self, result: T, bytes: usize) -> Result<Option<T>, Error> {
         let reserve = || {
             let reservation = &mut self.trace.notes().reservation;
-            *reservation =
-                reservation.take().or_else(|| self.service.responses.claim(self.trace.holder(), bytes));
+            *reservation = reservation
+                .take()
+                .or_else(|| self.service.limiters.responses.claim(self.trace.holder(), bytes));
             reservation.is_some()
         };
         if reserve() {

@@ -28,7 +28,7 @@ impl Service {
         let bytes = events.into_iter().map(|event| event.bytes()).sum();
         (bytes > SMALL_BACKLOG_BYTES).then(|| {
             self.make_room_for_events(holder);
-            self.unread_events.add(holder.connection, bytes)
+            self.limiters.unread_events.add(holder.connection, bytes)
         })
     }
 
@@ -39,7 +39,7 @@ impl Service {
         holder: Holder,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = self.watcher_reads.permit(holder).await;
+        let permit = self.limiters.watcher_reads.permit(holder).await;
         let started = Instant::now();
         while !self.make_room_for_events(holder) {
             if started.elapsed() > self.limits.response_stall || self.is_stopping() {
@@ -55,7 +55,7 @@ impl Service {
     fn make_room_for_events(&self, holder: Holder) -> bool {
         let excess = self.hub.event_bytes().saturating_sub(BACKLOG_BYTES_MAX);
         if excess > 0 {
-            self.unread_events.reclaim(holder.connection, excess);
+            self.limiters.unread_events.reclaim(holder.connection, excess);
         }
         excess == 0
     }
