@@ -8,6 +8,7 @@
 use crate::routes::Route;
 use balsa_backup::ErrorKind;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
+use balsa_engine::limit::Limit;
 use balsa_peer::HandshakeRejection;
 use etcd_methods::EtcdMethods;
 use prometheus::core::{Collector, Metric as _};
@@ -204,6 +205,8 @@ pub struct Metrics {
     etcd_methods: EtcdMethods,
     /// Rejection counters, indexed by [`Rejected`].
     rejected: Vec<IntCounter>,
+    /// Rejection counters, indexed by [`Limit`].
+    limit_rejections: Vec<IntCounter>,
     /// Role gauges, indexed by [`RoleLabel`]: 1 for the current role, 0 for the others.
     role: Vec<IntGauge>,
     /// Counters of rejected peer connections, indexed by reason.
@@ -370,6 +373,11 @@ impl Metrics {
             "Requests and connections that were rejected before processing, by reason.",
             &["reason"],
         )?;
+        let limit_rejections = r.counters(
+            "balsa_limit_rejections_total",
+            "Requests and connections of this node's clients that were rejected at a limit, by limit.",
+            &["limit"],
+        )?;
         let role = r.gauges("balsa_role", "1 for the node's current role, 0 for the others.", &["role"])?;
         let peer_rejected = r.counters(
             "balsa_peer_refused_total",
@@ -423,6 +431,7 @@ impl Metrics {
             etcd: EtcdCall::ALL.map(|call| HttpSeries::new(&etcd_requests, &etcd_seconds, &[call.label()])).into(),
             etcd_methods: EtcdMethods::new(&r)?,
             rejected: Rejected::ALL.map(|reason| rejected.with_label_values(&[reason.label()])).into(),
+            limit_rejections: Limit::ALL.iter().map(|it| limit_rejections.with_label_values(&[it.name()])).collect(),
             role: RoleLabel::ALL.map(|it| role.with_label_values(&[it.label()])).into(),
             peer_rejected: HandshakeRejection::ALL
                 .map(|rejection| peer_rejected.with_label_values(&[rejection.name()]))
@@ -517,6 +526,11 @@ impl Metrics {
     /// Counts a rejected request or connection.
     pub fn reject(&self, reason: Rejected) {
         self.rejected[reason as usize].inc();
+    }
+
+    /// Counts a request or connection that has reached `limit`.
+    pub fn reject_at(&self, limit: Limit) {
+        self.limit_rejections[limit as usize].inc();
     }
 
     /// Sets the total number of peer connections rejected for `reason` since startup.

@@ -1,4 +1,4 @@
-//! Generates the reference pages for settings, metrics and error codes, and the packages' `node.env`, from the code.
+//! Generates the reference pages for settings, metrics, error codes and limits, and the packages' `node.env`.
 //!
 //! Each test fails if its generated file is out of date. To regenerate the files, run
 //! `BALSA_BLESS=1 cargo test -p balsa-node --lib reference`.
@@ -6,6 +6,8 @@
 use crate::config::ServeArgs;
 use crate::metrics::etcd_names::ETCD_NAMES;
 use crate::metrics::{GrpcType, Metrics};
+use balsa_engine::limit::Limit;
+use balsa_status::error::limit_code;
 use balsa_wire::problem::all_codes;
 use clap::Args;
 use prometheus::proto::MetricType;
@@ -165,7 +167,7 @@ fn errors() {
 
 The HTTP API returns every error as a problem details document (RFC 9457). Programs should match on the `code` field. The
 `detail` field describes the specific failure for a person, and its wording may change. For a write, the `outcome` field is
-`applied`, `not_applied` or `unknown`.
+`applied`, `not_applied` or `unknown`. If the request has reached a [limit](limits.md), `detail` names it.
 
 | status | code | meaning | what to do |
 | --- | --- | --- | --- |
@@ -178,4 +180,49 @@ The HTTP API returns every error as a problem details document (RFC 9457). Progr
         writeln!(page, "| {} | `{}` | {meaning} | {remedy} |", about.status, about.code).unwrap();
     }
     check("errors.md", &page);
+}
+
+#[test]
+fn limits() {
+    let mut page = "\
+# Limit reference
+
+A request that reaches a limit is rejected, and has no effect. The error's `detail` names the limit and its
+[setting](configuration.md), as in `[limit: watchers, setting: watchers_max]`. The node that received the
+request counts it in `balsa_limit_rejections_total`, under the same name.
+
+The etcd API leaves etcd's own messages unchanged, because clients compare them. It names the limit in the
+gRPC trailers `balsa-limit` and `balsa-setting`, and in the JSON gateway's `detail` field.
+
+With [prefix rules](../operating/teams.md), a caller's leases, locks and replies are also limited to a share
+of the store's capacity, which grows with `quota_bytes`.
+
+| limit | [error code](errors.md) | setting | meaning |
+| --- | --- | --- | --- |
+"
+    .to_owned();
+    for &limit in Limit::ALL {
+        let name = limit.name();
+        let code = if name.starts_with("etcd_") {
+            "etcd API only".to_owned()
+        } else {
+            format!("`{}`", limit_code(limit).as_str())
+        };
+        writeln!(page, "| `{name}` | {code} | {} | {limit} |", limit.setting()).unwrap();
+    }
+    check("limits.md", &page);
+}
+
+#[test]
+fn limits_name_settings_that_exist() {
+    let command = ServeArgs::augment_args(clap::Command::new("serve"));
+    let mut known: Vec<&str> = command.get_arguments().map(|argument| argument.get_id().as_str()).collect();
+    known.extend(["max_keys", "max_bytes"]); // the fields of a prefix rule
+
+    for limit in Limit::ALL {
+        assert!(limit.setting().is_ascii(), "{limit:?} cannot be named in a gRPC trailer");
+        for setting in limit.setting().split(' ').filter(|word| word.contains('_')) {
+            assert!(known.contains(&setting), "{limit:?} names {setting}");
+        }
+    }
 }

@@ -11,6 +11,7 @@
 use super::directory::Member;
 use super::event::{Effect, Tickets};
 use super::health::Impairment;
+use super::limit::Limit;
 use super::message::{AdminResult, PeerMessage};
 use super::request::{AdminError, AdminReply, AdminRequest, MemberSummary, Unavailable};
 use super::safety::{UnsafeChange, may_promote, may_remove};
@@ -131,7 +132,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_admin(&mut self, ticket: T::Admin, request: AdminRequest, deadline_ms: u64) {
         let under_way = self.admins.waiting.len() + self.admins.forwarded.len() + self.admins.appended.len();
         if under_way >= MAX_ADMIN_REQUESTS {
-            let error = Unavailable::Overloaded { what: "too many pending membership requests" }.into();
+            let error = Unavailable::Overloaded(Limit::MembershipRequests).into();
             return self.effects.push(Effect::ReplyAdmin(ticket, Err(error)));
         }
         self.dispatch_admin(LocalRequest {

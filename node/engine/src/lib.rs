@@ -37,6 +37,7 @@ pub mod health;
 mod idle;
 mod integrity;
 mod levels;
+pub mod limit;
 pub mod log_stage;
 mod members;
 pub mod message;

@@ -9,6 +9,7 @@ mod wire;
 
 use super::clock::LeaderTime;
 use super::evidence::StateReport;
+use super::limit::Limit;
 use super::request::{AdminReply, AdminRequest, MemberSummary};
 use super::status::{ClusterId, EtcdAddress, Impairment, SelfReport};
 use balsa_raft::message::{Body, Message};
@@ -161,8 +162,8 @@ pub enum ForwardResult {
     /// The forwarded write was not applied, and is safe to retry: the receiver is not the leader, the cluster's feature
     /// level is still too low for the write, or the write's log entry was overwritten.
     Rejected,
-    /// The write was not applied, because the leader is overloaded.
-    Overloaded,
+    /// The write was not applied, because the leader has reached this limit.
+    Overloaded(Limit),
     /// The write was not applied, because the cluster lacks disk space. The string gives the details.
     StorageFull(String),
     /// The write may or may not have been applied.
@@ -218,10 +219,14 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
             result: Some(match result {
                 ForwardResult::Applied(reply) => wire::ForwardOutcome::Applied(reply.clone()),
                 ForwardResult::Rejected => wire::ForwardOutcome::Rejected(true),
-                ForwardResult::Overloaded => wire::ForwardOutcome::Overloaded(true),
+                ForwardResult::Overloaded(_) => wire::ForwardOutcome::Overloaded(true),
                 ForwardResult::StorageFull(why) => wire::ForwardOutcome::StorageFull(why.clone()),
                 ForwardResult::Unknown => wire::ForwardOutcome::Unknown(true),
             }),
+            limit: match result {
+                ForwardResult::Overloaded(limit) => Some(limit.name().to_owned()),
+                _ => None,
+            },
         }),
         PeerMessage::Introduce {
             peer_address,
@@ -304,7 +309,9 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             result: match m.result.ok_or(MessageError::UnknownKind)? {
                 wire::ForwardOutcome::Applied(reply) => ForwardResult::Applied(reply),
                 wire::ForwardOutcome::Rejected(_) => ForwardResult::Rejected,
-                wire::ForwardOutcome::Overloaded(_) => ForwardResult::Overloaded,
+                wire::ForwardOutcome::Overloaded(_) => ForwardResult::Overloaded(
+                    m.limit.as_deref().and_then(Limit::named).unwrap_or(Limit::Leader),
+                ),
                 wire::ForwardOutcome::StorageFull(why) => ForwardResult::StorageFull(why),
                 wire::ForwardOutcome::Unknown(_) => ForwardResult::Unknown,
             },

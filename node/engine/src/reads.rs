@@ -4,6 +4,7 @@
 //! leads, and returns its commit index. The node releases the reads once its own store has applied that index.
 
 use super::event::{Effect, Tickets};
+use super::limit::Limit;
 use super::message::PeerMessage;
 use super::request::{ReadError, Unavailable};
 use super::to_leader::ForwardedRequests;
@@ -84,7 +85,7 @@ impl<T: Tickets> Engine<T> {
             return self.effects.push(Effect::ReplyRead(ticket, Err(Unavailable::Damaged.into())));
         }
         if self.reads.count >= self.config.max_reads {
-            let error = Unavailable::Overloaded { what: "too many pending reads" }.into();
+            let error = Unavailable::Overloaded(Limit::PendingReads).into();
             return self.effects.push(Effect::ReplyRead(ticket, Err(error)));
         }
         self.reads.count += 1;

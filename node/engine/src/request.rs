@@ -1,5 +1,6 @@
 //! Administrative requests, and the errors with which writes, reads and administrative requests fail.
 
+use crate::limit::Limit;
 use crate::status::ClusterId;
 use balsa_raft::NodeId;
 use balsa_store::command::{self, CommandResult, Priority, Reply};
@@ -67,12 +68,9 @@ pub enum Unavailable {
     /// No leader was found before the deadline.
     #[error("no leader")]
     NoLeader,
-    /// The request was rejected because a queue is full.
-    #[error("overloaded: {what}")]
-    Overloaded {
-        /// The name of the queue limit that caused the request to be rejected.
-        what: &'static str,
-    },
+    /// A queue is full, or the request was throttled.
+    #[error("overloaded: {0}")]
+    Overloaded(Limit),
     /// This node's store is damaged.
     #[error("this node's store is damaged; use another node, and see `balsa status`")]
     Damaged,

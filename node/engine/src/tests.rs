@@ -17,6 +17,7 @@ mod writes;
 use super::clock::ClusterClock;
 use super::directory::{Directory, Member};
 use super::health::SelfReport;
+use super::limit::Limit;
 use super::message::{BUILD, ForwardResult, PeerMessage};
 use super::request::{Unavailable, WriteError};
 use super::status::ClusterId;
@@ -200,7 +201,8 @@ fn retried_write_keeps_its_unknown_outcome() {
     // The leader reports that the forwarded write's outcome is unknown, and then rejects the retry.
     let reply =
         |id, result| Event::Message { from: LEADER, message: PeerMessage::ForwardReply { id, result } };
-    for rejected in [ForwardResult::Overloaded, ForwardResult::StorageFull("full".into())] {
+    for rejected in [ForwardResult::Overloaded(Limit::CatchUpLog), ForwardResult::StorageFull("full".into())]
+    {
         let (mut engine, id) = forwarding();
         engine.handle(1, reply(id, ForwardResult::Unknown));
         let again = forwarded_id(&engine.finish()).unwrap();
@@ -210,10 +212,10 @@ fn retried_write_keeps_its_unknown_outcome() {
 
     // A write that is rejected on its first attempt was definitely not applied.
     let (mut engine, id) = forwarding();
-    engine.handle(1, reply(id, ForwardResult::Overloaded));
+    engine.handle(1, reply(id, ForwardResult::Overloaded(Limit::CatchUpLog)));
     assert!(matches!(
         responses(engine.finish())[..],
-        [WriteError::Unavailable(Unavailable::Overloaded { .. })]
+        [WriteError::Unavailable(Unavailable::Overloaded(Limit::CatchUpLog))]
     ));
 }
 

@@ -7,6 +7,7 @@
 //! rejected.
 
 use super::event::{Effect, Origin, Tickets};
+use super::limit::Limit;
 use super::message::{ForwardResult, PeerMessage};
 use super::request::{Unavailable, WriteError, response_to_retry};
 use super::to_leader::{EntryOutcome, ForwardedRequests, PendingEntries};
@@ -47,6 +48,14 @@ impl<T: Tickets> PendingWrite<T> {
 enum Queued<T: Tickets> {
     Local(PendingWrite<T>),
     Forwarded { from: NodeId, id: u64, command: Bytes, deadline_ms: u64 },
+}
+
+/// The reason why a write was not proposed.
+enum NotProposed {
+    /// This node does not lead, or is handing over. The write can be sent to the next leader.
+    NotLeader,
+    Overloaded(Limit),
+    StorageFull(String),
 }
 
 /// A write that this node appended to its log as leader.
@@ -108,7 +117,7 @@ impl<T: Tickets> Engine<T> {
         }
         let (pending, max) = (self.writes.len(), self.config.max_writes);
         if pending >= max && (pending >= 2 * max || command::priority_of(&command).is_none()) {
-            let error = Unavailable::Overloaded { what: "too many pending writes" }.into();
+            let error = Unavailable::Overloaded(Limit::PendingWrites).into();
             return self.effects.push(Effect::ReplyWrite(ticket, Err(error)));
         }
         self.dispatch_write(PendingWrite { ticket, command, repeatable, deadline_ms, maybe_applied: false });
@@ -185,38 +194,37 @@ impl<T: Tickets> Engine<T> {
     }
 
     fn propose_local(&mut self, write: PendingWrite<T>) {
-        if let Some(why) = self.storage_full_reason(&write.command) {
-            let error = write.failure(WriteError::StorageFull { why });
-            return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
-        }
-        if self.is_throttled_for_space(&write.command) {
-            let error = write.failure(
-                Unavailable::Overloaded { what: "heavy writers wait while the history is compacted" }.into(),
-            );
-            return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
-        }
-        if self.is_throttled_for_snapshots(&write.command) {
-            let error = write.failure(
-                Unavailable::Overloaded { what: "writes are throttled while a member catches up" }.into(),
-            );
-            return self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
-        }
-        match self.propose_stamped(write.command.clone()) {
+        let error = match self.propose_within_limits(&write.command) {
             Ok((term, index)) => {
-                self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), write.command.len());
                 let PendingWrite { ticket, deadline_ms, maybe_applied, .. } = write;
                 let origin = if maybe_applied { Origin::Retried(ticket) } else { Origin::Local(ticket) };
-                let proposed = Proposed { origin, deadline_ms };
-                self.writes.proposed.insert(term, index, proposed);
+                return self.writes.proposed.insert(term, index, Proposed { origin, deadline_ms });
             }
-            Err(ProposeError::Overloaded) => {
-                let error = write.failure(Unavailable::Overloaded { what: "uncommitted bytes" }.into());
-                self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
-            }
-            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => {
-                self.writes.waiting.push_back(write)
-            }
+            Err(NotProposed::NotLeader) => return self.writes.wait(write),
+            Err(NotProposed::Overloaded(limit)) => write.failure(Unavailable::Overloaded(limit).into()),
+            Err(NotProposed::StorageFull(why)) => write.failure(WriteError::StorageFull { why }),
+        };
+        self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
+    }
+
+    /// Proposes a local or forwarded write, unless one of the leader's limits rejects it.
+    fn propose_within_limits(&mut self, command: &Bytes) -> Result<(Term, Index), NotProposed> {
+        if let Some(why) = self.storage_full_reason(command) {
+            return Err(NotProposed::StorageFull(why));
         }
+        if self.is_throttled_for_space(command) {
+            return Err(NotProposed::Overloaded(Limit::SpaceThrottle));
+        }
+        if self.is_throttled_for_snapshots(command) {
+            return Err(NotProposed::Overloaded(Limit::CatchUpLog));
+        }
+
+        let (term, index) = self.propose_stamped(command.clone()).map_err(|error| match error {
+            ProposeError::Overloaded => NotProposed::Overloaded(Limit::UncommittedBytes),
+            ProposeError::NotLeader { .. } | ProposeError::Transferring => NotProposed::NotLeader,
+        })?;
+        self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), command.len());
+        Ok((term, index))
     }
 
     /// Proposes a command as a new Raft log entry, with the current cluster time as its timestamp.
@@ -265,28 +273,18 @@ impl<T: Tickets> Engine<T> {
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::Rejected };
             return self.effects.push(Effect::Send { to: from, message });
         }
-        if let Some(why) = self.storage_full_reason(&command) {
-            let message = PeerMessage::ForwardReply { id, result: ForwardResult::StorageFull(why) };
-            return self.effects.push(Effect::Send { to: from, message });
-        }
-        let proposed = if self.is_throttled_for_space(&command) || self.is_throttled_for_snapshots(&command) {
-            Err(ProposeError::Overloaded)
-        } else {
-            self.propose_stamped(command.clone())
-        };
-        let rejection = match proposed {
+
+        let result = match self.propose_within_limits(&command) {
             Ok((term, index)) => {
-                self.writes.window.record_sent(self.now_ms, FlightId::Proposed(index), command.len());
                 let deadline_ms = self.now_ms + self.config.forwarded_ttl_ms;
                 let origin = Origin::Peer { node: from, id };
-                let proposed = Proposed { origin, deadline_ms };
-                return self.writes.proposed.insert(term, index, proposed);
+                return self.writes.proposed.insert(term, index, Proposed { origin, deadline_ms });
             }
-            Err(ProposeError::Overloaded) => ForwardResult::Overloaded,
-            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) => ForwardResult::Rejected,
+            Err(NotProposed::NotLeader) => ForwardResult::Rejected,
+            Err(NotProposed::Overloaded(limit)) => ForwardResult::Overloaded(limit),
+            Err(NotProposed::StorageFull(why)) => ForwardResult::StorageFull(why),
         };
-        self.effects
-            .push(Effect::Send { to: from, message: PeerMessage::ForwardReply { id, result: rejection } });
+        self.effects.push(Effect::Send { to: from, message: PeerMessage::ForwardReply { id, result } });
     }
 
     /// Completes or requeues a forwarded write according to the leader's response.
@@ -305,9 +303,7 @@ impl<T: Tickets> Engine<T> {
                 self.writes.forwarded.pause(from);
                 return self.writes.waiting.push_back(write);
             }
-            ForwardResult::Overloaded => {
-                Err(write.failure(Unavailable::Overloaded { what: "the leader's queues" }.into()))
-            }
+            ForwardResult::Overloaded(limit) => Err(write.failure(Unavailable::Overloaded(limit).into())),
             ForwardResult::StorageFull(why) => Err(write.failure(WriteError::StorageFull { why })),
             ForwardResult::Unknown if write.repeatable => {
                 write.maybe_applied = true;
@@ -412,13 +408,16 @@ impl<T: Tickets> Engine<T> {
         for write in self.writes.backlog.take_if(is_late) {
             self.effects.push(match write {
                 Queued::Local(write) => {
-                    let error = Unavailable::Overloaded { what: "earlier writes are still being replicated" };
+                    let error = Unavailable::Overloaded(Limit::WriteWindow);
                     let error = write.failure(error.into());
                     Effect::ReplyWrite(write.ticket, Err(error))
                 }
                 Queued::Forwarded { from, id, .. } => Effect::Send {
                     to: from,
-                    message: PeerMessage::ForwardReply { id, result: ForwardResult::Overloaded },
+                    message: PeerMessage::ForwardReply {
+                        id,
+                        result: ForwardResult::Overloaded(Limit::WriteWindow),
+                    },
                 },
             });
         }

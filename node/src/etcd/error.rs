@@ -1,13 +1,19 @@
 //! Translates errors into the gRPC codes and messages that etcd's clients expect.
 
-use crate::metrics::Rejected;
 use crate::service::{AccessError, Error, ErrorReport};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
+use balsa_status::error::limit_code;
 use balsa_store::EtcdTxnError;
 use balsa_store::command::{CommandResult, RejectReason};
+use balsa_wire::problem;
 use hyper::StatusCode;
 use serde::Serialize;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
+
+/// The start of etcd's own messages, which its clients compare verbatim.
+const ETCD_PREFIX: &str = "etcdserver: ";
 
 /// An error of the etcd API: a gRPC status, which the JSON gateway writes as JSON.
 #[derive(Clone, PartialEq, Debug)]
@@ -22,7 +28,7 @@ pub(super) struct EtcdError {
 impl EtcdError {
     /// Creates an error with one of etcd's own messages, adding the prefix `etcdserver: `.
     pub(super) fn new(code: Code, message: &str) -> EtcdError {
-        EtcdError::plain(code, format!("etcdserver: {message}"))
+        EtcdError::plain(code, format!("{ETCD_PREFIX}{message}"))
     }
 
     /// Creates an error whose message is used as given, without etcd's prefix.
@@ -55,9 +61,17 @@ impl EtcdError {
         if keep { self } else { EtcdError { report: self.report, ..EtcdError::stopped() } }
     }
 
-    pub(super) fn too_large() -> EtcdError {
-        let report = Box::new(ErrorReport { rejected: Some(Rejected::TooLarge), ..ErrorReport::default() });
-        EtcdError { report, ..EtcdError::invalid("request is too large") }
+    /// Records that the request has reached `limit`, and names it in the message unless that is etcd's own.
+    pub(super) fn at(mut self, limit: Limit) -> EtcdError {
+        if !self.message.starts_with(ETCD_PREFIX) {
+            self.message = limit.annotate(&self.message);
+        }
+        self.report.limit = Some(limit);
+        self
+    }
+
+    pub(super) fn too_large(limit: Limit) -> EtcdError {
+        EtcdError { report: Box::new(limit.into()), ..EtcdError::invalid("request is too large") }
     }
 
     pub(super) fn invalid(message: &str) -> EtcdError {
@@ -94,12 +108,9 @@ impl EtcdError {
         match result {
             CommandResult::NoLease(_) => EtcdError::no_lease(),
             CommandResult::Rejection(rejected) => rejected.why().into(),
-            CommandResult::LimitReached(ref met) => {
-                let message = format!("the cluster has reached its limit ({:?})", met.limit());
-                let report = Box::new(Error::from_reply(result, false).report());
-                EtcdError { report, ..EtcdError::plain(Code::ResourceExhausted, message) }
+            CommandResult::LimitReached(_) | CommandResult::QuotaExceeded(_) => {
+                Error::from_reply(result, false).into()
             }
-            CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded).into(),
             _ => EtcdError::unexpected_reply(),
         }
     }
@@ -119,7 +130,8 @@ impl From<RejectReason> for EtcdError {
                 Code::ResourceExhausted,
                 "too many or too large keys for one call: read page by page with a limit; delete smaller ranges, without previous values, or \
                  with `balsa delete-prefix`",
-            ),
+            )
+            .at(Limit::EtcdResultSize),
             RejectReason::LeaseExists => EtcdError::new(Code::FailedPrecondition, "lease already exists"),
             RejectReason::Twice => EtcdError::invalid("duplicate key given in txn request"),
         }
@@ -143,7 +155,7 @@ impl From<Error> for EtcdError {
         let unavailable = |why: &Unavailable| match why {
             Unavailable::Damaged => (Code::Unavailable, "this member's store is damaged"),
             Unavailable::NoLeader => (Code::Unavailable, "no leader"),
-            Unavailable::Overloaded { .. } => (Code::ResourceExhausted, "too many requests"),
+            Unavailable::Overloaded(_) => (Code::ResourceExhausted, "too many requests"),
             Unavailable::Stopping | Unavailable::Removed { .. } | Unavailable::Diverged { .. } => {
                 (Code::Unavailable, "server stopped")
             }
@@ -159,19 +171,19 @@ impl From<Error> for EtcdError {
             Error::Write(WriteError::StorageFull { .. }) => {
                 (Code::ResourceExhausted, "mvcc: database space exceeded")
             }
-            Error::QuotaExceeded(_) => (Code::ResourceExhausted, ""),
-            Error::WritesOverloaded(_) | Error::ReadsOverloaded | Error::ResponsesOverloaded => {
+            Error::Limit(Limit::BackupFlushTime) => (Code::Unavailable, ""),
+            Error::Limit(Limit::Backups) => (Code::ResourceExhausted, ""),
+            Error::Limit(limit) if limit_code(*limit) == problem::Code::Overloaded => {
                 (Code::ResourceExhausted, "too many requests")
             }
+            Error::Limit(_) | Error::QuotaExceeded(_) => (Code::ResourceExhausted, ""),
             Error::Access(AccessError::Unauthenticated { .. }) => {
                 (Code::Unauthenticated, "user name is empty")
             }
             Error::Access(AccessError::Forbidden { .. } | AccessError::Revoked { .. }) => {
                 (Code::PermissionDenied, "permission denied")
             }
-            Error::TooManyBackups => (Code::ResourceExhausted, ""),
             Error::TooManyConnections
-            | Error::BackupTimeout
             | Error::NotAlive
             | Error::NotReady(_)
             | Error::Admin(AdminError::Busy)
@@ -185,15 +197,25 @@ impl From<Error> for EtcdError {
             Error::KeyTooLong { .. } => (Code::InvalidArgument, ""),
             _ => (Code::Internal, ""),
         };
-        let translated =
+
+        let mut translated =
             if message.is_empty() { EtcdError::plain(code, &error) } else { EtcdError::new(code, message) };
-        EtcdError { report: Box::new(error.report()), ..translated }
+        *translated.report = error.report();
+        match translated.report.limit {
+            Some(limit) => translated.at(limit),
+            None => translated,
+        }
     }
 }
 
 impl From<EtcdError> for Status {
     fn from(error: EtcdError) -> Status {
-        Status::new(error.code, error.message)
+        let mut status = Status::new(error.code, error.message);
+        if let Some(limit) = error.report.limit {
+            status.metadata_mut().insert("balsa-limit", MetadataValue::from_static(limit.name()));
+            status.metadata_mut().insert("balsa-setting", MetadataValue::from_static(limit.setting()));
+        }
+        status
     }
 }
 
@@ -214,7 +236,8 @@ impl EtcdError {
 
     /// Returns the error as the JSON gateway writes it.
     pub(super) fn to_json(&self) -> ErrorBody {
-        let detail = self.report.denied.as_ref().map(ToString::to_string);
+        let denial = self.report.denied.as_ref().map(ToString::to_string);
+        let detail = denial.or_else(|| self.report.limit.map(|limit| limit.annotate(limit)));
         ErrorBody { code: self.code as i32, detail, message: self.message.clone() }
     }
 }
@@ -223,7 +246,7 @@ impl EtcdError {
 #[derive(Serialize)]
 pub(super) struct ErrorBody {
     code: i32,
-    /// Balsa's explanation of an authentication or authorization error, in addition to etcd's message.
+    /// Balsa's explanation of a denial or a limit, in addition to etcd's message.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
     message: String,

@@ -9,6 +9,7 @@ use super::messages::{
 use super::txn_size;
 use crate::metrics::Metrics;
 use crate::service::{Consistency, Error, LARGE_MULTIPLEXED_BYTES, TXN_BYTES_MAX, keys_of_etcd_txn};
+use balsa_engine::limit::Limit;
 use balsa_store::access::ALL;
 use balsa_store::command::{
     CommandResult, Compact, CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdOpKind,
@@ -46,7 +47,7 @@ pub(super) async fn read(
             "a read that is part of a transaction, or is not sorted by key, is limited to {bytes_max} bytes: set a \
              lower limit, or use a Range call that is sorted by key"
         );
-        EtcdError::plain(Code::ResourceExhausted, why)
+        EtcdError::plain(Code::ResourceExhausted, why).at(Limit::EtcdResultSize)
     })
 }
 
@@ -196,12 +197,15 @@ pub(super) async fn write(
     steps: EtcdTxn,
     size: usize,
 ) -> Result<(u64, EtcdOpResultKind), EtcdError> {
-    // A log entry can be larger than its request, so both sizes are checked.
-    if size > call.context.limits().etcd_request_bytes
-        || steps.encoded_len() > TXN_BYTES_MAX
-        || largest_put(&steps, |put| put.value.len()) > call.context.limits().untyped_value_bytes()
-    {
-        return Err(EtcdError::too_large());
+    if size > call.context.limits().etcd_request_bytes {
+        return Err(EtcdError::too_large(Limit::EtcdRequestBytes));
+    }
+    // A log entry can be larger than its request.
+    if steps.encoded_len() > TXN_BYTES_MAX {
+        return Err(EtcdError::too_large(Limit::EntryBytes));
+    }
+    if largest_put(&steps, |put| put.value.len()) > call.context.limits().untyped_value_bytes() {
+        return Err(EtcdError::too_large(Limit::ValueBytes));
     }
     let longest = largest_put(&steps, |put| put.key.len());
     let limit_bytes = call.context.limits().key_bytes;

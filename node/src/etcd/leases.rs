@@ -8,6 +8,7 @@ use super::messages::{
 };
 use super::protocol::Messages;
 use crate::service::{Error, WriteOptions};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_store::access::Scope;
 use balsa_store::command::{
@@ -130,9 +131,9 @@ async fn renew(call: &Call, lease: u64) -> Result<CommandResult, Error> {
     loop {
         match call.context.write(Operation::KeepLease(KeepLease { lease }), WriteOptions::default()).await {
             Err(
-                Error::WritesOverloaded(_)
+                Error::Limit(Limit::WritesInFlight | Limit::WriteBytesInFlight)
                 | Error::Write(
-                    WriteError::Unavailable(Unavailable::Overloaded { .. })
+                    WriteError::Unavailable(Unavailable::Overloaded(_))
                     | WriteError::Unknown { .. }
                     | WriteError::Overwritten,
                 ),

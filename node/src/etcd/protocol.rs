@@ -14,6 +14,7 @@ use crate::service::{Error, IncompleteResponse, LARGE_MULTIPLEXED_BYTES, WritePe
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use balsa_engine::limit::Limit;
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::write::MultiGzDecoder;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
@@ -281,10 +282,10 @@ impl<'a> RequestBuffer<'a> {
     /// Appends `more`, or fails if the request becomes too large or the node is overloaded.
     fn append(&mut self, more: &[u8]) -> Result<(), EtcdError> {
         match (self.bytes.len() + more.len(), &mut self.permit) {
-            (size, _) if size > self.bytes_max => return Err(EtcdError::too_large()),
+            (size, _) if size > self.bytes_max => return Err(EtcdError::too_large(Limit::EtcdRequestBytes)),
             (..=UNCOUNTED_BYTES, _) => {}
             (size, None) => self.permit = Some(self.call.context.admit(size)?),
-            (size, Some(permit)) => permit.grow(size).map_err(Error::WritesOverloaded)?,
+            (size, Some(permit)) => permit.grow(size).map_err(Error::Limit)?,
         }
         self.bytes.extend_from_slice(more);
         Ok(())
@@ -334,5 +335,5 @@ async fn read_body(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<
         Ok(buffer.bytes.freeze())
     };
     let read = tokio::time::timeout_at(call.context.deadline().into(), reading).await;
-    read.unwrap_or_else(|_| Err(EtcdError::new(Code::Unavailable, "request timed out")))
+    read.unwrap_or_else(|_| Err(EtcdError::new(Code::Unavailable, "request timed out").at(Limit::BodyTime)))
 }

@@ -11,6 +11,7 @@ use super::messages::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse
 use super::protocol::{Protocol, UnaryResponse};
 use crate::service::{Error, LongRead};
 use axum::response::Response;
+use balsa_engine::limit::Limit;
 use balsa_store::command::{EtcdOpKind, EtcdOpResultKind, EtcdTxn, Select};
 use balsa_store::{EtcdTxnError, RangeCursor};
 use bytes::{BufMut, Bytes};
@@ -167,7 +168,7 @@ impl LargeRange {
             let sum = u32::try_from(message.encoded_len()).ok().and_then(|bytes| length.checked_add(bytes));
             sum.ok_or_else(|| {
                 let why = "the response exceeds gRPC's limit of 4 GiB: read the range in pages, with a limit";
-                EtcdError::plain(Code::ResourceExhausted, why)
+                EtcdError::plain(Code::ResourceExhausted, why).at(Limit::EtcdResultSize)
             })
         };
         let (mut pages, mut length) = (Pages(cursor.lengths()), 0);

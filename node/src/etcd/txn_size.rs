@@ -4,6 +4,7 @@
 use super::error::EtcdError;
 use super::messages::TxnRequest;
 use crate::service::Limits;
+use balsa_engine::limit::Limit;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 /// The limit on the total number of comparisons and operations in a transaction, unless `etcd_txn_ops` needs more.
@@ -50,7 +51,11 @@ pub(super) fn check_json(request: &[u8], limits: &Limits) -> Result<(), EtcdErro
 
 fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
     let fits = count.is_some_and(|count| count <= limit);
-    if fits { Ok(()) } else { Err(EtcdError::invalid("too many operations in txn request")) }
+    if fits {
+        Ok(())
+    } else {
+        Err(EtcdError::invalid("too many operations in txn request").at(Limit::EtcdTxnOps))
+    }
 }
 
 /// Counts the comparisons and operations in a transaction. Returns `None` if it has more than `width` comparisons or

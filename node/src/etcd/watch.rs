@@ -257,9 +257,9 @@ impl Session {
             Ok(registration) => registration,
             Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
             Err(full) => {
-                let full = Error::from(full);
-                self.call.context.service.count_rejection(&full.report());
-                return Ok(self.canceled(NO_WATCH, &full.to_string()));
+                let full = EtcdError::from(Error::from(full));
+                self.call.context.service.count_rejection(&full.report);
+                return Ok(self.canceled(NO_WATCH, &full.message));
             }
         };
         let call = self.call.next_request();

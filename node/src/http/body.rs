@@ -3,6 +3,7 @@
 //! Invariant: a key's new value is a slice of the request body, never copied and never rewritten.
 
 use crate::service::{Limits, TooLarge};
+use balsa_engine::limit::Limit;
 use bytes::Bytes;
 use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap};
 use serde::Deserialize;
@@ -21,6 +22,8 @@ pub(super) enum BodyError {
     /// The body, or a part of it, exceeds its size limit.
     #[error("the {what} is larger than the limit of {limit_bytes} bytes")]
     TooLarge {
+        /// The limit that was exceeded.
+        limit: Limit,
         /// The part that is too large: the body, a value, or the sum of several values.
         what: &'static str,
         /// The size limit that was exceeded, in bytes.
@@ -72,8 +75,8 @@ pub(super) enum BodyError {
 const UPLOAD: &str = "curl -T FILE http://HOST/v1/kv/KEY";
 
 impl From<TooLarge> for BodyError {
-    fn from(TooLarge { what, limit_bytes }: TooLarge) -> BodyError {
-        BodyError::TooLarge { what, limit_bytes }
+    fn from(TooLarge { limit, what, limit_bytes }: TooLarge) -> BodyError {
+        BodyError::TooLarge { limit, what, limit_bytes }
     }
 }
 
@@ -384,7 +387,10 @@ mod tests {
         let at_limit = "1".repeat(100);
         assert_eq!(json(&format!("{{\"value\":{at_limit}}}")), Ok(at_limit.clone()));
         let error = json(&format!("{{\"value\":{at_limit}1}}"));
-        assert_eq!(error, Err(BodyError::TooLarge { what: "value", limit_bytes: 100 }));
+        assert_eq!(
+            error,
+            Err(BodyError::TooLarge { limit: Limit::ValueBytes, what: "value", limit_bytes: 100 })
+        );
     }
 
     #[test]

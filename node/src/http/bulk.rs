@@ -10,6 +10,7 @@ use crate::service::{Consistency, Error, RequestContext, TXN_BYTES_MAX};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::WriteError;
 use balsa_store::BULK_LEVEL;
 use balsa_store::access::Scope;
@@ -49,9 +50,12 @@ pub(super) async fn post(
         bulk.unchanged = Some(advance(&context, unchanged).await?);
     }
     if bulk.encoded_len() > TXN_BYTES_MAX {
-        return Err(
-            BodyError::TooLarge { what: "sum of all keys and values", limit_bytes: TXN_BYTES_MAX }.into()
-        );
+        return Err(BodyError::TooLarge {
+            limit: Limit::EntryBytes,
+            what: "sum of all keys and values",
+            limit_bytes: TXN_BYTES_MAX,
+        }
+        .into());
     }
     let mut response = BulkAnswer::default();
     if dry_run {

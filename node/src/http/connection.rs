@@ -9,7 +9,6 @@ use super::error::HttpError;
 use super::relay::{self, Handover};
 use super::router::HttpApi;
 use super::{health, path, sse, watch};
-use crate::metrics::Rejected;
 use crate::routes::Route;
 use crate::service::{
     self, CLOSE_TIMEOUT, ClientStream, Connection, ConnectionHandler, Error, ListenerState, Service, Spawn,
@@ -90,7 +89,7 @@ impl ConnectionHandler for HttpApi {
         let response = match requested_path(&head).as_deref() {
             Some("/livez" | "/healthz") => health::liveness(&self.service).into_response(),
             Some("/v1/watch") if head.to_ascii_lowercase().contains(sse::CONTENT_TYPE) => {
-                watch::retry_later(&Error::TooManyConnections.to_string())
+                watch::retry_later(&HttpError::from(Error::TooManyConnections).detail())
             }
             _ => HttpError::from(Error::TooManyConnections).to_response(Some(Outcome::NotApplied)),
         };
@@ -177,7 +176,7 @@ impl HttpApi {
                         Phase::ReadingHead if elapsed < limits.head_timeout => {}
                         Phase::ReadingHead => {
                             drop(http);
-                            self.service.metrics.reject(Rejected::Timeout);
+                            self.service.count_rejection(&HttpError::Head.report());
                             self.respond_and_close(
                                 stream,
                                 HttpError::Head.to_response(Some(Outcome::NotApplied)),

@@ -8,15 +8,15 @@ use super::conditions::ConditionError;
 use super::headers::{AppliedAge, Replayed, Revision, VARY_ACCEPT};
 use super::query::QueryError;
 use super::request_id::RequestIdError;
-use crate::metrics::Rejected;
 use crate::service::{AccessError, Error, ErrorReport, required_permission};
 use crate::watch::RegisterError;
 use axum::Json;
 use axum::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::AdminError;
-use balsa_status::error::{classify_write, read_code, unavailable_code};
+use balsa_status::error::{classify_write, limit_code, read_code, unavailable_code};
 use balsa_wire::access::AccessProblem;
 use balsa_wire::header::{TIMEOUT_MS_MAX, TIMEOUT_MS_MIN};
 use balsa_wire::history::Denial;
@@ -88,7 +88,7 @@ pub(super) enum HttpError {
     #[error("Balsa-Timeout-Ms must be a number of milliseconds from {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}")]
     Timeout,
     /// The request's headers did not arrive in time.
-    #[error("the request headers did not arrive in time")]
+    #[error("{}", Limit::HeadTime)]
     Head,
     /// The metrics could not be written.
     #[error("cannot write the metrics: {0}")]
@@ -130,11 +130,11 @@ impl HttpError {
 
     /// Returns the report of this error for the metrics and the logs.
     pub(super) fn report(&self) -> ErrorReport {
-        let rejected = |reason| ErrorReport { rejected: Some(reason), ..ErrorReport::default() };
         match self {
             HttpError::Service(error) => error.report(),
-            HttpError::Body(BodyError::TooLarge { .. }) => rejected(Rejected::TooLarge),
-            HttpError::Body(BodyError::Late { .. }) => rejected(Rejected::Timeout),
+            HttpError::Body(BodyError::TooLarge { limit, .. }) => (*limit).into(),
+            HttpError::Body(BodyError::Late { .. }) => Limit::BodyTime.into(),
+            HttpError::Head => Limit::HeadTime.into(),
             HttpError::Metrics(_) => {
                 ErrorReport { internal: Some(self.to_string()), ..ErrorReport::default() }
             }
@@ -171,8 +171,13 @@ impl HttpError {
         }
     }
 
+    /// Returns the message for the client, which names any limit that the request has reached.
+    pub(super) fn detail(&self) -> String {
+        self.report().limit.map_or_else(|| self.to_string(), |limit| limit.annotate(self))
+    }
+
     fn problem(&self) -> Problem {
-        let mut problem = Problem::new(self.code(), self.to_string());
+        let mut problem = Problem::new(self.code(), self.detail());
         match self {
             HttpError::Service(Error::PreconditionFailed { current_revision, .. }) => {
                 problem.current_revision = Some(*current_revision);
@@ -239,13 +244,7 @@ fn service_code(error: &Error) -> Code {
         Error::Compacted { .. } => Code::Compacted,
         Error::FutureRevision { .. } => Code::FutureRevision,
         Error::Watch(RegisterError::Closed) => Code::Stopping,
-        Error::Watch(RegisterError::Full { .. })
-        | Error::ReadsOverloaded
-        | Error::WritesOverloaded(_)
-        | Error::ResponsesOverloaded
-        | Error::TooManyBackups
-        | Error::BackupTimeout
-        | Error::TooManyConnections => Code::Overloaded,
+        Error::Watch(RegisterError::Full { .. }) | Error::TooManyConnections => Code::Overloaded,
         Error::PreconditionFailed { .. } | Error::KeysChanged { .. } | Error::RolesChanged => {
             Code::PreconditionFailed
         }
@@ -255,10 +254,9 @@ fn service_code(error: &Error) -> Code {
         Error::LockLost { .. } => Code::LockLost,
         Error::NotACounter { .. } => Code::Other, // it has an `ExtraCode`
         Error::QuotaExceeded(_) => Code::StorageFull,
-        Error::TableFull { .. } => Code::TableFull,
+        Error::Limit(limit) => limit_code(*limit),
         Error::SessionExpired => Code::SessionExpired,
         Error::RequestMismatch => Code::RequestMismatch,
-        Error::ReplyTableFull => Code::ReplyTableFull,
         Error::Write(error) => classify_write(error).0,
         Error::Read(error) => read_code(error),
         Error::Admin(AdminError::Unavailable(why)) => unavailable_code(why),

@@ -16,6 +16,7 @@ use crate::service::{Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use balsa_engine::limit::Limit;
 use balsa_store::access::Scope;
 use balsa_store::command::{
     Clear, ClearDone, Delete, DeleteDone, Increment, Incremented, Operation, Permission, Put, PutDone, Value,
@@ -142,7 +143,8 @@ pub(super) async fn put(
     let write = admitted.map_err(|error| match error {
         // Report the size limit on values, which is more useful to the client than the limit on bodies.
         HttpError::Body(BodyError::TooLarge { .. }) => {
-            BodyError::TooLarge { what: "value", limit_bytes: limits.value_bytes }.into()
+            BodyError::TooLarge { limit: Limit::ValueBytes, what: "value", limit_bytes: limits.value_bytes }
+                .into()
         }
         error => error,
     })?;

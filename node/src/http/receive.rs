@@ -9,6 +9,7 @@ use super::request_id;
 use crate::service::{Error, RequestContext, WriteOptions, WritePermit, WriteResult};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
+use balsa_engine::limit::Limit;
 use balsa_store::command::{IdempotencyKey, Operation, RequestId};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -95,8 +96,7 @@ pub(super) async fn read_write<'a>(
         head.route.priority(head.method.as_str()),
         announced.unwrap_or(usize::MAX).min(limit_bytes).min(SMALL_BYTES),
     )?;
-    let body =
-        read(context, body, limit_bytes, |bytes| permit.grow(bytes).map_err(Error::WritesOverloaded)).await?;
+    let body = read(context, body, limit_bytes, |bytes| permit.grow(bytes).map_err(Error::Limit)).await?;
     let request_id =
         id_header.map(|header| header.into_request_id(&head.method, &head.uri, &head.headers, &body));
     Ok(AdmittedWrite { body, request_id, context, permit })
@@ -130,7 +130,7 @@ async fn read(
 ) -> Result<Bytes, HttpError> {
     let timeout = context.limits().request_timeout;
     if body.size_hint().lower() > limit_bytes as u64 {
-        return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
+        return Err(BodyError::TooLarge { limit: Limit::BodyBytes, what: "body", limit_bytes }.into());
     }
     if body.is_end_stream() {
         return Ok(Bytes::new());
@@ -146,7 +146,7 @@ async fn read(
             context.trace.received(data.len());
             let bytes = whole.len() + joined.len() + data.len();
             if bytes > limit_bytes {
-                return Err(BodyError::TooLarge { what: "body", limit_bytes }.into());
+                return Err(BodyError::TooLarge { limit: Limit::BodyBytes, what: "body", limit_bytes }.into());
             }
             // Without a `Content-Length`, memory for the body is reserved incrementally, because most bodies are far
             // smaller than the size limit.

@@ -15,6 +15,7 @@ use crate::service::{Error, Limits, RequestContext, TXN_BYTES_MAX, unescaped_len
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use balsa_engine::limit::Limit;
 use balsa_store::command::{
     Operation, TXN_RANGE_ITEMS_MAX, Txn, TxnCondition, TxnDone, TxnItem, TxnOp, TxnOpKind, TxnPut, TxnRange,
     TxnRejected, TxnResult, TxnResultKind, TxnTest, TxnValue,
@@ -61,9 +62,12 @@ pub(super) async fn post(
     let txn = parse_txn(&context, &parts)?;
     check_values(&txn, limits)?;
     if txn.encoded_len() > TXN_BYTES_MAX {
-        return Err(
-            BodyError::TooLarge { what: "sum of all keys and values", limit_bytes: TXN_BYTES_MAX }.into()
-        );
+        return Err(BodyError::TooLarge {
+            limit: Limit::EntryBytes,
+            what: "sum of all keys and values",
+            limit_bytes: TXN_BYTES_MAX,
+        }
+        .into());
     }
     txn.check().map_err(rejected)?;
     check_ranges(&txn).map_err(rejected)?;
@@ -116,7 +120,7 @@ fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
         }
     }
     if bytes > limit_bytes {
-        return Err(BodyError::TooLarge { what: "sum of all values", limit_bytes });
+        return Err(BodyError::TooLarge { limit: Limit::ValueBytes, what: "sum of all values", limit_bytes });
     }
     Ok(())
 }

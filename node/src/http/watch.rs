@@ -37,7 +37,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         Err(error) if error.is_transient() && is_event_source(&head.headers) => {
             context.service.count_rejection(&error.report());
             // Close the connection, so that the client's retry may reach another node.
-            Ok(([(CONNECTION, "close")], retry_later(&error.to_string())).into_response())
+            Ok(([(CONNECTION, "close")], retry_later(&error.detail())).into_response())
         }
         result => result,
     }

@@ -1,5 +1,7 @@
 //! Enums for metric label values.
 
+use balsa_engine::limit::Limit;
+
 /// Generates an enum for each label, from a table of variants and their exported label values.
 macro_rules! labels {
     ($($(#[$doc:meta])* $set:ident { $($(#[$meaning:meta])* $value:ident $label:literal,)* })*) => {$(
@@ -131,5 +133,34 @@ labels! {
         Lease "lease",
         /// An etcd API call that has no metric label value of its own.
         Other "other",
+    }
+}
+
+impl Rejected {
+    /// Returns the reason under which `balsa_rejected_total` counts a request that has reached `limit`. That
+    /// metric predates the table of limits, and its series keep their meaning.
+    pub(crate) fn for_limit(limit: Limit) -> Option<Rejected> {
+        use Limit::*;
+        match limit {
+            ValueBytes | BodyBytes | EntryBytes | EtcdRequestBytes => Some(Rejected::TooLarge),
+            HeadTime | BodyTime => Some(Rejected::Timeout),
+            Watchers => Some(Rejected::Watchers),
+            WatchBacklog | LongReads | ResponseBytes => Some(Rejected::ResponseBytes),
+            WritesInFlight => Some(Rejected::WritesInFlight),
+            WriteBytesInFlight => Some(Rejected::BytesInFlight),
+            DiskReads | LongReadTime => Some(Rejected::PastReads),
+            PasswordChecks | EngineQueue | PendingReads | PendingWrites | MembershipRequests
+            | WriteWindow | UncommittedBytes | CatchUpLog | Leader | SpaceThrottle => {
+                Some(Rejected::EngineQueue)
+            }
+            Backups => Some(Rejected::Backups),
+            Storage => Some(Rejected::Storage),
+            Replies | Leases | LeasedKeys | Locks | Roles | Tokens | Users | PrefixRules | Folders => {
+                Some(Rejected::ReplyTable)
+            }
+            // The listener counts the connections that it rejects.
+            KeyBytes | EtcdTxnOps | EtcdResultSize | Connections | BackupFlushTime | PrefixKeys
+            | PrefixBytes => None,
+        }
     }
 }

@@ -13,6 +13,7 @@ use crate::fair::FairPermit;
 use crate::metrics::Metrics;
 use crate::pace::Pace;
 use balsa_backup::Ancestry;
+use balsa_engine::limit::Limit;
 use balsa_engine::status::Status;
 use balsa_store::SnapshotSource;
 use balsa_store::access::ALL;
@@ -53,8 +54,7 @@ impl RequestContext {
     pub(crate) async fn start_backup(&self, ending: BackupEnding) -> Result<(Header, BackupStream), Error> {
         let service = &self.service;
         self.authorize(Permission::Read, ALL).await?;
-        let permit =
-            service.limiters.backups.try_acquire(self.trace.holder()).ok_or(Error::TooManyBackups)?;
+        let permit = service.limiters.backups.try_acquire(self.trace.holder()).ok_or(Limit::Backups)?;
         self.confirm_read().await?;
         self.view_if(|caller| caller.check_backup(&self.view()))?;
         service.stream_backup(ending, Some(permit)).await
@@ -76,7 +76,7 @@ impl Service {
         let flushed =
             tokio::time::timeout(FLUSH_TIMEOUT, self.handle.begin_backup(Instant::now() + FLUSH_TIMEOUT))
                 .await;
-        let source = flushed.map_err(|_| Error::BackupTimeout)??;
+        let source = flushed.map_err(|_| Limit::BackupFlushTime)??;
         let status = self.handle.status();
         let header = describe(&status, &source);
         let mut extensions = Extensions::default();

@@ -8,6 +8,7 @@ use super::error::Error;
 use super::limits::settings::Limits;
 use super::state::Service;
 use super::telemetry::trace::{RequestTrace, Stage};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable};
 use balsa_engine::status::{Phase, Status};
 use balsa_store::access::{ALL, ANONYMOUS, Scope};
@@ -391,7 +392,7 @@ impl RequestContext {
     pub(super) async fn confirm_read_by(&self, deadline: Instant) -> Result<(), Error> {
         let _timer = self.trace.time(Stage::ReadIndex);
         self.check_intact()?;
-        let overloaded = ReadError::from(Unavailable::Overloaded { what: "too many pending reads" });
+        let overloaded = ReadError::from(Unavailable::Overloaded(Limit::PendingReads));
         let _claim = self.service.limiters.pending_reads.claim(self.trace.holder(), 1).ok_or(overloaded)?;
         match within_grace(deadline, self.service.handle.confirm_read(deadline)).await {
             Ok(confirmed) => Ok(confirmed?),

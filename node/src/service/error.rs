@@ -4,6 +4,7 @@ use super::auth::access_error::AccessError;
 use super::auth::origin::OriginError;
 use crate::metrics::Rejected;
 use crate::watch::RegisterError;
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
 use balsa_store::command::{self, CommandResult};
 use balsa_store::{HistoryError, StoreError};
@@ -77,15 +78,9 @@ pub(crate) enum Error {
     /// The node accepts no more watchers.
     #[error(transparent)]
     Watch(#[from] RegisterError),
-    /// Too many reads wait for the disk.
-    #[error("this node is busy with other reads, which wait for its disk; try again")]
-    ReadsOverloaded,
-    /// The node has reached its limit of concurrent backups.
-    #[error("this node has reached its limit of concurrent backups; try again later, or use another node")]
-    TooManyBackups,
-    /// The store did not flush its state in time for a backup.
-    #[error("the store did not write its state to disk in time for the backup; try again")]
-    BackupTimeout,
+    /// The request has reached a limit whose own message says enough.
+    #[error(transparent)]
+    Limit(#[from] Limit),
     /// The precondition of a conditional write did not hold.
     #[error("{}", describe_current(*current_revision))]
     PreconditionFailed {
@@ -133,12 +128,6 @@ pub(crate) enum Error {
         /// Whether an earlier attempt of the same request created the lock queue entry.
         replayed: bool,
     },
-    /// The cluster has reached its limit on a resource, such as leases, roles or tokens.
-    #[error("this caller or the cluster has reached its limit of {what}")]
-    TableFull {
-        /// The kind of resource whose limit was reached.
-        what: &'static str,
-    },
     /// The client's session has expired, or no longer holds the recorded reply to this request.
     #[error(
         "the session has expired, or no longer remembers this request, which an earlier attempt may have applied; \
@@ -148,17 +137,6 @@ pub(crate) enum Error {
     /// The request's idempotency key or its sequence number in a session was already used for a different request.
     #[error("this Idempotency-Key or session number was already used for a different request")]
     RequestMismatch,
-    /// The table of stored replies to idempotent requests is full.
-    #[error("the table of recorded replies is full for this caller; try again when replies have expired")]
-    ReplyTableFull,
-    /// The node has reached its limit of writes in flight.
-    #[error("too many writes are in flight on this node")]
-    WritesOverloaded(Rejected),
-    /// Too many large responses have not been read by their clients yet.
-    #[error(
-        "too many large responses on this node are still waiting for their clients to read them; try again, or request less at once"
-    )]
-    ResponsesOverloaded,
     /// The engine did not accept or finish a write.
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -171,8 +149,8 @@ pub(crate) enum Error {
     /// The engine did not reply, even within a grace period after the request's deadline.
     #[error("the node did not respond in time")]
     EngineTimeout,
-    /// The node has reached its limit of client connections.
-    #[error("this node has reached its limit of client connections; try another node")]
+    /// The node has reached its limit of client connections, and closes the request's connection.
+    #[error("{}", Limit::Connections)]
     TooManyConnections,
     /// The liveness check failed.
     #[error("the node's event loop is stalled")]
@@ -191,6 +169,8 @@ pub(crate) enum Error {
 /// The parts of an error that the metrics and the logs record.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct ErrorReport {
+    /// The limit that the request has reached.
+    pub(crate) limit: Option<Limit>,
     /// The reason under which `balsa_rejected_total` counts the error.
     pub(crate) rejected: Option<Rejected>,
     /// Set if authentication or authorization failed. The audit log records these errors.
@@ -209,7 +189,7 @@ impl Error {
             }
             CommandResult::SessionExpired(_) => Error::SessionExpired,
             CommandResult::RequestMismatch(_) => Error::RequestMismatch,
-            CommandResult::ReplyTableFull(_) => Error::ReplyTableFull,
+            CommandResult::ReplyTableFull(_) => Limit::Replies.into(),
             CommandResult::TxnRejected(command::TxnRejected { path, why }) => Error::Txn { path, why },
             // This error lacks the caller's name, and is only a fallback: `RequestContext::write` normally converts a
             // `Forbidden` result itself.
@@ -218,18 +198,16 @@ impl Error {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
             }
             CommandResult::LockBusy(_) => Error::LockBusy { advice: "; set `wait` to wait for it" },
-            CommandResult::LimitReached(met) => Error::TableFull {
-                what: match met.limit() {
-                    command::Limit::Leases => "leases",
-                    command::Limit::LeasedKeys => "keys with leases",
-                    command::Limit::Locks => "lock queue entries",
-                    command::Limit::Roles => "roles",
-                    command::Limit::Tokens => "tokens",
-                    command::Limit::Users => "users",
-                    command::Limit::PrefixRules => "prefix rules",
-                    command::Limit::Folders => "top-level folders under the rule `*/`",
-                },
-            },
+            CommandResult::LimitReached(met) => Error::Limit(match met.limit() {
+                command::Limit::Leases => Limit::Leases,
+                command::Limit::LeasedKeys => Limit::LeasedKeys,
+                command::Limit::Locks => Limit::Locks,
+                command::Limit::Roles => Limit::Roles,
+                command::Limit::Tokens => Limit::Tokens,
+                command::Limit::Users => Limit::Users,
+                command::Limit::PrefixRules => Limit::PrefixRules,
+                command::Limit::Folders => Limit::Folders,
+            }),
             CommandResult::NotACounter(rejected) => Error::NotACounter { overflows: rejected.overflows },
             CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded),
             CommandResult::PrefixOverlap(overlap) => Error::PrefixRule(format!(
@@ -260,32 +238,42 @@ impl Error {
 
     /// Returns the report of this error for the metrics and the logs.
     pub(crate) fn report(&self) -> ErrorReport {
-        ErrorReport {
-            rejected: self.rejected(),
-            denied: if let Error::Access(denied) = self { Some(Box::new(denied.clone())) } else { None },
-            internal: matches!(self, Error::Store(_) | Error::UnexpectedReply).then(|| self.to_string()),
+        let mut report = self.limit().map(ErrorReport::from).unwrap_or_default();
+        match self {
+            Error::Origin(_) => report.rejected = Some(Rejected::CrossOrigin),
+            Error::Access(denied) => {
+                report.rejected = Some(Rejected::Access);
+                report.denied = Some(Box::new(denied.clone()));
+            }
+            Error::Store(_) | Error::UnexpectedReply => report.internal = Some(self.to_string()),
+            _ => {}
         }
+        report
     }
 
-    /// Returns the reason under which `balsa_rejected_total` counts this error, or `None` if the error is not counted.
-    fn rejected(&self) -> Option<Rejected> {
+    /// Returns the limit that the request has reached, if that is why it failed.
+    fn limit(&self) -> Option<Limit> {
         match self {
-            Error::WritesOverloaded(reason) => Some(*reason),
-            Error::Origin(_) => Some(Rejected::CrossOrigin),
-            Error::Access(_) => Some(Rejected::Access),
-            Error::ReplyTableFull | Error::TableFull { .. } => Some(Rejected::ReplyTable),
-            Error::Watch(RegisterError::Full { .. }) => Some(Rejected::Watchers),
-            Error::ReadsOverloaded => Some(Rejected::PastReads),
-            Error::ResponsesOverloaded => Some(Rejected::ResponseBytes),
-            Error::TooManyBackups => Some(Rejected::Backups),
-            Error::Write(WriteError::StorageFull { .. }) => Some(Rejected::Storage),
-            Error::Write(WriteError::Unavailable(Unavailable::Overloaded { .. }))
-            | Error::Read(ReadError::Unavailable(Unavailable::Overloaded { .. }))
-            | Error::Admin(AdminError::Unavailable(Unavailable::Overloaded { .. })) => {
-                Some(Rejected::EngineQueue)
-            }
+            Error::Limit(limit)
+            | Error::Write(WriteError::Unavailable(Unavailable::Overloaded(limit)))
+            | Error::Read(ReadError::Unavailable(Unavailable::Overloaded(limit)))
+            | Error::Admin(AdminError::Unavailable(Unavailable::Overloaded(limit))) => Some(*limit),
+            Error::KeyTooLong { .. } => Some(Limit::KeyBytes),
+            Error::TooManyConnections => Some(Limit::Connections),
+            Error::Watch(RegisterError::Full { .. }) => Some(Limit::Watchers),
+            Error::Write(WriteError::StorageFull { .. }) => Some(Limit::Storage),
+            Error::QuotaExceeded(exceeded) => Some(match exceeded.unit() {
+                command::QuotaUnit::Keys => Limit::PrefixKeys,
+                command::QuotaUnit::Bytes => Limit::PrefixBytes,
+            }),
             _ => None,
         }
+    }
+}
+
+impl From<Limit> for ErrorReport {
+    fn from(limit: Limit) -> ErrorReport {
+        ErrorReport { limit: Some(limit), rejected: Rejected::for_limit(limit), ..ErrorReport::default() }
     }
 }
 

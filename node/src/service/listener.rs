@@ -9,6 +9,7 @@ use super::connection::ClientStream;
 use super::state::Service;
 use crate::fair::{Budget, Claim, ConnectionId, Holder};
 use crate::metrics::Rejected;
+use balsa_engine::limit::Limit;
 use balsa_tls::{Protocols, Socket};
 use std::convert::Infallible;
 use std::io;
@@ -129,6 +130,7 @@ impl<H: ConnectionHandler> Listener<H> {
                 continue;
             }
             metrics.reject(Rejected::Connections);
+            metrics.reject_at(Limit::Connections);
             if let Some(permit) = self.rejections.claim(holder, 1) {
                 spawn(Box::pin(Arc::clone(self).reject(stream, permit)));
             }

@@ -23,6 +23,7 @@ use crate::shell::Handle;
 use crate::topology::Locations;
 use crate::watch::Hub;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use balsa_engine::limit::Limit;
 use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
 use balsa_wire::backup_status::BackupStatus;
@@ -279,7 +280,7 @@ impl Service {
         large: usize,
         is_owed: bool,
     ) -> Result<Bytes, Error> {
-        self.limiters.responses.count(holder, body, large, is_owed).ok_or(Error::ResponsesOverloaded)
+        self.limiters.responses.count(holder, body, large, is_owed).ok_or(Error::Limit(Limit::ResponseBytes))
     }
 
     /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a response that has
@@ -296,13 +297,20 @@ impl Service {
     /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write
     /// cannot be rejected, but new writes can.
     pub(crate) fn check_response_budget(&self, holder: Holder) -> Result<(), Error> {
-        if self.limiters.responses.is_overfull(holder) { Err(Error::ResponsesOverloaded) } else { Ok(()) }
+        if self.limiters.responses.is_overfull(holder) {
+            Err(Error::Limit(Limit::ResponseBytes))
+        } else {
+            Ok(())
+        }
     }
 
-    /// Counts an error in `balsa_rejected_total`, if it is of a kind that is counted.
+    /// Counts an error in the metrics of rejections, if it is of a kind that is counted.
     pub(crate) fn count_rejection(&self, error: &ErrorReport) {
         if let Some(reason) = error.rejected {
             self.metrics.reject(reason);
+        }
+        if let Some(limit) = error.limit {
+            self.metrics.reject_at(limit);
         }
     }
 

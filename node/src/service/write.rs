@@ -102,7 +102,7 @@ impl RequestContext {
 
     /// Admits a write of `bytes` bytes, or rejects it if too many are in flight.
     pub(crate) fn admit(&self, bytes: usize) -> Result<WritePermit<'_>, Error> {
-        self.service.limiters.admission.admit(self.trace.holder(), bytes).map_err(Error::WritesOverloaded)
+        self.service.limiters.admission.admit(self.trace.holder(), bytes).map_err(Error::Limit)
     }
 
     /// Admits a write like [`RequestContext::admit`], or else to the reserve of its priority class.

@@ -5,6 +5,7 @@ use super::write_stages::{WriteProgress, WriteTicket};
 use crate::metrics::Metrics;
 use arc_swap::ArcSwap;
 use balsa_engine::Event;
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{AdminError, AdminReply, AdminRequest, ReadError, Unavailable, WriteError};
 use balsa_engine::status::Status;
 use balsa_store::SnapshotSource;
@@ -125,7 +126,7 @@ impl Handle {
         // Boxed so that this rare path does not enlarge every request's future.
         match Box::pin(tokio::time::timeout_at(deadline.into(), self.requests.send(request))).await {
             Ok(sent) => sent.map_err(|_| Unavailable::Stopping),
-            Err(_) => Err(Unavailable::Overloaded { what: "engine queue" }),
+            Err(_) => Err(Unavailable::Overloaded(Limit::EngineQueue)),
         }
     }
 

@@ -404,7 +404,7 @@ impl Shared {
             }
             // An overloaded node may still be in contact with the leader, so keep the watches and retry at the next
             // interval.
-            Err(ReadError::Unavailable(Unavailable::Overloaded { .. })) => Ok(()),
+            Err(ReadError::Unavailable(Unavailable::Overloaded(_))) => Ok(()),
             Err(ReadError::Unavailable(Unavailable::NoLeader)) => {
                 self.end_all(EndReason::NoLeader);
                 Ok(())

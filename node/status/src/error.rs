@@ -3,6 +3,7 @@
 //! Clients decide whether to retry from these codes and outcomes. The simulator passes them to the real retry logic, and checks
 //! that a write reported as not applied never takes effect.
 
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_wire::problem::{Code, Outcome};
 
@@ -29,9 +30,28 @@ pub fn read_code(error: &ReadError) -> Code {
 pub fn unavailable_code(reason: &Unavailable) -> Code {
     match reason {
         Unavailable::NoLeader => Code::NoLeader,
-        Unavailable::Overloaded { .. } => Code::Overloaded,
+        Unavailable::Overloaded(_) => Code::Overloaded,
         Unavailable::Damaged => Code::NotReady,
         Unavailable::Stopping => Code::Stopping,
         Unavailable::Removed { .. } | Unavailable::Diverged { .. } => Code::Removed,
+    }
+}
+
+/// Returns the error code of a request that has reached `limit`.
+pub fn limit_code(limit: Limit) -> Code {
+    use Limit::*;
+    match limit {
+        KeyBytes => Code::KeyTooLong,
+        ValueBytes | BodyBytes | EntryBytes | EtcdRequestBytes | EtcdTxnOps | EtcdResultSize => {
+            Code::TooLarge
+        }
+        HeadTime | BodyTime => Code::RequestTimeout,
+        Connections | Watchers | WatchBacklog | WritesInFlight | WriteBytesInFlight | DiskReads
+        | LongReads | LongReadTime | ResponseBytes | PasswordChecks | Backups | BackupFlushTime
+        | EngineQueue | PendingReads | PendingWrites | MembershipRequests | WriteWindow
+        | UncommittedBytes | CatchUpLog | Leader | SpaceThrottle => Code::Overloaded,
+        Storage | PrefixKeys | PrefixBytes => Code::StorageFull,
+        Replies => Code::ReplyTableFull,
+        Leases | LeasedKeys | Locks | Roles | Tokens | Users | PrefixRules | Folders => Code::TableFull,
     }
 }

@@ -1,6 +1,7 @@
 //! Table tests of the rules for member health, quorum and fault reporting.
 
 use super::*;
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_raft::{Index, NodeId};
 use balsa_wire::problem::{Code, Outcome};
@@ -182,7 +183,7 @@ fn only_a_write_that_may_still_commit_has_an_unknown_outcome() {
     for (reason, code) in [
         (Unavailable::NoLeader, Code::NoLeader),
         (Unavailable::Stopping, Code::Stopping),
-        (Unavailable::Overloaded { what: "a queue" }, Code::Overloaded),
+        (Unavailable::Overloaded(Limit::EngineQueue), Code::Overloaded),
     ] {
         assert_eq!(error::read_code(&reason.clone().into()), code);
         assert_eq!(error::classify_write(&reason.into()), (code, Outcome::NotApplied));

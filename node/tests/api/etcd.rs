@@ -5,6 +5,7 @@ mod encoding;
 mod grpc;
 mod large_ranges;
 mod leases;
+mod limits;
 mod maintenance;
 mod metrics;
 mod require_leader;
@@ -14,6 +15,7 @@ mod watches;
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, start, start_with};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_node::service::{ConnectionLimits, Limits};
 use balsa_wire::base64;
@@ -73,7 +75,7 @@ async fn errors_use_the_messages_of_etcd() {
     let full = WriteError::StorageFull { why: "a disk".into() };
     for (error, status, message) in [
         (Unavailable::NoLeader.into(), 503, "etcdserver: no leader"),
-        (Unavailable::Overloaded { what: "queue" }.into(), 429, "etcdserver: too many requests"),
+        (Unavailable::Overloaded(Limit::EngineQueue).into(), 429, "etcdserver: too many requests"),
         (Unavailable::Stopping.into(), 503, "etcdserver: server stopped"),
         (full, 429, "etcdserver: mvcc: database space exceeded"),
         (WriteError::Unknown { why: "a test" }, 503, "etcdserver: request timed out"),
@@ -99,7 +101,11 @@ async fn errors_use_the_messages_of_etcd() {
             json!({"key": text("a"), "value": text(&"x".repeat(1_600_000))}),
             "etcdserver: request is too large",
         ),
-        ("kv/put", json!({"key": text(&"k".repeat(5_000))}), "the key has 5000 bytes; the limit is 4096"),
+        (
+            "kv/put",
+            json!({"key": text(&"k".repeat(5_000))}),
+            "the key has 5000 bytes; the limit is 4096 [limit: key_bytes, setting: key_bytes_max]",
+        ),
         ("kv/range", json!({"key": text("a"), "sort_order": "UP"}), "UP is not one of NONE, ASCEND, DESCEND"),
         ("lease/grant", json!({"ID": i64::MIN + 7, "TTL": 9}), "etcdserver: lease already exists"),
     ] {

@@ -1,6 +1,7 @@
 //! Tests of the responses when the engine rejects a request, drops it or hangs.
 
 use super::server::{EngineMode, Setup, eventually, start, start_with};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
 use balsa_raft::NodeId;
 use balsa_store::command::{CommandResult, Reply, SessionOpened};
@@ -13,7 +14,7 @@ async fn every_write_error_reports_the_outcome() {
     for (error, status, code, outcome) in [
         (WriteError::Unavailable(Unavailable::NoLeader), 503, Code::NoLeader, Outcome::NotApplied),
         (
-            WriteError::Unavailable(Unavailable::Overloaded { what: "proposals" }),
+            WriteError::Unavailable(Unavailable::Overloaded(Limit::PendingWrites)),
             503,
             Code::Overloaded,
             Outcome::NotApplied,
@@ -43,7 +44,7 @@ async fn every_failure_of_a_read_is_a_503_without_an_outcome() {
     for (error, code) in [
         (ReadError::Unavailable(Unavailable::NoLeader), Code::NoLeader),
         (ReadError::NotConfirmed, Code::NotConfirmed),
-        (ReadError::Unavailable(Unavailable::Overloaded { what: "reads" }), Code::Overloaded),
+        (ReadError::Unavailable(Unavailable::Overloaded(Limit::PendingReads)), Code::Overloaded),
         (ReadError::Unavailable(Unavailable::Stopping), Code::Stopping),
     ] {
         server.set_mode(EngineMode::FailsReads(error));
@@ -77,7 +78,7 @@ async fn every_membership_error_is_reported() {
         (AdminError::Busy, 409, Code::MembershipBusy, Outcome::NotApplied),
         (AdminError::Unavailable(Unavailable::NoLeader), 503, Code::NoLeader, Outcome::NotApplied),
         (
-            AdminError::Unavailable(Unavailable::Overloaded { what: "changes" }),
+            AdminError::Unavailable(Unavailable::Overloaded(Limit::MembershipRequests)),
             503,
             Code::Overloaded,
             Outcome::NotApplied,

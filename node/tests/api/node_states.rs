@@ -39,7 +39,7 @@ const LIMIT: Expected = Expected(
     503,
     "overloaded",
     14,
-    "this node has reached its limit of client connections; try another node",
+    "this node has reached its limit of client connections; try another node [limit: connections, setting: connections_max]",
 );
 
 /// A node state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz` and

@@ -107,11 +107,11 @@ fn others() -> Vec<PeerMessage> {
     let results = [
         ForwardResult::Applied(reply),
         ForwardResult::Rejected,
-        ForwardResult::Overloaded,
         ForwardResult::StorageFull("why".into()),
         ForwardResult::Unknown,
     ];
-    all.extend(results.map(|result| PeerMessage::ForwardReply { id: 3, result }));
+    let overloads = Limit::ALL.iter().copied().map(ForwardResult::Overloaded);
+    all.extend(overloads.chain(results).map(|result| PeerMessage::ForwardReply { id: 3, result }));
     let requests = [
         add,
         AdminRequest::Promote { id: NodeId(1) },
@@ -136,6 +136,15 @@ fn others() -> Vec<PeerMessage> {
 fn requests_and_replies_round_trip() {
     for message in others() {
         assert_eq!(decode(encode(&message)).unwrap(), message);
+    }
+}
+
+#[test]
+fn an_overload_from_another_release_needs_no_known_limit() {
+    for limit in [None, Some("of_a_later_release".to_owned())] {
+        let reply = wire::ForwardReply { id: 3, result: Some(wire::ForwardOutcome::Overloaded(true)), limit };
+        let expected = PeerMessage::ForwardReply { id: 3, result: ForwardResult::Overloaded(Limit::Leader) };
+        assert_eq!(from_wire(wire::Kind::ForwardReply(reply)).unwrap(), expected);
     }
 }
 

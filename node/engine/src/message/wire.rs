@@ -169,6 +169,9 @@ pub(crate) struct ForwardReply {
     pub id: u64,
     #[prost(oneof = "ForwardOutcome", tags = "2, 3, 4, 5, 6")]
     pub result: Option<ForwardOutcome>,
+    /// The name of the limit behind `Overloaded`. Builds before 0.6.0 neither send nor read it.
+    #[prost(string, optional, tag = "7")]
+    pub limit: Option<String>,
 }
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum ForwardOutcome {

@@ -52,7 +52,7 @@ fn read_index_response_releases_only_its_own_batch() {
 fn pending_reads_are_limited_and_capacity_is_always_returned() {
     let mut engine = connected();
     let bound = config().max_reads as u64;
-    let overloaded = Err(ReadError::Unavailable(Unavailable::Overloaded { what: "too many pending reads" }));
+    let overloaded = Err(ReadError::Unavailable(Unavailable::Overloaded(Limit::PendingReads)));
     type End = fn(&mut Engine<Numbers>, u64);
     let ends: [End; 4] = [
         |engine, id| replies(engine, LEADER, id, Some(0)),

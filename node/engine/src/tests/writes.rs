@@ -101,11 +101,11 @@ fn unsent_write_is_always_retried() {
     engine.handle(1, Event::Tick);
     let again = forwarded_id(&engine.finish()).expect("another attempt");
     assert!(again != id);
-    let reply = PeerMessage::ForwardReply { id: again, result: ForwardResult::Overloaded };
+    let reply = PeerMessage::ForwardReply { id: again, result: ForwardResult::Overloaded(Limit::CatchUpLog) };
     engine.handle(2, Event::Message { from: LEADER, message: reply });
     assert!(matches!(
         responses(engine.finish())[..],
-        [WriteError::Unavailable(Unavailable::Overloaded { .. })]
+        [WriteError::Unavailable(Unavailable::Overloaded(Limit::CatchUpLog))]
     ));
 }
 
@@ -248,4 +248,24 @@ fn a_write_is_forwarded_only_when_the_leader_has_reconnected_too() {
     assert_eq!(forwarded_id(&write(&mut engine, false)), None);
     let effects = says(&mut engine, 1, Body::Heartbeat { commit: Index(0), context: 0 });
     assert!(forwarded_id(&effects).is_some());
+}
+
+#[test]
+fn local_and_forwarded_writes_are_rejected_at_the_same_limit() {
+    let put = |bytes| {
+        let put = command::Put { key: "key".into(), value: vec![0; bytes].into(), ..Default::default() };
+        command::encode(&command::Command::of(Operation::Put(put)))
+    };
+    let mut node = Node::starting(3, config()).takes_over(3);
+    let deadline_ms = node.now_ms + 1_000;
+
+    // No follower acknowledges this write, which takes all of the default `max_uncommitted_bytes`.
+    node.give(Event::Write { ticket: 1, command: put(64 << 20), repeatable: true, deadline_ms });
+
+    node.give(Event::Write { ticket: 2, command: put(1), repeatable: true, deadline_ms });
+    assert_eq!(node.writes, [Err(Unavailable::Overloaded(Limit::UncommittedBytes).into())]);
+
+    node.says(3, PeerMessage::Forward { id: 9, command: put(1) });
+    let result = ForwardResult::Overloaded(Limit::UncommittedBytes);
+    assert!(node.sent.contains(&(OTHER, PeerMessage::ForwardReply { id: 9, result })));
 }

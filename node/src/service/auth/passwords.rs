@@ -1,6 +1,7 @@
 //! Hashing and checking of passwords. bcrypt is slow by design, so it runs on few blocking threads, which clients get in turn.
 
 use crate::fair::{FairPermit, FairSemaphore, Holder};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable};
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -17,8 +18,7 @@ const VERIFIED_MAX: usize = 65_536;
 /// The number of cores for each concurrent hash.
 const CORES_PER_HASH: usize = 4;
 
-const OVERLOADED: ReadError =
-    ReadError::Unavailable(Unavailable::Overloaded { what: "too many password checks" });
+const OVERLOADED: ReadError = ReadError::Unavailable(Unavailable::Overloaded(Limit::PasswordChecks));
 
 /// Returns whether passwords can be checked against a hash that was computed elsewhere.
 pub(crate) fn is_supported_hash(hash: &str) -> bool {

@@ -15,7 +15,8 @@
 //! is limited.
 
 use crate::fair::{Budget, Claim, Holder};
-use crate::metrics::{Metrics, Rejected};
+use crate::metrics::Metrics;
+use balsa_engine::limit::Limit;
 use balsa_store::command::Priority;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -101,14 +102,10 @@ impl WriteAdmission {
     }
 
     /// Admits a write whose body has at most `bytes`, or returns the limit that it would exceed.
-    pub(in crate::service) fn admit(
-        &self,
-        holder: Holder,
-        bytes: usize,
-    ) -> Result<WritePermit<'_>, Rejected> {
+    pub(in crate::service) fn admit(&self, holder: Holder, bytes: usize) -> Result<WritePermit<'_>, Limit> {
         self.expire_lowered_limit();
-        let write = self.writes.claim(holder, 1).ok_or(Rejected::WritesInFlight)?;
-        Ok(self.permit(write, Some(self.bytes.claim(holder, bytes).ok_or(Rejected::BytesInFlight)?)))
+        let write = self.writes.claim(holder, 1).ok_or(Limit::WritesInFlight)?;
+        Ok(self.permit(write, Some(self.bytes.claim(holder, bytes).ok_or(Limit::WriteBytesInFlight)?)))
     }
 
     /// Admits a write to the reserve of its priority class.
@@ -147,11 +144,11 @@ impl WriteAdmission {
 
 impl WritePermit<'_> {
     /// Increases the write's reserved size to `bytes`, if that is more than it was admitted with.
-    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Rejected> {
-        let claim = self.bytes.as_mut().ok_or(Rejected::BytesInFlight)?;
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Limit> {
+        let claim = self.bytes.as_mut().ok_or(Limit::WriteBytesInFlight)?;
         let more = bytes.saturating_sub(claim.amount());
         if more > 0 && !claim.grow(more) {
-            return Err(Rejected::BytesInFlight);
+            return Err(Limit::WriteBytesInFlight);
         }
         self.metrics.write_bytes_in_flight.add(gauge(more));
         Ok(())
@@ -219,12 +216,12 @@ mod tests {
     fn both_limits_hold_and_permits_are_released() {
         let in_flight = WriteAdmission::new(2, 100, 2 * SLOW, Arc::new(Metrics::new().unwrap()));
         let first = in_flight.admit(connection(), 60).unwrap();
-        assert_eq!(in_flight.admit(connection(), 41).unwrap_err(), Rejected::BytesInFlight);
+        assert_eq!(in_flight.admit(connection(), 41).unwrap_err(), Limit::WriteBytesInFlight);
         let second = in_flight.admit(connection(), 40).unwrap();
-        assert_eq!(in_flight.admit(connection(), 0).unwrap_err(), Rejected::WritesInFlight);
+        assert_eq!(in_flight.admit(connection(), 0).unwrap_err(), Limit::WritesInFlight);
         drop(first);
         let mut third = in_flight.admit(connection(), 10).unwrap();
-        assert_eq!(third.grow(61).unwrap_err(), Rejected::BytesInFlight);
+        assert_eq!(third.grow(61).unwrap_err(), Limit::WriteBytesInFlight);
         third.grow(60).unwrap();
         assert_eq!(in_flight.bytes.used(), 100);
         drop((second, third));

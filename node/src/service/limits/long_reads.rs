@@ -9,6 +9,7 @@ use crate::service::connection::may_warn;
 use crate::service::context::RequestContext;
 use crate::service::error::Error;
 use crate::service::state::Service;
+use balsa_engine::limit::Limit;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use std::sync::Arc;
@@ -69,14 +70,15 @@ impl RequestContext {
         permit: impl Future<Output = FairPermit>,
     ) -> Result<LongRead, Error> {
         let holder = self.trace.holder();
-        let acquiring = async {
-            let permit = permit.await;
+        let permit = timeout_at(latest_start, permit).await.map_err(|_| Limit::LongReads)?;
+
+        let memory = async {
             while self.service.check_response_budget(holder).is_err() {
                 sleep(POLL_INTERVAL).await;
             }
-            permit
         };
-        let permit = timeout_at(latest_start, acquiring).await.map_err(|_| Error::ResponsesOverloaded)?;
+        timeout_at(latest_start, memory).await.map_err(|_| Limit::ResponseBytes)?;
+
         Ok(LongRead {
             service: Arc::clone(&self.service),
             deadline: Instant::now() + DURATION_MAX,
@@ -101,7 +103,7 @@ impl LongRead {
         step: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         if Instant::now() >= self.deadline {
-            return Err(Error::ReadsOverloaded);
+            return Err(Limit::LongReadTime.into());
         }
         self.service.limiters.history_reads.read_by(self.holder, self.deadline.into_std(), step).await
     }

@@ -11,6 +11,7 @@
 
 use crate::service::error::Error;
 use crate::shell::BLOCKING_THREADS_MAX;
+use balsa_engine::limit::Limit;
 use balsa_store::View;
 use balsa_store::command::Value;
 
@@ -169,7 +170,7 @@ impl Permits {
     ) -> Result<T, Error> {
         // Boxed so that this path does not enlarge the future of every small read.
         let permit = Box::pin(tokio::time::timeout_at(deadline.into(), self.permit(holder))).await;
-        let reading = permit.map_err(|_| Error::ReadsOverloaded)?.read(read);
+        let reading = permit.map_err(|_| Limit::DiskReads)?.read(read);
         reading.await.map_err(|panicked| Error::Store(panicked.to_string()))
     }
 }

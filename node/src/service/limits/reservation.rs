@@ -7,6 +7,7 @@ use super::response_budget::POLL_INTERVAL;
 use crate::service::context::RequestContext;
 use crate::service::error::Error;
 use crate::service::telemetry::trace::RequestTrace;
+use balsa_engine::limit::Limit;
 use std::time::Instant;
 
 impl RequestContext {
@@ -30,7 +31,7 @@ impl RequestContext {
                 return Ok(None);
             }
         }
-        Err(Error::ResponsesOverloaded)
+        Err(Limit::ResponseBytes.into())
     }
 }
 

@@ -4,6 +4,7 @@
 
 use super::settings::Limits;
 use crate::service::error::Error;
+use balsa_engine::limit::Limit;
 use balsa_log::RECORD_BYTES_MAX;
 
 /// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the request's ID,
@@ -20,6 +21,7 @@ const ETCD_DEFAULT_BYTES: usize = 1536 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the {what} is larger than the limit of {limit_bytes} bytes")]
 pub(crate) struct TooLarge {
+    pub(crate) limit: Limit,
     pub(crate) what: &'static str,
     pub(crate) limit_bytes: usize,
 }
@@ -64,11 +66,12 @@ impl Limits {
             return Ok(());
         }
         if content_type.is_some() || unescaped_len(value) > limit_bytes {
-            return Err(TooLarge { what: "value", limit_bytes });
+            return Err(TooLarge { limit: Limit::ValueBytes, what: "value", limit_bytes });
         }
         let limit_bytes = self.escaped_value_bytes();
         if value.len() > limit_bytes {
-            return Err(TooLarge { what: "value with its escapes", limit_bytes });
+            let limit = if limit_bytes == STORED_BYTES_MAX { Limit::EntryBytes } else { Limit::ValueBytes };
+            return Err(TooLarge { limit, what: "value with its escapes", limit_bytes });
         }
         Ok(())
     }
@@ -112,10 +115,17 @@ mod tests {
             limits.check_value(format!("\"{}\"", escape.repeat(count)).as_bytes(), None)
         };
         assert_eq!(check("\\u0436", (1 << 19) - 1), Ok(()));
-        assert_eq!(check("\\u0436", 1 << 19), Err(TooLarge { what: "value", limit_bytes: 1 << 20 }));
+        assert_eq!(
+            check("\\u0436", 1 << 19),
+            Err(TooLarge { limit: Limit::ValueBytes, what: "value", limit_bytes: 1 << 20 })
+        );
         assert_eq!(
             check("\\u0000", 600_000),
-            Err(TooLarge { what: "value with its escapes", limit_bytes: STORED_BYTES_MAX })
+            Err(TooLarge {
+                limit: Limit::EntryBytes,
+                what: "value with its escapes",
+                limit_bytes: STORED_BYTES_MAX
+            })
         );
     }
 }

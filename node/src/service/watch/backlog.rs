@@ -8,6 +8,7 @@ use crate::service::error::Error;
 use crate::service::limits::unread::UnreadGuard;
 use crate::service::state::Service;
 use crate::watch::Event;
+use balsa_engine::limit::Limit;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ impl Service {
         let started = Instant::now();
         while !self.make_room_for_events(holder) {
             if started.elapsed() > self.limits.response_stall || self.is_stopping() {
-                return Err(Error::ResponsesOverloaded);
+                return Err(Limit::WatchBacklog.into());
             }
             // Boxed so that this rare path does not enlarge every watcher's future.
             Box::pin(tokio::time::sleep(POLL)).await;

@@ -4,6 +4,7 @@ use super::grpc::{Id, ResponseStream, framed, open};
 use super::{ask, text};
 use crate::access::SecureServer;
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_node::service::Limits;
 use bytes::Bytes;
@@ -36,7 +37,7 @@ async fn keep_alive_streams_survive_an_overload() {
     let limits = Limits { writes_in_flight: 1, ..Limits::default() };
     let server = start_with(Setup { limits, ..Setup::default() }).await;
     let (requests, mut responses, keep) = keeping(&server, "").await;
-    for error in [Unavailable::Overloaded { what: "queue" }.into(), WriteError::Unknown { why: "a test" }] {
+    for error in [Unavailable::Overloaded(Limit::EngineQueue).into(), WriteError::Unknown { why: "a test" }] {
         server.set_mode(EngineMode::FailsWrites(error));
         let before = server.taken();
         (0..2).for_each(|_| requests.send(keep.clone()).unwrap());

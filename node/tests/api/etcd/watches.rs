@@ -4,6 +4,7 @@ use super::grpc::{Id, KeyValue, ResponseStream, framed, open};
 use super::{ask, text};
 use crate::access::SecureServer;
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_node::service::Limits;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, new_key};
@@ -260,7 +261,7 @@ async fn an_unavailable_node_fails_watches_with_a_retryable_error() {
     };
     server.set_mode(EngineMode::FailsReads(Unavailable::NoLeader.into()));
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: no leader");
-    server.set_mode(EngineMode::FailsReads(Unavailable::Overloaded { what: "queue" }.into()));
+    server.set_mode(EngineMode::FailsReads(Unavailable::Overloaded(Limit::EngineQueue).into()));
     assert_eq!(end(&server, &[]).await, "etcdserver: server stopped");
     server.set_mode(EngineMode::Works);
     server.stop();

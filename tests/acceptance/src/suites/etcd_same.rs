@@ -157,7 +157,7 @@ fn without_omitted_leases(theirs: &Value, ours: &mut Value) {
 fn without_ids(value: &mut Value) {
     match value {
         Value::Object(members) => {
-            for name in ["cluster_id", "member_id", "raft_term", "details"] {
+            for name in ["cluster_id", "member_id", "raft_term", "detail", "details"] {
                 members.remove(name);
             }
             members.values_mut().for_each(without_ids);

@@ -6,6 +6,7 @@ use balsa_client::Cause;
 use balsa_client::retry::{Attempt, EndpointFault, Step};
 use balsa_client::session::Session;
 use balsa_client::wire::problem::{Code, Outcome, Problem};
+use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_status::error::{classify_write, read_code};
 use balsa_store::View;
@@ -220,7 +221,7 @@ impl World {
                     WriteError::StorageFull { why } if why.contains("quota") => {
                         self.report.saw("store at its quota")
                     }
-                    WriteError::Unavailable(Unavailable::Overloaded { what }) if what.contains("history") => {
+                    WriteError::Unavailable(Unavailable::Overloaded(Limit::SpaceThrottle)) => {
                         self.report.saw("write waits for a compaction")
                     }
                     _ => {}
