@@ -24,6 +24,29 @@ impl Client {
         self.write(&plain(Method::POST, target, Retry::Deduplicated)).await
     }
 
+    /// Adds to a counter like [`Client::increment`]. If this call creates the key, the key is deleted after
+    /// `ttl`; later calls do not extend that time. This raises the cluster to feature level 8.
+    pub async fn increment_with_ttl(
+        &self,
+        key: &str,
+        by: i64,
+        ttl: Duration,
+    ) -> Result<IncrementAnswer, WriteError> {
+        let query = format!("by={by}&ttl={}ms", ttl.as_millis());
+        let target = key_target("increment", key, &[&query]).map_err(WriteError::NotApplied)?;
+
+        match self.write(&plain(Method::POST, target, Retry::Deduplicated)).await {
+            Err(WriteError::NotApplied(Cause::Problem(mut problem)))
+                if problem.code == Code::UnknownParameter =>
+            {
+                problem.detail =
+                    "an increment with a TTL needs Balsa 0.6 or later; upgrade every node".to_owned();
+                Err(WriteError::NotApplied(Cause::Problem(problem)))
+            }
+            result => result,
+        }
+    }
+
     /// Reads a key. The read is linearizable by default, and resolves to `None` if the key does not exist.
     pub fn get(&self, key: impl Into<String>) -> Get {
         Get { client: self.clone(), key: key.into(), stale: false, revision: None }

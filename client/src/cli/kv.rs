@@ -175,8 +175,17 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
     Ok(())
 }
 
-pub(super) async fn increment(client: &Client, output: &Output, key: &str, by: i64) -> Result<(), CliError> {
-    let done = client.increment(key, by).await?;
+pub(super) async fn increment(
+    client: &Client,
+    output: &Output,
+    key: &str,
+    by: i64,
+    ttl: Option<Duration>,
+) -> Result<(), CliError> {
+    let done = match ttl {
+        Some(ttl) => client.increment_with_ttl(key, by, ttl).await?,
+        None => client.increment(key, by).await?,
+    };
     output.print_receipt(&done, || done.value.to_string());
     Ok(())
 }

@@ -210,7 +210,7 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
 
         Command::Get(args) => kv::get(&client()?, output, args).await?,
         Command::Put(args) => kv::put(&client()?, output, args).await?,
-        Command::Increment { key, by } => kv::increment(&client()?, output, &key, by).await?,
+        Command::Increment { key, by, ttl } => kv::increment(&client()?, output, &key, by, ttl).await?,
         Command::Delete(args) => kv::delete(&client()?, output, args).await?,
         Command::Range(args) => range::range(&client()?, output, args).await?,
         Command::Ls(args) => tree::ls(&client()?, output, args).await?,

@@ -42,6 +42,11 @@ export interface CallOptions {
   signal?: AbortSignal | undefined;
 }
 
+export interface IncrementOptions extends CallOptions {
+  /** Deletes the key after this time, if this call creates it. Later calls do not extend the time. */
+  ttlMs?: number | undefined;
+}
+
 export interface FenceOptions extends CallOptions {
   /** Throws `LockLost` unless this lock is still held. */
   fence?: Lock | undefined;
@@ -202,11 +207,19 @@ export class Client implements AsyncDisposable {
   }
 
   /** Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0. The lease stays. */
-  async increment(key: string, by = 1, options: CallOptions = {}): Promise<number> {
-    checkOptions('increment', 'strict', options, ['signal']);
+  async increment(key: string, by = 1, options: IncrementOptions = {}): Promise<number> {
+    checkOptions('increment', 'strict', options, ['ttlMs', 'signal']);
     if (!Number.isSafeInteger(by)) throw new TypeError('the amount must be a safe integer');
-    const call: Call = { kind: 'write', method: 'POST', path: pathOf('increment', key), query: { by }, signal: options.signal };
-    return (await this.#transport.json<{ value: number }>(call)).value;
+
+    const { ttlMs, signal } = options;
+    const query = { by, ttl: isSet(ttlMs) ? duration(ttlMs) : undefined };
+    const call: Call = { kind: 'write', method: 'POST', path: pathOf('increment', key), query, signal };
+    try {
+      return (await this.#transport.json<{ value: number }>(call)).value;
+    } catch (error) {
+      if (!(error instanceof NotApplied) || error.code !== 'unknown_parameter') throw error;
+      throw new NotApplied('an increment with a TTL needs Balsa 0.6 or later; upgrade every node', error.code, error);
+    }
   }
 
   /**

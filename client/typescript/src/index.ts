@@ -4,7 +4,16 @@
 /** The TypeScript client for Balsa, with failover and exactly-once writes. Start with `connect`. */
 
 export { Client, connect } from './client.js';
-export type { CallOptions, FenceOptions, LeaseOptions, LockOptions, PutOptions, RangeOptions, WriteOptions } from './client.js';
+export type {
+  CallOptions,
+  FenceOptions,
+  IncrementOptions,
+  LeaseOptions,
+  LockOptions,
+  PutOptions,
+  RangeOptions,
+  WriteOptions,
+} from './client.js';
 export {
   BalsaError,
   ClusterChanged,

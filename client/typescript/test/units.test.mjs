@@ -52,6 +52,12 @@ test('a rejection after a finished batch has an unknown outcome', async context 
   await assert.rejects(db.deletePrefix('a'), { name: 'OutcomeUnknown', code: 'forbidden', message: /1000 keys/ });
 });
 
+test('an older node creates no counter without its TTL', async context => {
+  const { db, requests } = await scripted(context, { code: 'unknown_parameter' });
+  await assert.rejects(db.increment('a', 1, { ttlMs: 1_500 }), { name: 'NotApplied', message: /upgrade every node/ });
+  assert.match(requests.at(-1).url, /by=1&ttl=1500ms/);
+});
+
 test('a lost response is retried as the same write', async context => {
   const { db, requests } = await scripted(context, null, { revision: 5 });
   assert.equal(await db.put('a', 1), 5);

@@ -130,11 +130,7 @@ pub(super) async fn put(
             "`ttl` and `lease` cannot be combined, because `ttl` gives the key its own lease",
         ));
     }
-    let ttl_ms = query.ttl.as_deref().map_or(Ok(0), |ttl| {
-        let invalid =
-            || QueryError::Value { name: "ttl", value: ttl.to_owned(), expected: leases::TTL_EXPECTED };
-        leases::ttl_ms(ttl).ok_or_else(invalid)
-    })?;
+    let ttl_ms = ttl_parameter(query.ttl.as_deref())?;
     let format = body::format(dialect, &head.headers)?;
     let format = if query.raw { format.without_envelope(&head.headers) } else { format };
     let limits = context.limits();
@@ -168,6 +164,13 @@ pub(super) async fn put(
     Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), response).into_response())
 }
 
+/// Parses `?ttl` into the `ttl_ms` of a command, which is 0 without a TTL.
+fn ttl_parameter(ttl: Option<&str>) -> Result<u64, QueryError> {
+    let Some(ttl) = ttl else { return Ok(0) };
+    let invalid = || QueryError::Value { name: "ttl", value: ttl.to_owned(), expected: leases::TTL_EXPECTED };
+    leases::ttl_ms(ttl).ok_or_else(invalid)
+}
+
 /// Handles `POST /v1/increment/{key}`, which adds to a counter.
 pub(super) async fn increment(
     context: RequestContext,
@@ -176,12 +179,17 @@ pub(super) async fn increment(
 ) -> Result<Response, HttpError> {
     let key = head.name()?.into_owned();
     context.check_key(&key)?;
-    let by = head.query(query::INCREMENT)?.by.unwrap_or(1);
+    let query = head.query(query::INCREMENT)?;
+    let increment = Increment {
+        key: key.clone().into(),
+        by: query.by.unwrap_or(1),
+        ttl_ms: ttl_parameter(query.ttl.as_deref())?,
+    };
     head.reject_conditions()?;
+
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     body::parse::<body::Empty>(&write.body, "empty, with the amount in ?by=N")?;
-    let (Incremented { revision, value }, replayed) =
-        write.execute(Operation::Increment(Increment { key: key.clone().into(), by })).await?;
+    let (Incremented { revision, value }, replayed) = write.execute(Operation::Increment(increment)).await?;
     Ok((
         Revision(revision),
         Etag(revision),

@@ -109,7 +109,7 @@ pub const KEY_GET: &[Param] = &[Param::Raw, Param::Consistency, Param::Revision,
 /// The parameters of `PUT /v1/kv/{key}`.
 pub const KEY_PUT: &[Param] = &[Param::Prev, Param::Ttl, Param::Lease, Param::Raw];
 /// The parameters of `POST /v1/increment/{key}`.
-pub const INCREMENT: &[Param] = &[Param::By];
+pub const INCREMENT: &[Param] = &[Param::By, Param::Ttl];
 /// The parameters of `DELETE /v1/kv/{key}`.
 pub const KEY_DELETE: &[Param] = &[Param::Prev];
 /// The parameters of `GET /v1/kv`.

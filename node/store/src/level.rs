@@ -7,7 +7,7 @@ pub const FIRST_LEVEL: u32 = 1;
 /// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
 /// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`]. 5: [`ROLE_CONDITIONS_LEVEL`], [`STAMPS_LEVEL`] and
 /// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`]. 7: [`SHARES_LEVEL`] and [`PREFIXES_LEVEL`].
-/// 8: [`DECLARED_QUOTAS_LEVEL`].
+/// 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
 pub const FEATURE_LEVEL: u32 = 8;
 
 /// The feature level from which the store authorizes a command's indirect effects through leases, locks and sessions,
@@ -37,6 +37,9 @@ pub const PREFIXES_LEVEL: u32 = 7;
 
 /// The feature level from which a renewal leaves a lease without an owner if the lease is imported or the caller is an administrator.
 pub(crate) const UNOWNED_LEASES_LEVEL: u32 = 7;
+
+/// The feature level from which an increment can create a counter with a TTL.
+pub(crate) const COUNTER_TTL_LEVEL: u32 = 8;
 
 /// The feature level from which one command can increment a counter.
 pub(crate) const INCREMENT_LEVEL: u32 = 7;

@@ -223,3 +223,25 @@ async fn an_increment_is_applied_once_and_only_to_a_safe_integer() {
         assert_eq!(server.get("/v1/kv/a/?raw").await.text(), value);
     }
 }
+
+#[tokio::test]
+async fn only_the_increment_that_creates_a_counter_sets_its_ttl() {
+    let server = start().await;
+    let add =
+        async |target: &str| server.send("POST", &format!("/v1/increment/{target}"), &[], "").await.status;
+    let lease_of = async |key: &str| server.get(&format!("/v1/kv/{key}")).await.json::<Item>().lease;
+
+    assert_eq!(add("window?ttl=1h").await, 200);
+    let lease = lease_of("window").await;
+    assert!(lease.is_some());
+    assert_eq!(add("window?ttl=2h").await, 200);
+    assert_eq!(lease_of("window").await, lease);
+
+    add("total").await;
+    assert_eq!(add("total?ttl=1h").await, 200);
+    assert_eq!(lease_of("total").await, None);
+
+    for ttl in ["", "0s", "-1s", "soon"] {
+        assert_eq!(add(&format!("invalid?ttl={ttl}")).await, 400, "{ttl}");
+    }
+}

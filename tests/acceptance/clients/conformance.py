@@ -129,6 +129,18 @@ async def atomic_increments(lab, drivers, quick):
     return f"{total} distinct results each, {kills} leader kills"
 
 
+async def expiring_counters(lab, drivers, _):
+    async def count(driver):
+        async def starts_a_window():
+            return await driver("increment_with_ttl", "window", ttl=1) == 1
+
+        # The increments never pause for a whole TTL, so a window ends only if they do not extend it.
+        for _ in range(3):
+            await eventually("the counter to start again", starts_a_window)
+
+    await each(drivers, count)
+
+
 async def a_paused_node(lab, drivers, _):
     await each(drivers, lambda driver: driver("lock", "held", ttl=8))
     for slot in range(3):
@@ -279,7 +291,7 @@ async def request_rates(lab, drivers, quick):
 
 async def run(quick, names):
     scenarios = [keys_and_transactions, leader_kills_and_lost_responses, a_paused_node, outcomes, an_outage_with_compaction]
-    scenarios += [atomic_increments]
+    scenarios += [atomic_increments, expiring_counters]
     scenarios += [a_paused_client, fair_elections_and_forced_locks, a_token_file_that_changes, real_hosts, a_restore, request_rates]
     drivers, figures = [Driver(name, DRIVERS[name]) for name in names], []
     with tempfile.TemporaryDirectory() as work:

@@ -23,6 +23,7 @@ const calls = {
     while (results.length < total / workers) results.push(await db.increment(key));
     return results;
   })),
+  increment_with_ttl: ({ key, ttl }) => db.increment(key, 1, { ttlMs: ttl * 1000 }),
   async mirror({ key }) {
     config = await db.mirror(key);
     void (async () => {

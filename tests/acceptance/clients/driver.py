@@ -47,6 +47,9 @@ class Driver:
 
         return await asyncio.gather(*(work() for _ in range(workers)))
 
+    async def increment_with_ttl(self, key, ttl):
+        return await call(self.db.increment, key, ttl=ttl)
+
     async def count(self, key, workers, total):
         async def work():
             for _ in range(total // workers):

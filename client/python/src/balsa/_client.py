@@ -160,9 +160,22 @@ class AsyncClient(Owner):
         # A node before 0.6 can only delete the whole prefix in one request.
         return await self._transport.json(Call(Kind.WRITE, "DELETE", "/v1/kv", {"prefix": prefix}))
 
-    async def increment(self, key: str, by: int = 1) -> int:
-        """Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0. The lease stays."""
-        return int((await self._transport.json(Call(Kind.WRITE, "POST", path("increment", key), {"by": str(by)})))["value"])
+    async def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+        """Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0.
+
+        If this call creates the key, the key is deleted after `ttl`. An existing key keeps its lease.
+        """
+        query = {"by": str(by)}
+        if ttl is not None:
+            query["ttl"] = duration(ttl)
+
+        try:
+            counter = await self._transport.json(Call(Kind.WRITE, "POST", path("increment", key), query))
+        except NotApplied as error:
+            if error.code != "unknown_parameter":
+                raise
+            raise NotApplied("an increment with a TTL needs Balsa 0.6 or later; upgrade every node", error.code) from error
+        return int(counter["value"])
 
     async def update(self, key: str, change: Callable[[Any], Any], *, fence: Lock | None = None) -> Any:
         """Replaces a value with `change(value)` exactly once, and returns the result. A missing key has the value `None`.

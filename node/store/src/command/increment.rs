@@ -14,6 +14,9 @@ pub struct Increment {
     /// The amount to add.
     #[prost(sint64, tag = "2")]
     pub by: i64,
+    /// If not 0, a key that this command creates gets its own lease with this TTL, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
 }
 
 /// The reply to an [`Increment`].

@@ -375,7 +375,8 @@ impl Operation {
                 crate::level::DECLARED_QUOTAS_LEVEL
             }
             Operation::PutPrefixRule(_) | Operation::CompactKept(_) => crate::level::PREFIXES_LEVEL,
-            Operation::Increment(_) => crate::level::INCREMENT_LEVEL,
+            Operation::Increment(Increment { ttl_ms: 0, .. }) => crate::level::INCREMENT_LEVEL,
+            Operation::Increment(_) => crate::level::COUNTER_TTL_LEVEL,
             Operation::PutUser(_) => crate::level::USERS_LEVEL,
             Operation::PutRole(PutRole { role: Some(role), .. })
                 if role.allow.iter().any(|rule| rule.exact) =>

@@ -64,7 +64,7 @@ impl Model {
     ) -> CommandResult {
         match operation {
             Operation::Txn(txn) => self.txn(txn, caller_name),
-            Operation::Increment(increment) => self.increment(increment),
+            Operation::Increment(increment) => self.increment(index, increment, caller_name),
             Operation::Bulk(bulk) => self.bulk(bulk),
             Operation::EtcdTxn(steps) => self.steps(steps, caller_name),
             Operation::DeleteRange(range) => {

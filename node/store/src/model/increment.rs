@@ -4,7 +4,13 @@ use super::Model;
 use crate::command::{CommandResult, Increment, Incremented, NotACounter, Value};
 
 impl Model {
-    pub(super) fn increment(&mut self, Increment { key, by }: &Increment) -> CommandResult {
+    pub(super) fn increment(
+        &mut self,
+        index: u64,
+        increment: &Increment,
+        caller_name: &str,
+    ) -> CommandResult {
+        let Increment { key, by, ttl_ms } = increment;
         let old = self.keys.get(key).cloned().unwrap_or(Value { value: "0".into(), ..Value::default() });
         let text = String::from_utf8_lossy(old.value.trim_ascii());
         let number = text
@@ -18,8 +24,18 @@ impl Model {
         if let Err(rejected) = self.check_put(key, &value) {
             return rejected;
         }
+
+        let lease = if self.keys.contains_key(key) {
+            old.lease
+        } else {
+            match self.lease_for_put(index, 0, *ttl_ms, caller_name) {
+                Ok(lease) => lease,
+                Err(rejected) => return rejected,
+            }
+        };
+
         self.revision += 1;
-        self.set(key, value, old.content_type, old.lease);
+        self.set(key, value, old.content_type, lease);
         CommandResult::Incremented(Incremented { revision: self.revision, value: sum as i64 })
     }
 }

@@ -18,11 +18,15 @@ impl Store {
             Ok(value) => value,
             Err(rejected) => return Ok(CommandResult::NotACounter(rejected)),
         };
+
+        // Only a new counter gets the TTL. If each increment restarted it, a busy counter would never expire.
+        let exists = old.is_some();
         let put = Put {
             key: increment.key.clone(),
             value: value.to_string().into(),
             content_type: old.and_then(|old| old.into_value().content_type),
-            keep_lease: true,
+            keep_lease: exists,
+            ttl_ms: if exists { 0 } else { increment.ttl_ms },
             ..Put::default()
         };
         Ok(match self.put(index, &put, caller_name)? {

@@ -102,7 +102,7 @@ fn large_recorded_replies_stop_only_the_writes_that_return_values() {
 
 #[test]
 fn a_write_that_needs_the_old_value_is_applied_in_memory_only_if_that_is_there() {
-    let increment = |key| Operation::Increment(Increment { key: text(key), by: 1 });
+    let increment = |key| Operation::Increment(Increment { key: text(key), by: 1, ttl_ms: 0 });
     for (operation, is_applied) in [
         (put("b/flushed", "1"), false),
         (put("other", "1"), true),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use balsa_store::command::{
     self, AcquireLock, Caller, Command, CommandResult, EtcdOpKind, EtcdPut, EtcdTxn, Expire, GrantLease,
-    KeepLease, OpenSession, Operation, Permission, Priority, Put, PutRole, Role, Rule,
+    Increment, KeepLease, OpenSession, Operation, Permission, Priority, Put, PutRole, Role, Rule,
 };
 use balsa_store::import::{ImportedAccess, Sorter};
 use balsa_store::{FEATURE_LEVEL, MemoryRows, SHARES_LEVEL, Store, StoreConfig, StoreError, Table};
@@ -57,6 +57,23 @@ fn each_principal_gets_its_share_of_the_idempotency_keys() {
     });
     assert_eq!(recorded, [4, 2, 1]);
     assert_eq!(crowded(&mut rig), ["web: 4 idempotency keys"]);
+}
+
+#[test]
+fn only_a_new_counter_with_a_ttl_needs_a_share_of_the_leases() {
+    let increment = |key: &str, ttl_ms| Operation::Increment(Increment { key: text(key), by: 1, ttl_ms });
+    assert_eq!(increment("a", 0).required_level(), 7);
+    assert_eq!(increment("a", 100).required_level(), 8);
+
+    let mut rig = Rig::at_level(small_config(), FEATURE_LEVEL);
+    let mut is_applied =
+        |name, key: &str, ttl_ms| !run_as(&mut rig, name, increment(key, ttl_ms)).is_rejection();
+    let created = (0..9).filter(|nth| is_applied("web", &nth.to_string(), 100)).count();
+    assert_eq!(created, small_config().leased_key_limit);
+
+    assert!(is_applied("web", "0", 100));
+    assert!(is_applied("web", "permanent", 0));
+    assert!(is_applied("db", "other", 100));
 }
 
 #[test]

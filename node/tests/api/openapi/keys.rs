@@ -134,12 +134,15 @@ fn delete(route: Route) -> Operation {
 
 fn increment() -> Operation {
     Operation::new("POST", Route::Increment, "Keys", "increment", "Add to a counter atomically")
-        .description("A missing key counts as 0. The key keeps its lease and content type. The caller must be allowed to read and write it.")
+        .description(
+            "A missing key counts as 0, and is created with the `ttl`, which needs feature level 8. An existing key keeps \
+             its lease, or its lack of one, and its content type. The caller must be allowed to read and write the key.",
+        )
         .query(query::INCREMENT)
         .writes()
         .needs_space()
         .fails(KEY)
-        .fails(&[Code::FeatureLevel])
+        .fails(&[Code::FeatureLevel, Code::TableFull])
         .fails_with(ExtraCode::NotACounter)
         .response("The counter's new value", "IncrementAnswer", json!({ "key": "visits", "value": 1, "revision": 19 }))
         .with_headers(&["ETag", "Idempotency-Replayed"])

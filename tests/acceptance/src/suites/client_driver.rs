@@ -112,6 +112,7 @@ impl Driver {
                 };
                 json!(futures_util::future::try_join_all((0..number("workers")).map(work)).await?)
             }
+            "increment_with_ttl" => json!(db.increment_with_ttl(key, 1, seconds("ttl")).await?.value),
             "mirror" => {
                 let mirror = db.mirror(key).await?;
                 self.state().mirror = Some(mirror.clone());

@@ -233,8 +233,8 @@ fn any_operation() -> impl Strategy<Value = Operation> {
                     keep_lease,
                 })
             }),
-        4 => (any_key(), prop_oneof![6 => -2i64..12, 1 => Just(COUNTER_MAX), 1 => Just(i64::MIN)])
-            .prop_map(|(key, by)| Operation::Increment(Increment { key, by })),
+        4 => (any_key(), prop_oneof![6 => -2i64..12, 1 => Just(COUNTER_MAX), 1 => Just(i64::MIN)], any_end())
+            .prop_map(|(key, by, (_, ttl_ms))| Operation::Increment(Increment { key, by, ttl_ms })),
         6 => any_txn().prop_map(Operation::Txn),
         7 => any_bulk().prop_map(Operation::Bulk),
         9 => any_steps().prop_map(Operation::EtcdTxn),
