@@ -40,6 +40,7 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
         if let Some(reviewed) = args.if_revision {
             plan.check_unchanged_since(client, reviewed).await?;
         }
+        plan.excluded.check(&plan.changes)?;
         check(plan.hazards())?;
         match job.check().await {
             // The job of a pull request previews its changes with a reader's token.
@@ -53,7 +54,8 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
 
     // A rejection may be due to a wrong prefix or file, whose values do not belong in a log.
     let checked = checked.await;
-    if !difference::print_changes(output, &plan.changes, args.hide_values || checked.is_err()) {
+    if !difference::print_changes(output, &plan.changes, &plan.excluded, args.hide_values || checked.is_err())
+    {
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
     let batches = checked?;
@@ -80,15 +82,18 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
         is_guarded: false,
         may_split: true,
     };
+    let keeps_excluded = plan.excluded.check(&plan.changes);
     if args.dry_run {
         let put = plan.changes.iter().filter(|change| change.new.is_some()).map(|change| change.key.as_str());
         print_planned(output, put, plan.deleted());
         // Readers have always had this preview.
-        if let Err(error) = job.check().await {
-            output.note(&format!("warning: the import would fail: {error}"));
+        if let Err(error) = keeps_excluded.and(job.check().await) {
+            output.note(&format!("warning: the import would fail: {}", output.escaped(&error.to_string())));
         }
         return Ok(());
     }
+
+    keeps_excluded?;
     let batches = job.writer.split(&plan.changes);
     if batches.len() > 1 && job.writer.has_bulk {
         job.check().await?;

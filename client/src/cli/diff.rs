@@ -18,28 +18,7 @@ const DIFFERENT: u8 = 1;
 /// Prints the differences, and returns the exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
     let differ = match (&args.file[..], &args.against) {
-        (files @ [_, ..], _) => {
-            let plan = Plan::read(
-                client,
-                output,
-                &args.a,
-                files,
-                &args.source,
-                Mode { hide_values: args.hide_values, ..Mode::APPLY },
-            )
-            .await;
-            plan.map(|plan| {
-                plan.warn_about_hazards(output);
-                let differ = print(output, &plan.changes, &args);
-                if differ {
-                    output.note(&format!(
-                        "if you apply this file, limit it to these changes with --if-revision {}",
-                        plan.revision
-                    ));
-                }
-                differ
-            })
-        }
+        ([_, ..], _) => with_files(client, output, &args).await,
         (_, Some(other)) => with_cluster(client, output, other, &args).await,
         _ => with_keys(client, output, &args).await,
     };
@@ -51,9 +30,24 @@ pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Res
     }
 }
 
-fn print(output: &Output, changes: &[batch::Change], args: &DiffArgs) -> bool {
-    difference::print_changes(output, changes, args.hide_values);
-    !changes.is_empty()
+/// Prints the changes that `balsa apply` would make.
+async fn with_files(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
+    let mode = Mode { hide_values: args.hide_values, ..Mode::APPLY };
+    let plan = Plan::read(client, output, &args.a, &args.file, &args.source, mode).await?;
+    plan.warn_about_hazards(output);
+    if let Err(error) = plan.excluded.check(&plan.changes) {
+        output.note(&format!("warning: `balsa apply` would fail: {}", output.escaped(&error.to_string())));
+    }
+    if plan.changes.is_empty() {
+        return Ok(false);
+    }
+
+    difference::print_changes(output, &plan.changes, &plan.excluded, args.hide_values || plan.lacks_input());
+    output.note(&format!(
+        "to apply only while the stored keys are unchanged (edits of the file are not detected), add --if-revision {}",
+        plan.revision
+    ));
+    Ok(true)
 }
 
 /// Prints the changes that would make the keys equal to those of another cluster.
@@ -82,23 +76,38 @@ async fn with_cluster(
         let compared = std::mem::take(side).into_iter().filter(|(name, _)| !leased.contains(name));
         *side = compared.map(|(name, item)| (format!("{}{name}", args.a), item)).collect();
     }
-    Ok(print(output, &batch::changes(own, theirs), args))
+
+    let changes = batch::changes(own, theirs);
+    difference::print_changes(output, &changes, &exclusions(args)?, args.hide_values);
+    Ok(!changes.is_empty())
 }
 
 async fn with_keys(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
     let [old, new] = read_sides([client, client], output, args).await?;
-    let (other, mut differ) = (args.b.as_deref().unwrap_or(&args.a), false);
+    let other = args.b.as_deref().unwrap_or(&args.a);
+    let excluded = exclusions(args)?;
+
+    let mut differ = false;
     for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
         let sides = [old.get(key), new.get(key)];
         if matches!(sides, [Some(one), Some(two)] if keys::is_same(one, two)) {
             continue;
         }
         differ = true;
-        if !output.line(&difference::describe(output, &format!("{other}{key}"), sides, args.hide_values)) {
+        let hide_values = args.hide_values || excluded.hides(&format!("{}{key}", args.a), sides);
+        if !output.line(&difference::describe(output, &format!("{other}{key}"), sides, hide_values)) {
             break;
         }
     }
     Ok(differ)
+}
+
+/// Returns the exclusions below the prefix A. A pattern that repeats the prefix B applies there too.
+fn exclusions(args: &DiffArgs) -> Result<Exclusions, CliError> {
+    let typed = &args.source.exclude;
+    let below_b = typed.iter().filter_map(|pattern| pattern.strip_prefix(args.b.as_deref()?));
+    let below_a = below_b.map(|name| format!("{}{name}", args.a));
+    Exclusions::new(&args.a, &Vec::from_iter(below_a.chain(typed.iter().cloned())))
 }
 
 async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> Result<[Items; 2], CliError> {

@@ -1,6 +1,7 @@
 //! Showing how values differ, line by line.
 
 use super::batch::Change;
+use super::exclude::Exclusions;
 use super::output::Output;
 use super::terminal::{JsonStyle, pretty};
 use balsa_wire::kv::Item;
@@ -27,7 +28,12 @@ struct Listed<'a> {
 }
 
 /// Prints the action and key of each change, followed by the lines that differ. Returns `false` if the output is closed.
-pub(super) fn print_changes(output: &Output, changes: &[Change], hide_values: bool) -> bool {
+pub(super) fn print_changes(
+    output: &Output,
+    changes: &[Change],
+    excluded: &Exclusions,
+    hide_values: bool,
+) -> bool {
     changes.iter().all(|Change { key, old, new }| {
         let action = match (old, new) {
             (None, _) => "create",
@@ -35,6 +41,7 @@ pub(super) fn print_changes(output: &Output, changes: &[Change], hide_values: bo
             _ => "update",
         };
         let sides = [old.as_ref(), new.as_ref()];
+        let hide_values = hide_values || excluded.hides(key, sides);
         let [old, new] = sides.map(|side| side.filter(|_| !hide_values));
         let text = || format!("{action} {}", describe(output, &output.escaped(key), sides, hide_values));
         output.line(&output.render(&Listed { action, key, old, new }, text))

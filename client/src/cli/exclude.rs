@@ -1,7 +1,14 @@
 //! The keys below a prefix that others own, which `--exclude` names.
+//!
+//! Only whole keys can be left alone. A pattern may also *refer to* data that it does not cover: a field
+//! inside a key, or a key that has slashes where the pattern has dots. Such data is never lost or shown.
 
+use super::batch::Change;
 use super::error::CliError;
+use super::fields;
+use super::hints::quoted;
 use super::output::Output;
+use balsa_wire::kv::Item;
 use glob::Pattern;
 use std::cell::Cell;
 
@@ -37,17 +44,10 @@ impl Exclusions {
 
     /// Returns whether a pattern matches a name below the prefix or one of its folders. A pattern may repeat the prefix.
     pub(super) fn covers_name(&self, name: &str) -> bool {
-        let (prefix, mut is_covered) = (self.prefix.trim_start_matches('/'), false);
-        for Exclusion { text, globs, has_matched } in &self.patterns {
-            let matches = |path: &str| globs.iter().any(|glob| glob.matches(path));
-            let mut paths = name.match_indices('/').map(|(end, _)| &name[..end]).chain([name]);
-            if paths.any(|path| {
-                matches(path.trim_start_matches('/'))
-                    || text.starts_with(prefix) && matches(&format!("{prefix}{path}"))
-            }) {
-                has_matched.set(true);
-                is_covered = true;
-            }
+        let mut is_covered = false;
+        for pattern in self.patterns.iter().filter(|pattern| pattern.covers(&self.prefix, name)) {
+            pattern.has_matched.set(true);
+            is_covered = true;
         }
         is_covered
     }
@@ -56,10 +56,84 @@ impl Exclusions {
         key.strip_prefix(&self.prefix).is_some_and(|name| self.covers_name(name))
     }
 
+    /// Returns whether a pattern refers to a part of a key's old or new value, which must then not be shown.
+    pub(super) fn hides(&self, key: &str, sides: [Option<&Item>; 2]) -> bool {
+        let mut paths = sides.into_iter().flat_map(|side| fields::leaves(key, side).into_keys());
+        !self.is_empty() && paths.any(|path| self.referring_to(&path).is_some())
+    }
+
+    /// Fails if a change would lose stored data that a pattern refers to.
+    pub(super) fn check(&self, changes: &[Change]) -> Result<(), CliError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+
+        for change in changes {
+            if let Some(pattern) = fields::losses(change).find_map(|(path, _)| self.referring_to(&path)) {
+                return Err(CliError::Usage(format!(
+                    "`{}` would be lost, because it is stored in the key `{}`, and --exclude protects only \
+                     whole keys; nothing was written. To leave that key alone, add --exclude {}",
+                    pattern.text,
+                    change.key,
+                    quoted(&change.key[self.prefix.len()..])
+                )));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn warn_about_unused(&self, output: &Output) {
         let unused = self.patterns.iter().filter(|pattern| !pattern.has_matched.get());
         output.warn_about(unused.map(|pattern| &pattern.text), "this --exclude matches no key");
     }
+
+    /// Warns about remaining keys that a pattern would cover if it applied in every folder, as in `.gitignore`.
+    pub(super) fn warn_about_nested<'a>(
+        &self,
+        output: &Output,
+        keys: impl Iterator<Item = &'a String> + Clone,
+    ) {
+        for pattern in &self.patterns {
+            let nested = keys.clone().filter(|key| {
+                let name = &key[self.prefix.len()..];
+                name.match_indices('/').any(|(at, _)| pattern.covers("", &name[at + 1..]))
+            });
+            let problem = format!(
+                "not excluded, because `{}` matches only at the top level; for other folders, add --exclude {}",
+                pattern.text,
+                quoted(&format!("*/{}", pattern.text))
+            );
+            output.warn_about(nested, &problem);
+        }
+    }
+
+    /// Returns a pattern that refers to the key or field at `path`.
+    fn referring_to(&self, path: &str) -> Option<&Exclusion> {
+        let name = path.strip_prefix(&self.prefix)?;
+        self.patterns.iter().find(|pattern| pattern.covers(&self.prefix, name) || pattern.misspells(name))
+    }
+}
+
+impl Exclusion {
+    fn covers(&self, prefix: &str, name: &str) -> bool {
+        let prefix = prefix.trim_start_matches('/');
+        let matches = |path: &str| self.globs.iter().any(|glob| glob.matches(path));
+        with_folders(name).any(|path| {
+            matches(path.trim_start_matches('/'))
+                || self.text.starts_with(prefix) && matches(&format!("{prefix}{path}"))
+        })
+    }
+
+    /// Returns whether the pattern matches no key, but would cover `name` if dots and slashes were the same.
+    fn misspells(&self, name: &str) -> bool {
+        let meant = self.text.replace('.', "/");
+        !self.has_matched.get() && with_folders(name).any(|path| path.replace('.', "/") == meant)
+    }
+}
+
+/// Returns the folders of a name, followed by the name itself.
+fn with_folders(name: &str) -> impl Iterator<Item = &str> {
+    name.match_indices('/').map(|(end, _)| &name[..end]).chain([name])
 }
 
 /// Returns both meanings of a pattern: that of a shell, and that in which only `*` is special.

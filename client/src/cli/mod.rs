@@ -29,6 +29,7 @@ mod difference;
 mod edit;
 mod exclude;
 mod export;
+mod fields;
 mod formats;
 mod history;
 mod kept_history;

@@ -37,7 +37,8 @@ impl Plan {
         mode: Mode,
     ) -> Result<Plan, CliError> {
         let excluded = Exclusions::new(prefix, &source.exclude)?;
-        let Source { mut parsed, is_directory, mut hazards } = source::read(files, source, &excluded, mode)?;
+        let Source { mut parsed, is_directory, mut hazards, blank_overlays } =
+            source::read(files, source, &excluded, mode)?;
         for (problem, keys) in &parsed.warnings {
             output.warn_about(keys.iter(), problem);
         }
@@ -79,6 +80,8 @@ impl Plan {
         now.retain(|key, old| {
             wanted.contains_key(key) || mode.prune && (mode.leased == Leased::Included || old.lease.is_none())
         });
+        let pruned = now.keys().filter(|key| !wanted.contains_key(*key));
+        excluded.warn_about_nested(output, wanted.keys().chain(pruned));
 
         // A file may be stored encrypted on purpose, for its readers to decrypt.
         let is_encrypted = |(hazard, _): &(Hazard, String)| *hazard == Hazard::Encrypted;
@@ -90,6 +93,8 @@ impl Plan {
         }
 
         let changes = batch::changes(now, wanted);
+        hazards.extend(blank_overlays.iter().find_map(|path| source::blank_overlay_hazard(path, &changes)));
+
         let large = changes
             .iter()
             .filter(|change| change.value_bytes() > batch::TXN_BYTES_MAX)
@@ -146,6 +151,13 @@ impl Plan {
             ));
         }
         all
+    }
+
+    /// Returns whether an input is empty by a likely mistake. The differences would then show its secrets.
+    pub(super) fn lacks_input(&self) -> bool {
+        self.source_hazards
+            .iter()
+            .any(|(hazard, _)| matches!(hazard, Hazard::EmptyFile | Hazard::EmptyOverlay))
     }
 
     /// Warns where `apply` would fail.

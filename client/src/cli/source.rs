@@ -1,8 +1,10 @@
 //! The input of `apply`, `import` and `diff --file`: a file or a directory, with its overlays.
 
+mod blank;
 mod directory;
 mod unfinished;
 
+pub(super) use blank::blank_overlay_hazard;
 pub(super) use unfinished::replaces_plaintext;
 
 use super::args::{FileFormat, Hazard, SourceArgs};
@@ -43,6 +45,14 @@ pub(super) struct Source {
     pub(super) parsed: Parsed,
     pub(super) is_directory: bool,
     pub(super) hazards: Vec<(Hazard, String)>,
+    pub(super) blank_overlays: Vec<PathBuf>,
+}
+
+/// The contents of one file or directory.
+struct Layer {
+    parsed: Parsed,
+    /// Whether it contains nothing at all. A comment or `{}` shows that a file has no keys on purpose.
+    is_blank: bool,
 }
 
 /// Reads the files, and merges each over those before it.
@@ -61,22 +71,30 @@ pub(super) fn read(
     }
     let mut read_layer = |path: &PathBuf| {
         if is_directory {
-            directory::read(path, excluded, &mut hazards).map_err(|error| invalid(path, &error, false))
+            let parsed = directory::read(path, excluded, &mut hazards)
+                .map_err(|error| invalid(path, &error, false))?;
+            Ok(Layer { is_blank: parsed.items.is_empty(), parsed })
         } else {
             read_file(path, args, mode, &mut hazards)
         }
     };
+
     let (base, overlays) = files.split_first().expect("the arguments require a file");
-    let mut parsed = read_layer(base)?;
+    let mut parsed = read_layer(base)?.parsed;
     let is_base_empty = parsed.items.is_empty();
+    let mut blank_overlays = Vec::new();
     for path in overlays {
-        let overlay = read_layer(path)?;
+        let Layer { parsed: overlay, is_blank } = read_layer(path)?;
+        if is_blank {
+            blank_overlays.push(path.clone());
+        }
         if overlay.items.is_empty() {
             parsed.warnings.entry("this overlay has no keys").or_default().push(path.display().to_string());
         } else {
             parsed = formats::merge(parsed, overlay).map_err(|error| invalid(path, &error, false))?;
         }
     }
+
     if is_base_empty || parsed.items.is_empty() {
         if mode.prune && mode.leased != Leased::Untouched {
             return Err(CliError::Usage(
@@ -86,7 +104,7 @@ pub(super) fn read(
         hazards.push((Hazard::EmptyFile, "the file has no keys".to_owned()));
     }
     let parsed = parsed.finish(args.flatten).map_err(|error| invalid(base, &error, mode.hide_values))?;
-    Ok(Source { parsed, is_directory, hazards })
+    Ok(Source { parsed, is_directory, hazards, blank_overlays })
 }
 
 fn read_file(
@@ -94,7 +112,7 @@ fn read_file(
     args: &SourceArgs,
     mode: Mode,
     hazards: &mut Vec<(Hazard, String)>,
-) -> Result<Parsed, CliError> {
+) -> Result<Layer, CliError> {
     let name = name_of(file);
     let opened =
         input::open(file).map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
@@ -115,7 +133,7 @@ fn read_file(
             "{name} looks like YAML; {when}confirm that with --format yaml"
         )));
     }
-    Ok(parsed)
+    Ok(Layer { parsed, is_blank: text.trim().is_empty() })
 }
 
 fn name_of(file: &Path) -> std::path::Display<'_> {

@@ -139,6 +139,59 @@ async fn overlays_are_merged_in_order_and_excluded_keys_are_left_alone() -> Outc
 }
 
 #[tokio::test]
+async fn an_excluded_field_is_neither_lost_nor_shown() -> Outcome<()> {
+    let script = r#"echo 'db: {host: a, password: hunter2, users: [{pin: 1}]}' >all.yaml; echo 'db: {host: b}' >app.yaml
+        sed s/hunter2/default/ all.yaml >default.yaml; sed 's/host: a/host: c/' all.yaml >moved.yaml
+        $balsa import s/ all.yaml; $balsa import flat/ all.yaml --flatten; $balsa import t/ app.yaml
+
+        for pattern in db/password s/db/password db.password '*password' 'db/users/*/pin'; do
+          for command in apply 'apply --flatten' import; do fails 'would be lost' $command s/ app.yaml --exclude "$pattern"; done
+          for sides in 's/ --file app.yaml' 's/ t/' 't/ s/'; do $balsa diff $sides --exclude "$pattern" || [ $? = 1 ]; done
+        done
+        fails 'would be lost' apply s/ default.yaml --exclude db/password
+        fails "add --exclude 'db/password'" apply flat/ default.yaml --flatten --exclude db.password
+
+        $balsa apply s/ moved.yaml --exclude db/password; $balsa -o json apply t/ all.yaml --exclude db/password
+        $balsa diff s/ --file moved.yaml"#;
+    let (printed, said) = scenario(script).await?;
+    assert!(!printed.contains("hunter2") && !said.contains("hunter2"), "{printed}{said}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_empty_overlay_is_rejected_only_if_stored_values_are_lost() -> Outcome<()> {
+    let script = r#"echo 'db: {host: a}' >app.yaml; echo 'db: {password: hunter2}' >secret.yaml; touch blank.yaml
+        echo 'db: {host: a, password: default}' >default.yaml; echo 'db: {host: b}' >moved.yaml; echo '# none' >none.yaml
+
+        for target in 's/ --format yaml' 'flat/ --format yaml --flatten'; do
+          store() { $balsa apply $target app.yaml secret.yaml --hide-values; }
+          true | $balsa apply $target app.yaml -; $balsa apply $target moved.yaml blank.yaml; store
+
+          true | fails empty-overlay apply $target app.yaml -
+          fails empty-overlay apply $target default.yaml <(echo)
+          fails empty-overlay apply $target app.yaml blank.yaml
+          for base in '' '--file app.yaml'; do $balsa diff $target $base --file blank.yaml || [ $? = 1 ]; done
+
+          $balsa apply $target app.yaml none.yaml --hide-values; store
+          $balsa apply $target app.yaml blank.yaml --hide-values --allow empty-overlay
+        done"#;
+    let (printed, said) = scenario(script).await?;
+    assert!(!printed.contains("hunter2") && !said.contains("hunter2"), "{printed}{said}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_pattern_or_prefix_that_covers_less_than_it_seems_gets_a_warning() -> Outcome<()> {
+    let script = r#"mkdir -p in/prod; touch in/a in/.env in/prod/.env
+        $balsa apply s/ in --exclude .env; $balsa apply t/ in --exclude .env --exclude '*/.env'
+        $balsa range 's/*'; $balsa delete-prefix 's/*'; fails 'no wildcard' apply 's/*' in"#;
+    let (_, said) = scenario(script).await?;
+    assert!(said.contains("`s/prod/.env`: not excluded") && !said.contains("t/prod"), "{said}");
+    assert_eq!(said.matches("no wildcard").count(), 2, "{said}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn only_the_reviewed_keys_are_replaced() -> Outcome<()> {
     let script = r#"review() { reviewed=$($balsa diff s/ --file f.env --exclude own 2>&1 | grep -o -- '--if-revision.*' || true); [ "$reviewed" ]; }
         echo A=1 >f.env; review; $balsa put s/own 1; $balsa put other 1; $balsa apply s/ f.env --exclude own $reviewed

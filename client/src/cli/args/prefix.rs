@@ -18,6 +18,10 @@ pub(in crate::cli) fn hazard(prefix: &str) -> Option<(Hazard, String)> {
             Hazard::EmptyPrefix,
             format!("the prefix `{prefix}` has an empty part, as if a variable were unset"),
         ))
+    } else if prefix.ends_with('*') {
+        let why =
+            format!("the prefix `{prefix}` ends with `*`, which is no wildcard there, but part of the name");
+        Some((Hazard::OpenPrefix, why))
     } else if !prefix.ends_with(DELIMITER) {
         let why = format!(
             "the prefix `{prefix}` does not end with a slash, so it also covers neighbours such as `{prefix}2/`"
@@ -37,12 +41,13 @@ pub(super) fn warnings(mut matches: &ArgMatches) -> Vec<String> {
     let text = |name| matches.try_get_one::<String>(name).ok().flatten().map(String::as_str);
     let has = |name| matches.try_contains_id(name).unwrap_or(false);
     let prefixes: Vec<&str> = match command {
-        "apply" => Vec::new(), // it rejects them
+        // `apply` rejects them. Allowing an open prefix does not make `*` a wildcard, though.
+        "apply" => Vec::from_iter(text("prefix").filter(|it| it.ends_with('*') && has("allow"))),
         "sync" if matches.get_flag("raw") => Vec::new(),
         "diff" => ["a", "b"]
             .into_iter()
             .filter_map(text)
-            .filter(|it| it.ends_with(DELIMITER) || has("file"))
+            .filter(|it| it.ends_with(DELIMITER) || it.ends_with('*') || has("file"))
             .collect(),
         "watch" if matches.get_flag("recursive") => Vec::from_iter(text("key")),
         _ => {
@@ -51,9 +56,11 @@ pub(super) fn warnings(mut matches: &ArgMatches) -> Vec<String> {
             given.into_iter().chain(rules.map(|rule| rule.prefix.as_str())).collect()
         }
     };
-    let hazards = prefixes.into_iter().filter_map(hazard);
-    hazards
-        .filter(|(hazard, _)| *hazard != Hazard::OpenPrefix || !LISTINGS.contains(&command))
-        .map(|(_, why)| why)
-        .collect()
+
+    let warning = |prefix: &str| {
+        let (hazard, why) = hazard(prefix)?;
+        let is_search = hazard == Hazard::OpenPrefix && LISTINGS.contains(&command) && !prefix.ends_with('*');
+        (!is_search).then_some(why)
+    };
+    prefixes.into_iter().filter_map(warning).collect()
 }

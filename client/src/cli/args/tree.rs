@@ -180,6 +180,8 @@ pub enum Hazard {
     OpenPrefix,
     /// A file without keys, which deletes them all
     EmptyFile,
+    /// An empty overlay, as from a failed decryption, without which stored values are lost
+    EmptyOverlay,
     /// Deleting more than half of the keys
     MassDelete,
     /// Writing in several revisions, between which readers see a mixture
@@ -198,7 +200,8 @@ pub struct ApplyArgs {
     /// File in any format of `balsa import`, or a directory; `-` for standard input. Further ones are merged over it
     #[arg(required = true)]
     pub file: Vec<PathBuf>,
-    /// Write only if the keys are unchanged since this revision, which `balsa diff --file` prints
+    /// Write only if the stored keys are unchanged since this revision, which `balsa diff --file` prints; edits
+    /// of the file are not detected
     #[arg(long, value_name = "N")]
     pub if_revision: Option<u64>,
     /// The interpretation of the file
