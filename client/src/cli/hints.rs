@@ -54,6 +54,17 @@ pub(super) fn how_to_export(output: &Output, prefix: &str, revision: u64) {
     );
 }
 
+/// Prints the command that lists a folder, now or at a revision.
+pub(super) fn how_to_list(output: &Output, folder: &str, revision: Option<u64>) {
+    // `ls` would take such a name for a flag.
+    if folder.starts_with('-') {
+        return;
+    }
+
+    let at = revision.map(|revision| format!(" --at {revision}")).unwrap_or_default();
+    suggest(output, "to list this folder", &format!("ls {}{at}", quoted(printable(output, folder))));
+}
+
 /// Returns ` --prefix PREFIX`, or nothing for an empty prefix.
 pub(super) fn prefix_option(output: &Output, prefix: &str) -> String {
     match printable(output, prefix) {

@@ -116,6 +116,12 @@ pub async fn run(args: Args) -> ExitCode {
         Err(error) => {
             if !matches!(error, CliError::OutputClosed) {
                 output.error(&error.to_string(), error.problem().as_deref());
+                if let CliError::NoKey { key, at } = &error
+                    && key.ends_with('/')
+                    && output.format() == args::Format::Text
+                {
+                    hints::how_to_list(&output, key, *at);
+                }
                 if !is_status
                     && output.format() == args::Format::Text
                     && error.got_no_response()

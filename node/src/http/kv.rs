@@ -74,7 +74,7 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     };
     let Some(value) = found else {
         let revision = past.unwrap_or_else(|| view.revision());
-        return Err(HttpError::KeyNotFound { revision, age_ms, hint: not_found_hint(head.uri.path()) });
+        return Err(HttpError::KeyNotFound { revision, age_ms, hint: not_found_hint(head.uri.path(), key) });
     };
     let response = match conditions.evaluate(value.revision) {
         Evaluation::Failed => {
@@ -105,11 +105,12 @@ fn sized_json(body: &impl Serialize, data_bytes: usize) -> Result<Response, Erro
     Ok(response)
 }
 
-/// Returns a hint for a missing key whose name other systems use for their health checks.
-fn not_found_hint(path: &str) -> &'static str {
+/// Returns a hint for a missing key that is named like a folder, or like another system's health check.
+fn not_found_hint(path: &str, key: &str) -> &'static str {
     match path {
         "/health" | "/healthcheck" | "/health_check" | "/_health" | "/live" | "/ready" | "/ping"
         | "/status" => "; health checks are at /livez and /readyz",
+        _ if key.ends_with('/') => "; to list a folder, use GET /v1/kv?prefix=FOLDER/",
         _ => "",
     }
 }

@@ -245,3 +245,11 @@ async fn only_the_increment_that_creates_a_counter_sets_its_ttl() {
         assert_eq!(add(&format!("invalid?ttl={ttl}")).await, 400, "{ttl}");
     }
 }
+
+#[tokio::test]
+async fn reading_a_folder_as_a_key_suggests_a_listing() {
+    let server = start().await;
+    for (path, is_folder) in [("/v1/kv/app/", true), ("/v1/kv/app%2F", true), ("/v1/kv/app", false)] {
+        assert_eq!(server.get(path).await.text().contains("/v1/kv?prefix="), is_folder, "{path}");
+    }
+}

@@ -192,6 +192,12 @@ async fn a_pattern_or_prefix_that_covers_less_than_it_seems_gets_a_warning() -> 
 }
 
 #[tokio::test]
+async fn reading_a_folder_as_a_key_suggests_a_listing() -> Outcome<()> {
+    let script = r#"$balsa put app/a 1; fails "balsa ls 'app/'" get app/; fails "ls 'app/' --at 1" get -r app/ --at 1"#;
+    scenario(script).await.map(drop)
+}
+
+#[tokio::test]
 async fn only_the_reviewed_keys_are_replaced() -> Outcome<()> {
     let script = r#"review() { reviewed=$($balsa diff s/ --file f.env --exclude own 2>&1 | grep -o -- '--if-revision.*' || true); [ "$reviewed" ]; }
         echo A=1 >f.env; review; $balsa put s/own 1; $balsa put other 1; $balsa apply s/ f.env --exclude own $reviewed
