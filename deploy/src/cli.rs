@@ -15,6 +15,7 @@ use std::time::Duration;
 /// Manage a Balsa cluster on Kubernetes
 #[derive(Parser, Debug)]
 #[command(version, about, name = "balsa-deploy")]
+#[command(mut_args = |flag| flag.help_heading("Global options"))]
 pub struct Args {
     /// Kubeconfig context to use. Defaults to the current context, or to the service account inside a Pod
     #[arg(long, global = true)]

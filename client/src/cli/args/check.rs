@@ -1,9 +1,9 @@
 //! The help text of `balsa check`, which defines the file format of a history.
 
-pub(super) const HELP: &str = r#"The file has one JSON object per operation and line, in any order:
-  {"client":1,"op":"put","key":"a","value":1,"call_ns":100,"return_ns":210,"outcome":"ok","revision":1}
-  {"client":2,"op":"get","key":"a","value":1,"call_ns":150,"return_ns":260,"outcome":"ok","key_revision":1}
-  {"client":1,"op":"put","key":"a","value":3,"expected":{"revision":1},"call_ns":400,"outcome":"unknown"}
+pub(super) const HELP: &str = r#"The file has one JSON object per operation, in any order. Each is on one line, even if it is wrapped here:
+  {"client":1, "op":"put", "key":"a", "value":1, "call_ns":100, "return_ns":210, "outcome":"ok", "revision":1}
+  {"client":2, "op":"get", "key":"a", "value":1, "call_ns":150, "return_ns":260, "outcome":"ok", "key_revision":1}
+  {"client":1, "op":"put", "key":"a", "value":3, "expected":{"revision":1}, "call_ns":400, "outcome":"unknown"}
 
 Fields:
   client        a number, used only in diagrams

@@ -1,5 +1,6 @@
 //! The grouping of commands by task, in `--help` and in the reference.
 
+use super::layout;
 use clap::Command;
 use clap::builder::StyledStr;
 use std::fmt::Write as _;
@@ -35,18 +36,23 @@ pub(in crate::cli) const GROUPS: [(&str, &[&str]); 8] = [
     ("Help", &["completion", "man"]),
 ];
 
+/// The width of the column with the commands' names.
+const NAME_WIDTH: usize = 15;
+
 /// Makes the top-level help list the commands in groups, which clap cannot do by itself.
-pub(super) fn with_groups(root: Command) -> Command {
+pub(super) fn with_groups(root: Command, width: usize) -> Command {
     let (header, literal) = (*root.get_styles().get_header(), *root.get_styles().get_literal());
     let mut template = StyledStr::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
-            let _ = writeln!(template, "  {literal}{name:15}{literal:#}{about}");
+            let name = command.get_name();
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = layout::hanging(&about, 2 + NAME_WIDTH, width);
+            let _ = writeln!(template, "  {literal}{name:NAME_WIDTH$}{literal:#}{about}");
         }
     }
-    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    let _ = write!(template, "\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
     root.help_template(template)
 }
 

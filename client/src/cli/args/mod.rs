@@ -7,6 +7,7 @@ mod context;
 mod duration;
 mod groups;
 mod kv;
+mod layout;
 mod leases;
 mod load;
 pub(super) mod prefix;
@@ -210,10 +211,10 @@ pub enum Command {
         alias = "cat",
         after_help = "\
 Examples:
-  balsa get app/config                          JSON: pretty-printed on a terminal, unchanged in a pipe
-  balsa get -r app/color                        a string without its quotes, followed by a newline
-  balsa get --exact app/config > config.yaml    a string, byte for byte
-  color=$(balsa get -r app/color --default red) red if the key does not exist, but not if the read fails"
+  balsa get app/config                           JSON: pretty-printed on a terminal, unchanged in a pipe
+  balsa get -r app/color                         a string without its quotes, followed by a newline
+  balsa get --exact app/config > config.yaml     a string, byte for byte
+  color=$(balsa get -r app/color --default red)  red if the key does not exist, but not if the read fails"
     )]
     Get(GetArgs),
     /// List keys like a directory, with `/` as the separator: folders with their key counts, and keys with their values

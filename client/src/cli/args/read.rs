@@ -3,7 +3,7 @@
 
 use super::Args;
 use super::groups::with_groups;
-use super::prefix;
+use super::{layout, prefix};
 use crate::cli::connection::{Connection, DEFAULT_ENDPOINTS, Flags};
 use balsa_wire::address;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -82,8 +82,15 @@ fn without_secrets(error: Error) -> Error {
     if shown == text { error } else { Error::raw(error.kind(), shown.trim_start_matches("error: ")) }
 }
 
-/// Removes destructive commands from a clap error's suggestions, and corrects its usage line.
+/// Lays out a help text, removes destructive commands from an error's suggestions, and corrects its usage line.
 fn improve_error(mut error: Error, line: &[OsString]) -> Error {
+    // Parsing again spares all other runs the work of the layout.
+    if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
+        let width = layout::width();
+        let fitted = layout::fit(with_groups(Args::command(), width), width);
+        return fitted.try_get_matches_from(line).err().unwrap_or(error);
+    }
+
     if let Some(ContextValue::Strings(names)) = error.get(ContextKind::SuggestedSubcommand) {
         let harmless = names.iter().filter(|name| !DESTRUCTIVE.contains(&name.as_str())).cloned().collect();
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(harmless));
@@ -104,7 +111,7 @@ fn improve_error(mut error: Error, line: &[OsString]) -> Error {
 /// Parses the command line. An argument that begins with a dash is tried as an option first, and as a value only if
 /// that fails.
 fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
-    with_groups(Args::command()).try_get_matches_from(line).or_else(|mut error| {
+    Args::command().try_get_matches_from(line).or_else(|mut error| {
         if error.kind() == ErrorKind::MissingRequiredArgument && lacks(&error, "<VALUE>") {
             let tip = "`-` takes the value from standard input, as in `balsa put KEY - < FILE`".to_owned();
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
