@@ -61,6 +61,8 @@ pub enum MembersCommand {
     /// List the members of the cluster
     List,
     /// Add a node as a learner manually; a node that is started with --join adds itself
+    #[command(override_usage = "balsa members add [OPTIONS] --peer-address <HOST:PORT>
+           --client-address <HOST:PORT> <ID>")]
     Add {
         /// Node ID, in hexadecimal
         id: String,

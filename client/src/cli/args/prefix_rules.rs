@@ -8,6 +8,8 @@ use clap::Subcommand;
 pub enum PrefixCommand {
     /// Set limits of a prefix, and leave its other limits as they are. Raises the cluster to feature level 7
     #[command(group = clap::ArgGroup::new("limits").required(true).multiple(true))]
+    #[command(override_usage = "balsa prefix put [OPTIONS]
+           <--max-bytes <SIZE>|--max-keys <N>|--keep-history <SIZE>> <PREFIX>")]
     Put {
         /// A prefix that ends with a slash, or '*/' for each top-level folder without a quota of its own
         prefix: String,
