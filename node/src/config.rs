@@ -260,8 +260,8 @@ settings! {
         /// Age up to which history is kept beyond the default number of revisions, in milliseconds of cluster time. Applies
         /// from feature level 5, unless disk space is scarce [default: 86400000]
         history_min_age_ms: u64 = 86_400_000, "BALSA_HISTORY_MIN_AGE_MS", "MS";
-        /// Total size of the changes that --history-min-age-ms keeps, in bytes. At most a quarter of --quota-bytes is used
-        /// [default: 1073741824]
+        /// Total size of the changes that --history-min-age-ms keeps, in bytes. At most a quarter of --quota-bytes is used,
+        /// and nothing while a disk has less than 512 MiB beyond its headroom [default: 1073741824]
         history_budget_bytes: u64 = 1 << 30, "BALSA_HISTORY_BUDGET_BYTES", "BYTES";
         /// Maximum age of the history, in milliseconds of cluster time. Older revisions are compacted automatically. 0
         /// means no age limit [default: 0]

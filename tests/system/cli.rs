@@ -9,6 +9,7 @@ mod load;
 mod prefixes;
 mod repository;
 mod shell;
+mod space;
 mod supervisor;
 mod sync;
 mod undo;

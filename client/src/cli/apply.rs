@@ -11,6 +11,7 @@ use super::plan::Plan;
 use super::quota_plan::QuotaPlan;
 use super::signals::Signals;
 use super::source::{Leased, Mode};
+use super::undo_space;
 use crate::{Client, WriteError};
 use balsa_wire::bulk::{self, Unchanged};
 use balsa_wire::problem::{Code, Outcome};
@@ -59,6 +60,7 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
     let batches = checked?;
+    undo_space::warn_about_changes(client, output, &plan.changes).await;
     if args.dry_run {
         let (all, deleted) = (plan.changes.len(), plan.deleted().count());
         output.note(&format!(
@@ -76,6 +78,7 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     let plan = Plan::read(client, output, &args.prefix, &[args.file], &args.source, mode).await?;
     plan.warn_about_hazards(output);
     warn_about_siblings(output, &plan.prefix, plan.deleted());
+    undo_space::warn_about_changes(client, output, &plan.changes).await;
     let job = Job {
         writer: Writer::new(client, output, "import").await?,
         plan: &plan,

@@ -46,6 +46,7 @@ mod sync;
 mod tree;
 mod txn;
 mod undo;
+mod undo_space;
 mod usage;
 mod wait;
 mod watch;

@@ -7,6 +7,7 @@ use super::kept_history;
 use super::output::Output;
 use super::revisions;
 use super::signals::Signals;
+use super::undo_space;
 use crate::Client;
 use balsa_wire::problem::Outcome;
 use balsa_wire::txn::RangeDeletion;
@@ -68,6 +69,7 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
 
 /// Deletes all keys, and prints the command that brings them back.
 pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliError> {
+    undo_space::warn_about_deletion(client, output, "").await;
     let done = client.clear().await?;
     output.cleared(&done);
     if done.deleted > 0 {
@@ -88,6 +90,8 @@ pub(super) async fn delete_prefix(
     if prefix.is_empty() {
         return Err(CliError::Usage("the prefix is empty; to delete every key, use `balsa clear`".into()));
     }
+    undo_space::warn_about_deletion(client, output, &prefix).await;
+
     let range = || client.range().prefix(prefix.as_str());
     if dry_run {
         let (count, first) = (range().count().await?, range().keys_only().limit(PREVIEW_KEYS).page().await?);

@@ -276,6 +276,9 @@ impl Undo<'_> {
                 Some(Err(error)) if error.outcome() == Outcome::NotApplied && totals.revisions.is_empty() => {
                     return Err(self.explain(error.into()));
                 }
+                Some(Err(error)) if error.cause().code() == Some(Code::Compacted) => {
+                    return Err(self.lost_history(&totals, error));
+                }
                 Some(Err(error)) => {
                     let is_known = error.outcome() == Outcome::NotApplied;
                     return Err(self.stopped(&totals, is_known, self.explain(error.into_partial().into())));
@@ -332,6 +335,16 @@ impl Undo<'_> {
             .note(&format!("stopped after {}. To continue, run the command again{target}", totals.text()));
         self.hint().print_for_part(&totals.revisions, is_known);
         CliError::Indeterminate(Box::new(why))
+    }
+
+    /// Reports an undo whose history was compacted after its first batch.
+    fn lost_history(&self, totals: &Totals, error: WriteError) -> CliError {
+        self.output.note(&format!(
+            "stopped after {}. This undo cannot continue, because its history was compacted meanwhile, by \
+             request or to make room for other writes. `balsa export --from` reads the other keys from a backup",
+            totals.text()
+        ));
+        CliError::Indeterminate(Box::new(error.into_partial().into()))
     }
 
     fn revision_before(&self) -> u64 {

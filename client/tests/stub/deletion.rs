@@ -58,7 +58,7 @@ async fn a_partial_deletion_is_neither_applied_nor_not_applied() {
     }
 }
 
-/// Returns the response with which the command names its cluster, before it deletes anything.
+/// Returns a response to the requests for the cluster and its space, which precede the deletion.
 fn status() -> Reply {
     Reply::ok("{}")
 }
@@ -79,15 +79,19 @@ async fn assert_exact_undo(command: Child, revisions: &str) {
 
 #[tokio::test]
 async fn a_failed_command_prints_the_undo_of_its_finished_batches() {
-    let stub = Stub::start([status(), full_batch(2), full_batch(4), rejection(Code::InvalidParameter)]).await;
+    let stub =
+        Stub::start([status(), status(), full_batch(2), full_batch(4), rejection(Code::InvalidParameter)])
+            .await;
     assert_exact_undo(start_command(&stub), "2,4").await;
 }
 
 #[tokio::test]
 async fn a_signal_lets_the_current_batch_finish() {
-    let stub = Stub::start([status(), full_batch(2), full_batch(4).late(Duration::from_millis(500))]).await;
+    let stub =
+        Stub::start([status(), status(), full_batch(2), full_batch(4).late(Duration::from_millis(500))])
+            .await;
     let command = start_command(&stub);
-    tokio::time::timeout(LONG, stub.asked(3)).await.unwrap();
+    tokio::time::timeout(LONG, stub.asked(4)).await.unwrap();
 
     let kill = format!("kill -TERM {}", command.id().unwrap());
     assert!(Command::new("sh").arg("-c").arg(kill).status().await.unwrap().success());

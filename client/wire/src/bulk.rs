@@ -75,4 +75,20 @@ pub struct BulkAnswer {
     /// In a dry run, the effects on the quotas, which a client must check and add up over its batches.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub quotas: Vec<QuotaEffect>,
+    /// In a dry run, the store's space, from which a client can tell whether an undo would fit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = StoreSpace, required = false))]
+    pub space: Option<StoreSpace>,
+}
+
+/// Estimates of a store's space. History counts as free, because it is dropped when writes need its space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct StoreSpace {
+    /// The space that the current keys take.
+    pub used_bytes: u64,
+    /// The space that is left below the quota and on the disk.
+    pub free_bytes: u64,
+    /// The part of `free_bytes` that an undo of several batches must leave free.
+    pub reserve_bytes: u64,
 }

@@ -76,13 +76,12 @@ impl<T: Tickets> Engine<T> {
         if !self.raft.is_leader() || self.expiry.proposed.is_some() {
             return;
         }
-        let (LeaderHints { due_ms, cleanup_ms, feature_level, .. }, now_ms) =
-            (*self.leader_hints(), self.now_ms);
+        let LeaderHints { due_ms, cleanup_ms, feature_level, .. } = *self.leader_hints();
         // Clients' writes normally do the cleanup. The first feature level has no command for it.
         let cleanup_ms =
             cleanup_ms.filter(|_| feature_level > FIRST_LEVEL).map(|ms| ms.saturating_add(UNLOGGED_MS));
         let Some(next_ms) = due_ms.into_iter().chain(cleanup_ms).min() else { return };
-        let time_ms = self.clock.stamp(now_ms);
+        let time_ms = self.clock.stamp(self.now_ms);
         if time_ms >= next_ms || due_ms.is_some_and(|due_ms| self.must_log_time(due_ms - time_ms)) {
             self.expiry.is_time_wanted = false;
             self.expiry.proposed = self.propose_own(Operation::Expire(Expire { limit: EXPIRE_BATCH }));

@@ -73,6 +73,7 @@ impl<T: Tickets> Engine<T> {
             tracing::info!(node = %self.config.id, level = hints.feature_level, "the cluster's feature level was raised");
             self.status_changed = true;
         }
+        self.space_policy.note_history(self.now_ms, &hints.history);
         self.levels.hints = hints;
         self.levels.raising = self.levels.raising.filter(|proposed| *proposed > self.applied);
     }

@@ -42,7 +42,6 @@ pub mod log_stage;
 mod members;
 pub mod message;
 mod reads;
-mod reclaim;
 mod repair;
 pub mod request;
 pub mod safety;
@@ -50,6 +49,7 @@ pub mod snapshot_frame;
 pub mod snapshot_receive;
 pub mod snapshot_send;
 mod snapshots;
+mod space;
 pub mod status;
 pub mod storage;
 #[cfg(test)]
@@ -73,6 +73,7 @@ use crate::message::PeerMessage;
 use crate::reads::Reads;
 use crate::repair::Repair;
 use crate::snapshots::OutgoingSnapshots;
+use crate::space::SpacePolicy;
 use crate::status::{ClusterId, Phase, Role, Status};
 use crate::storage::Storage;
 use crate::writes::Writes;
@@ -81,7 +82,7 @@ use balsa_raft::message::Body;
 use balsa_raft::ready::{Persist, PersistToken, Ready, SnapshotMeta};
 use balsa_raft::{Entry, EntryId, EntryKind, Index, NodeId, Raft, Term};
 use balsa_store::LeaderHints;
-use balsa_store::command::{self, Compact, Operation};
+use balsa_store::command;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The engine's settings.
@@ -188,7 +189,7 @@ pub struct Engine<T: Tickets> {
     members: Members,
     levels: Levels,
     storage: Storage,
-    reclaim: reclaim::Reclaim,
+    space_policy: SpacePolicy,
     health: Health,
     integrity: Integrity,
     repair: Repair,
@@ -238,6 +239,9 @@ impl<T: Tickets> Engine<T> {
     ) -> Engine<T> {
         let last_id = config.incarnation << 12;
         let (applied, first_term) = (raft.applied_index(), raft.term());
+        let mut space_policy = SpacePolicy::default();
+        space_policy.note_history(0, &hints.history);
+
         let mut engine = Engine {
             config,
             raft,
@@ -257,7 +261,7 @@ impl<T: Tickets> Engine<T> {
             members: Members::default(),
             levels: Levels::new(hints),
             storage: Storage::default(),
-            reclaim: reclaim::Reclaim::default(),
+            space_policy,
             health: Health::default(),
             integrity: Integrity::default(),
             repair: Repair::default(),
@@ -516,22 +520,7 @@ impl<T: Tickets> Engine<T> {
         if self.compacting.is_some_and(|proposed| proposed <= index) {
             self.compacting = None;
         }
-        self.maybe_reclaim();
-        self.maybe_trim_history();
-    }
-
-    /// As leader, proposes to compact the store's history up to `revision`. Returns `false` if this node is not the
-    /// leader or a compaction is already pending.
-    fn compact(&mut self, revision: u64) -> bool {
-        self.propose_compaction(Operation::Compact(Compact::at(revision)))
-    }
-
-    fn propose_compaction(&mut self, operation: Operation) -> bool {
-        let may = self.compacting.is_none() && self.raft.is_leader();
-        if may {
-            self.compacting = self.propose_own(operation);
-        }
-        may
+        self.follow_space_policy();
     }
 
     /// Drops old log entries after the store has become durable up to `index`. Normally dropping lags one flush behind,
@@ -632,13 +621,14 @@ impl<T: Tickets> Engine<T> {
         }
         self.forget_raising();
         self.forget_expiry();
+        self.compacting = None;
         self.redirect_writes();
         self.drop_archive();
         self.health.leader_changed();
         self.members.leader_changed(self.raft.is_leader().then_some(self.now_ms));
         if self.raft.is_leader() {
             self.clock.start_leading(self.now_ms);
-            self.postpone_emergency_compaction();
+            self.space_policy.start_leading(self.now_ms, self.leader_hints().held);
             self.catch_up_with(self.raft.last_index());
         } else {
             self.clock.stop_leading();
@@ -771,6 +761,7 @@ impl<T: Tickets> Engine<T> {
             cluster_time_ms: self.clock.estimate(self.now_ms),
             storage_full: self.storage_full().map(str::to_owned),
             store_bytes: self.store_bytes(),
+            space: self.space_status(),
             members: self.directory.members.iter().map(|member| self.member_status(member)).collect(),
             leader_changes: self.leader_changes,
             notices: self.notices(),

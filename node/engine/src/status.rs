@@ -2,7 +2,7 @@
 
 use crate::evidence::Notice;
 use balsa_raft::{Index, NodeId, Term};
-use balsa_store::FIRST_LEVEL;
+use balsa_store::{FIRST_LEVEL, HistorySize};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -145,6 +145,8 @@ pub struct Status {
     pub storage_full: Option<String>,
     /// The size of this node's store on disk, or `None` if it has not been measured yet.
     pub store_bytes: Option<u64>,
+    /// The use of the store's capacity, or `None` if the disk has not been measured yet.
+    pub space: Option<SpaceStatus>,
     /// The cluster's members, sorted by member slot number.
     pub members: Vec<MemberStatus>,
     /// The number of leader changes that this node has seen since startup.
@@ -157,6 +159,19 @@ pub struct Status {
     pub is_leader_disconnected: bool,
     /// Whether a member contradicts the history of [`Event::SetAsideHistory`](crate::Event::SetAsideHistory).
     pub has_set_aside_a_fork: bool,
+}
+
+/// The capacity of a node's store, and the space that can be made in it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SpaceStatus {
+    /// The size at which the store reaches its quota, or its disk is nearly full.
+    pub capacity_bytes: u64,
+    /// The part of the store that has been compacted, and will soon leave the disk.
+    pub returning_bytes: u64,
+    /// The history, which the leader drops if writes need its space.
+    pub history: HistorySize,
+    /// The principals that this node, as leader, makes wait for space.
+    pub throttled: Vec<String>,
 }
 
 /// The status of a node that has not joined a cluster yet.
@@ -182,6 +197,7 @@ impl Default for Status {
             cluster_time_ms: 0,
             storage_full: None,
             store_bytes: None,
+            space: None,
             members: Vec::new(),
             leader_changes: 0,
             notices: Vec::new(),

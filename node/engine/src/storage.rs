@@ -1,19 +1,21 @@
-//! Disk space policy: nodes report their free space, and the leader decides which writes to accept.
+//! Disk space: nodes report their free space, and the leader decides which writes to accept.
 //!
 //! A node's disk is *low* if its free space is below the headroom. While a quorum is not low, the leader accepts all
 //! writes, but transfers leadership if its own disk is low. If no such quorum exists, or the store has reached its
 //! quota, the leader rejects writes that need space ([`command::needs_space`]) and accepts those that free it. This
 //! works because the log accepts entries until half of the headroom is left.
 //!
-//! The condition clears when keys are deleted. If MVCC history is using the space, the leader compacts it automatically:
-//! early (see `reclaim`) if values are being overwritten, and otherwise once the store has been full for a while.
+//! The [space policy](crate::space) drops history to prevent that condition. This module gives it the
+//! measurements, and carries out its decisions.
 
 use super::Engine;
-use super::event::Tickets;
-use super::reclaim::Capacity;
+use super::event::{Effect, Tickets};
+use super::space::{Compaction, Measurement, Write};
+use super::status::SpaceStatus;
 use balsa_raft::NodeId;
 use balsa_raft::quorum::{VoteResult, joint_vote};
-use balsa_store::command::{self, Operation};
+use balsa_store::command::{self, Compact, Operation};
+use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::event::Space;
@@ -21,19 +23,15 @@ pub use super::event::Space;
 /// The limit on how many other nodes' free disk space reports this node remembers. Beyond this limit, only reports from
 /// cluster members are added.
 const NON_MEMBERS_MAX: usize = 64;
-/// The free space beyond the headroom below which history is not kept for its minimum age.
+/// The free space beyond the headroom below which a disk is scarce.
 const SCARCE_BYTES: u64 = 512 << 20;
 
 /// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block, however
 /// small its entries are.
 const LOG_FILES_TO_ENTRIES: u64 = 8;
 
-/// How long operators and clients have to free disk space before the leader compacts history, in ms.
-const EMERGENCY_COMPACTION_DELAY_MS: u64 = 10_000;
 /// The interval at which a node reports its free disk space, in ms.
 const REPORT_INTERVAL_MS: u64 = 10_000;
-/// How long the leader waits for a compaction to free disk space before it compacts more MVCC history, in ms.
-const EMERGENCY_COMPACTION_INTERVAL_MS: u64 = 60_000;
 
 /// This node's view of disk usage across the cluster.
 #[derive(Debug, Default)]
@@ -52,9 +50,6 @@ pub(super) struct Storage {
     low: BTreeSet<NodeId>,
     /// The reason for rejecting writes that need disk space, if there is one.
     full: Option<String>,
-    /// The time at which the leader will compact the MVCC history to free disk space, if the storage is still full
-    /// then.
-    compaction_due_ms: u64,
 }
 
 impl Storage {
@@ -94,46 +89,94 @@ impl<T: Tickets> Engine<T> {
             self.storage.reported_ms = self.now_ms;
             self.introduce_to_all();
         }
-        self.note_capacity(self.capacity(space));
+
+        let measurement = Measurement {
+            store_bytes: space.store_bytes,
+            limit_bytes: self.limit_bytes(space),
+            is_any_disk_scarce: self.is_any_disk_scarce(),
+        };
+        self.space_policy.measure(self.now_ms, measurement);
         self.update_storage_full();
-        self.maybe_trim_history();
-        self.maybe_compact_for_space();
+        self.follow_space_policy();
     }
 
-    /// Returns the lower of the capacities that the quota and the disk give. It is 0 if neither limits the store.
-    fn capacity(&self, space: Space) -> Capacity {
-        let (headroom, quota) = (self.config.disk_headroom_bytes, self.config.quota_bytes);
-        let usable = space.free_bytes.saturating_add(self.archived.bytes()).saturating_sub(headroom);
-        // The history is not to blame if the store is small, and need not go if another member can lead.
-        let has_spare_disk =
-            self.storage.free_bytes.values().any(|free| *free / 2 > headroom.max(space.free_bytes));
-        let by_disk = (space.store_bytes >= headroom / 8 && !has_spare_disk)
-            .then(|| space.store_bytes.saturating_add(usable));
-        let total_bytes = by_disk.into_iter().chain((quota > 0).then_some(quota)).min().unwrap_or_default();
-        Capacity { total_bytes, free_bytes: total_bytes.saturating_sub(space.store_bytes) }
-    }
+    /// Flushes the store if the space policy asks for it. As leader, also proposes the policy's compaction.
+    pub(super) fn follow_space_policy(&mut self) {
+        if self.space_policy.take_flush() {
+            self.effects.push(Effect::Flush);
+        }
+        if self.compacting.is_some() || !self.raft.is_leader() {
+            return;
+        }
 
-    /// As leader, compacts the history that exceeds its limits. If space is scarce, its minimum age does not apply.
-    pub(super) fn maybe_trim_history(&mut self) {
-        let hints = self.leader_hints();
-        if let Some(revision) =
-            hints.wants_compaction.max(hints.extra_history.filter(|_| self.is_space_scarce()))
+        let Some(compaction) = self.space_policy.compaction(self.now_ms, self.leader_hints()) else { return };
+        self.compacting = self.propose_own(match compaction {
+            Compaction::Expired(revision) | Compaction::ForSpace(revision) => {
+                Operation::Compact(Compact::at(revision))
+            }
+            Compaction::OverBudget(trim) => Operation::CompactKept(trim),
+        });
+
+        if let Compaction::ForSpace(revision) = compaction
+            && self.compacting.is_some()
         {
-            self.compact(revision);
-        } else if let Some(trim) = hints.trim {
-            self.propose_compaction(Operation::CompactKept(trim));
+            self.space_policy.note_dropped(self.now_ms);
+            tracing::warn!(
+                node = %self.config.id, revision, store_bytes = self.storage.store_bytes,
+                "compacting the history, because writes need its space"
+            );
         }
     }
 
-    /// Returns whether the quota or a member's disk may soon be full. The margins leave time to reclaim the space.
-    fn is_space_scarce(&self) -> bool {
-        let (quota, Storage { store_bytes, own_free_bytes, free_bytes, .. }) =
-            (self.config.quota_bytes, &self.storage);
-        // The archive is temporary, so it is no reason to discard history.
-        let own_free_bytes = own_free_bytes.map(|free| free.saturating_add(self.archived.bytes()));
-        let comfortable = self.config.disk_headroom_bytes.saturating_add(SCARCE_BYTES);
-        quota > 0 && *store_bytes >= quota / 3 * 2
-            || free_bytes.values().chain(&own_free_bytes).any(|free| *free < comfortable)
+    /// As leader, reports a command to the space policy, and returns whether the command must wait.
+    pub(super) fn is_throttled_for_space(&mut self, command: &Bytes) -> bool {
+        let Some(write) = Write::of(command) else { return false };
+        let is_admitted = self.space_policy.admits(self.now_ms, &write);
+        // An accepted write consults the policy once it is applied.
+        if !is_admitted || self.storage.full.is_some() {
+            self.follow_space_policy();
+        }
+        !is_admitted
+    }
+
+    /// Returns the use of the store's capacity, once the disk has been measured.
+    pub(super) fn space_status(&self) -> Option<SpaceStatus> {
+        let by_disk = self.storage.store_bytes.saturating_add(self.usable_bytes()?);
+        Some(SpaceStatus {
+            capacity_bytes: self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)),
+            returning_bytes: self.storage.store_bytes - self.space_policy.used_bytes(self.now_ms),
+            history: self.leader_hints().history.clone(),
+            throttled: self.space_policy.throttled().map(str::to_owned).collect(),
+        })
+    }
+
+    /// Returns the size that the space policy keeps the store below.
+    fn limit_bytes(&self, space: Space) -> Option<u64> {
+        // The history is not to blame if the store is small, and need not go if another member can lead.
+        let headroom = self.config.disk_headroom_bytes;
+        let is_small = space.store_bytes < headroom / 8;
+        let has_spare_disk = self.storage.full.is_none()
+            && self.storage.free_bytes.values().any(|free| *free / 2 > headroom.max(space.free_bytes));
+        if is_small || has_spare_disk {
+            return self.quota_bytes().filter(|_| self.storage.full.is_none() || self.meets_quota());
+        }
+
+        // Light writers may exceed a quota for a while, but not a disk, so a margin is left for them.
+        let capacity = space.store_bytes.saturating_add(self.usable_bytes()?);
+        let by_disk = capacity - (capacity / 10).min(SCARCE_BYTES);
+        Some(self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)))
+    }
+
+    /// Returns the space beyond the headroom on this node's disk. The archive is temporary, so it counts as free.
+    fn usable_bytes(&self) -> Option<u64> {
+        let free_bytes = self.storage.own_free_bytes?.saturating_add(self.archived.bytes());
+        Some(free_bytes.saturating_sub(self.config.disk_headroom_bytes))
+    }
+
+    fn is_any_disk_scarce(&self) -> bool {
+        let headroom = self.config.disk_headroom_bytes;
+        let others = self.storage.free_bytes.values().map(|free| free.saturating_sub(headroom));
+        others.chain(self.usable_bytes()).any(|usable| usable < SCARCE_BYTES)
     }
 
     /// Returns the log size that counts against its limits, in bytes: the larger of its entries' size in memory and its
@@ -143,34 +186,12 @@ impl<T: Tickets> Engine<T> {
         self.raft.log_bytes().max(usize::try_from(files).unwrap_or(usize::MAX))
     }
 
-    /// As leader with full storage, compacts the older half of the MVCC history, and repeats that while the storage
-    /// stays full.
-    ///
-    /// A few large, frequently written keys can fill any disk with history, and no operator may be around to compact
-    /// it. Even if the older half freed little space, the newer half may free a lot.
-    fn maybe_compact_for_space(&mut self) {
-        let bytes = self.storage.store_bytes;
-        // If the store is small compared with the space that must stay free on the disk (the headroom), something else
-        // is filling the disk, and compacting the store's history would not help.
-        let may_help = self.meets_quota() || bytes >= self.config.disk_headroom_bytes / 8;
-        if self.storage.full.is_some()
-            && self.now_ms >= self.storage.compaction_due_ms
-            && may_help
-            && let Some(revision) = self.leader_hints().half_of_history
-            && self.compact(revision)
-        {
-            self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_INTERVAL_MS;
-            tracing::warn!(node = %self.config.id, revision, store_bytes = bytes, "compacting the history to free disk space");
-        }
-    }
-
-    /// Delays a new leader's next compaction for disk space, because the previous leader may just have compacted.
-    pub(super) fn postpone_emergency_compaction(&mut self) {
-        self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_INTERVAL_MS;
+    fn quota_bytes(&self) -> Option<u64> {
+        Some(self.config.quota_bytes).filter(|quota| *quota > 0)
     }
 
     fn meets_quota(&self) -> bool {
-        self.config.quota_bytes > 0 && self.storage.store_bytes >= self.config.quota_bytes
+        self.quota_bytes().is_some_and(|quota| self.storage.store_bytes >= quota)
     }
 
     /// Records another node's report of its disk space.
@@ -192,7 +213,7 @@ impl<T: Tickets> Engine<T> {
         let membership = self.raft.membership();
         let has_room = |id| Some(!self.is_low_on_disk(id));
         let (quota, store) = (self.config.quota_bytes, self.storage.store_bytes);
-        let full = if self.meets_quota() && !self.is_reclaiming() {
+        let full = if self.meets_quota() && !self.space_policy.can_make_room(self.now_ms) {
             Some(format!(
                 "the store uses {store} bytes, the quota is {quota}: raise quota_bytes, or delete keys and compact the history"
             ))
@@ -211,7 +232,7 @@ impl<T: Tickets> Engine<T> {
         };
         if full.is_some() != self.storage.full.is_some() {
             self.status_changed = true;
-            self.storage.compaction_due_ms = self.now_ms + EMERGENCY_COMPACTION_DELAY_MS;
+            self.space_policy.note_full(self.now_ms, full.is_some());
             if self.raft.is_leader() {
                 match &full {
                     Some(why) => {

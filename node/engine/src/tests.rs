@@ -485,7 +485,7 @@ impl Leading {
         let raft = Raft::new(Config::with_defaults(ME, 1), restored).unwrap();
         let hints = LeaderHints::default();
         let mut leading = Leading {
-            engine: Engine::new(config(), raft, clock(), hints, None),
+            engine: Engine::new(config(), raft, clock(), hints.clone(), None),
             now_ms: 0,
             hints,
             stamp_ms: 0,
@@ -521,7 +521,7 @@ impl Leading {
                     }
                     Effect::Apply(committed) => {
                         let index = committed.last().unwrap().entry.index;
-                        let hints = self.hints;
+                        let hints = self.hints.clone();
                         self.engine.handle(self.now_ms, Event::Applied { index, hints });
                     }
                     other => left.push(other),

@@ -209,10 +209,12 @@ impl<T: Tickets> Engine<T> {
 
     /// Proposes a local or forwarded write, unless one of the leader's limits rejects it.
     fn propose_within_limits(&mut self, command: &Bytes) -> Result<(Term, Index), NotProposed> {
+        // The space policy must also see the writes that a full store rejects, to make room for them.
+        let is_throttled = self.is_throttled_for_space(command);
         if let Some(why) = self.storage_full_reason(command) {
             return Err(NotProposed::StorageFull(why));
         }
-        if self.is_throttled_for_space(command) {
+        if is_throttled {
             return Err(NotProposed::Overloaded(Limit::SpaceThrottle));
         }
         if self.is_throttled_for_snapshots(command) {

@@ -68,6 +68,7 @@ pub(super) async fn post(
             return Err(Error::from(WriteError::StorageFull { why }).into());
         }
         response.revision = context.view().revision();
+        response.space = context.service.space_above(response.revision);
         return Ok(Json(response).into_response());
     }
     let has_effect = bulk.changes.iter().any(|change| change.value.is_some() || change.revision != 0);

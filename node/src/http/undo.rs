@@ -18,8 +18,6 @@ use std::sync::Arc;
 
 /// The maximum size of a request, which suffices for 50,000 separate revisions.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// A revert leaves a tenth of the store's capacity free, but no more than this.
-const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// A validated request.
 struct Undo {
@@ -198,9 +196,14 @@ fn check_space(context: &RequestContext, undo: &Undo, batch: &RevertBatch) -> Re
     if batch.stored_bytes == 0 {
         return Ok(());
     }
-    let size = context.service.store_size();
-    let reserve_bytes = (size.quota_bytes / 10).min(RESERVE_BYTES_MAX);
-    let free_bytes = size.quota_bytes.saturating_sub(size.total_bytes + reserve_bytes);
+    let oldest = undo.revisions.ranges().first().map_or(0, |first| first.start().saturating_sub(1));
+    let space = context.service.space_above(oldest);
+    // A running undo may use the reserve, because other writers have taken space since its dry run.
+    let is_running = !undo.is_first && !undo.dry_run;
+    let free_bytes = space.map_or(u64::MAX, |space| {
+        space.free_bytes.saturating_sub(if is_running { 0 } else { space.reserve_bytes })
+    });
+
     let has_several_batches = !undo.is_first || batch.next.is_some();
     let problem = if has_several_batches && undo.planned_bytes.saturating_add(batch.stored_bytes) > free_bytes
     {

@@ -3,7 +3,10 @@
 use super::limits::pressure::used_percent;
 use super::state::Service;
 use crate::metrics::Metrics;
-use prometheus::IntGauge;
+use balsa_wire::bulk::StoreSpace;
+
+/// An undo of several batches leaves a tenth of the store's capacity free, but no more than this.
+const UNDO_RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// The size and capacity of this node's store, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,15 +23,31 @@ pub(crate) struct StoreSize {
 impl Service {
     /// Returns the store's current size, with the latest periodic measurements of its garbage and the disk.
     pub(crate) fn store_size(&self) -> StoreSize {
-        let bytes = |gauge: &IntGauge| u64::try_from(gauge.get()).unwrap_or_default();
-        let (metrics, view) = (&self.metrics, self.view());
-        let (total_bytes, files) = (view.size_bytes().max(1), view.size_bytes() - view.stats().overlay_bytes);
-        let usable = bytes(&metrics.disk_available_bytes).saturating_sub(bytes(&metrics.disk_headroom_bytes));
+        let view = self.view();
+        let total_bytes = view.size_bytes().max(1);
+        let file_bytes = view.size_bytes() - view.stats().overlay_bytes;
+        let garbage_bytes = self.metrics.store_garbage_bytes.get().cast_unsigned();
+
+        let capacity_bytes = self.handle.status().space.as_ref().map_or(0, |space| space.capacity_bytes);
         StoreSize {
             total_bytes,
-            in_use_bytes: total_bytes - bytes(&metrics.store_garbage_bytes).min(files),
-            quota_bytes: self.limits.quota_bytes.unwrap_or(total_bytes + usable),
+            in_use_bytes: total_bytes - garbage_bytes.min(file_bytes),
+            quota_bytes: self.limits.quota_bytes.unwrap_or(capacity_bytes.max(total_bytes)),
         }
+    }
+
+    /// Returns the space for writes that must leave `revision` readable. Older history would be dropped for
+    /// them, so it counts as free. Returns `None` until the disk has been measured.
+    pub(crate) fn space_above(&self, revision: u64) -> Option<StoreSpace> {
+        let status = self.handle.status();
+        let space = status.space.as_ref()?;
+        let droppable_bytes = space.returning_bytes + space.history.reclaimable_bytes(revision);
+        let used_bytes = self.view().size_bytes().saturating_sub(droppable_bytes);
+        Some(StoreSpace {
+            used_bytes,
+            free_bytes: space.capacity_bytes.saturating_sub(used_bytes),
+            reserve_bytes: (space.capacity_bytes / 10).min(UNDO_RESERVE_BYTES_MAX),
+        })
     }
 
     /// Returns the metrics for a scrape, after updating the gauges of the store's size, the quotas and the limits.
@@ -45,25 +64,5 @@ impl Service {
         let crowded = self.crowded_budgets().chain(self.crowded_table_space(&view)).count();
         self.metrics.limits_near.set(gauge((view.crowded_tables().len() + crowded) as u64));
         &self.metrics
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::service::service_without_engine;
-
-    #[test]
-    fn the_disk_limits_a_store_without_a_quota() {
-        let service = service_without_engine();
-        let total_bytes = service.view().size_bytes().max(1);
-        service.metrics.store_garbage_bytes.set(300);
-        service.metrics.disk_available_bytes.set(5_000);
-        service.metrics.disk_headroom_bytes.set(2_000);
-        let expected = StoreSize { total_bytes, in_use_bytes: total_bytes, quota_bytes: total_bytes + 3_000 };
-        assert_eq!(service.store_size(), expected, "a store without files has no garbage");
-
-        service.metrics.disk_available_bytes.set(1_999);
-        assert_eq!(service.store_size().quota_bytes, expected.total_bytes, "the disk is nearly full");
     }
 }

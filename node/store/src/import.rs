@@ -243,7 +243,7 @@ impl Import {
             position: Position { compacted: position.revision, ..position },
             live_keys: self.totals.keys,
             sweep: Sweep { swept: position.revision, ..Sweep::default() },
-            periods: Vec::new(),
+            periods: Default::default(),
         };
         leases.chain([(Bytes::from_static(META_KEY), encode(&durable.to_row()))])
     }

@@ -82,6 +82,7 @@ pub use access::{Access, Rights, Token};
 pub use config::StoreConfig;
 pub use error::{ApplyError, FailureKind, RowStoreError, StoreError};
 pub use flush::FlushJob;
+pub use format::periods::{HistorySize, Period};
 pub use format::rows::{ALL_KEYS, KeyRange};
 pub use format::stamps::{EXPIRY_AUTHOR, Stamp};
 pub use level::{

@@ -212,7 +212,7 @@ fn a_follower_tells_the_leader_of_the_level_that_it_needs_and_tries_again_once_t
     node.says(LEADER.0, PeerMessage::ForwardReply { id: id.unwrap(), result: ForwardResult::Rejected });
     assert_eq!(forwarded(&node), 1);
     node.hints = LeaderHints { feature_level: 2, ..LeaderHints::default() };
-    node.give(Event::Applied { index: Index(1), hints: node.hints });
+    node.give(Event::Applied { index: Index(1), hints: node.hints.clone() });
     node.give(Event::Tick);
     assert_eq!(forwarded(&node), 3);
 

@@ -161,10 +161,10 @@ impl Node {
                     Effect::Log(LogJob::Persist { token, .. }) => more.push(Event::Persisted(token)),
                     Effect::Apply(committed) => {
                         let index = committed.last().unwrap().entry.index;
-                        self.hints = after(self.hints, &committed);
+                        self.hints = after(self.hints.clone(), &committed);
                         match &mut self.unapplied {
-                            Some(later) => later.push((index, self.hints)),
-                            None => more.push(Event::Applied { index, hints: self.hints }),
+                            Some(later) => later.push((index, self.hints.clone())),
+                            None => more.push(Event::Applied { index, hints: self.hints.clone() }),
                         }
                     }
                     Effect::Send { to, message } => self.sent.push((to, message)),

@@ -5,24 +5,15 @@ use super::levels::introduces;
 use super::membership::Node;
 use super::*;
 
-const RAISED: LeaderHints = LeaderHints {
-    feature_level: 2,
-    due_ms: None,
-    cleanup_ms: None,
-    wants_compaction: None,
-    extra_history: None,
-    half_of_history: None,
-    churn_bytes: 0,
-    half_of_churn: None,
-    half_of_all_churn: None,
-    trim: None,
-};
+fn raised() -> LeaderHints {
+    LeaderHints { feature_level: 2, ..LeaderHints::default() }
+}
 
 /// Returns the leader of three voters, whose store has reported `hints`: the state summary that tells a leader when to
 /// propose an expiry or a compaction.
 fn leading(hints: LeaderHints) -> Node {
     let mut node = Node::leading(3);
-    node.hints = hints;
+    node.hints = hints.clone();
     node.give(Event::Applied { index: node.engine.raft().last_index(), hints });
     node
 }
@@ -33,7 +24,7 @@ fn last(node: &Node) -> u64 {
 
 #[test]
 fn expiry_is_proposed_once_until_applied() {
-    let mut node = leading(LeaderHints { due_ms: Some(0), ..RAISED });
+    let mut node = leading(LeaderHints { due_ms: Some(0), ..raised() });
     let before = last(&node);
     for _ in 0..20 {
         node.now_ms += 100;
@@ -47,7 +38,7 @@ fn expiry_is_proposed_once_until_applied() {
 
 #[test]
 fn an_idle_leader_writes_only_when_recorded_replies_have_expired() {
-    let mut node = leading(LeaderHints { cleanup_ms: Some(5_000), ..RAISED });
+    let mut node = leading(LeaderHints { cleanup_ms: Some(5_000), ..raised() });
     let (before, start_ms) = (last(&node), node.now_ms);
     while last(&node) == before {
         assert!(node.now_ms < start_ms + 7_000, "nothing was proposed");
@@ -60,11 +51,11 @@ fn an_idle_leader_writes_only_when_recorded_replies_have_expired() {
 
 #[test]
 fn history_is_compacted_by_one_proposal_at_a_time() {
-    let hints = LeaderHints { wants_compaction: Some(5), ..RAISED };
-    let mut node = leading(hints);
+    let hints = LeaderHints { wants_compaction: Some(5), ..raised() };
+    let mut node = leading(hints.clone());
     let first = last(&node);
     for _ in 0..5 {
-        node.give(Event::Applied { index: Index(first - 1), hints });
+        node.give(Event::Applied { index: Index(first - 1), hints: hints.clone() });
         assert_eq!(last(&node), first, "one is on its way");
     }
     node.all_respond(&[2]);
@@ -75,8 +66,8 @@ fn history_is_compacted_by_one_proposal_at_a_time() {
 /// forever.
 #[test]
 fn proposal_lost_in_a_term_change_is_repeated() {
-    for hints in [LeaderHints { due_ms: Some(0), ..RAISED }, LeaderHints::default()] {
-        let mut node = leading(hints);
+    for hints in [LeaderHints { due_ms: Some(0), ..raised() }, LeaderHints::default()] {
+        let mut node = leading(hints.clone());
         (2..=3).for_each(|id| introduces(&mut node, id, 2));
         let (kept, term) = (node.engine.raft().last_index(), node.engine.raft().term());
         for _ in 0..5 {
@@ -108,26 +99,11 @@ fn proposal_lost_in_a_term_change_is_repeated() {
 }
 
 #[test]
-fn extra_history_is_dropped_before_the_disk_is_full() {
-    let mut node = leading(LeaderHints { extra_history: Some(5), ..RAISED });
-    let before = last(&node);
-    for (free_bytes, proposals) in [(10 << 30, 0), (500 << 20, 1)] {
-        node.give(Event::Space(crate::storage::Space {
-            free_bytes,
-            store_bytes: 1 << 30,
-            log_bytes: 0,
-            is_store_full: false,
-        }));
-        assert_eq!(last(&node), before + proposals);
-    }
-}
-
-#[test]
 fn an_idle_leader_logs_its_time_rarely_unless_a_deadline_is_near_or_a_member_is_old() {
     for (due_ms, level, expected) in
         [(86_400_000, 7, 2..=3), (1_000_000, 7, 10..=12), (86_400_000, 6, 99..=100)]
     {
-        let mut node = leading(LeaderHints { due_ms: Some(due_ms), ..RAISED });
+        let mut node = leading(LeaderHints { due_ms: Some(due_ms), ..raised() });
         (2..=3).for_each(|id| introduces(&mut node, id, level));
         let before = last(&node);
         node.pass(100_000, &[2, 3]);

@@ -4,6 +4,7 @@ use super::membership::Node;
 use super::*;
 use crate::storage::Space;
 use balsa_store::command::{Caller, Command, Delete, IdempotencyKey, Put, RequestId};
+use balsa_store::{HistorySize, Period};
 
 const HEADROOM: u64 = 1_000;
 const QUOTA: u64 = 5_000;
@@ -202,54 +203,49 @@ fn follower_relays_the_storage_full_reason() {
     assert_eq!(rejected, [WriteError::StorageFull { why: "the disks are full".into() }]);
 }
 
-/// A few frequently written keys can fill any disk with history, and no operator may be around to compact it.
-#[test]
-fn history_is_compacted_until_space_is_available() {
+/// Returns a leader with 100 revisions, whose compaction is known to free this share of the quota.
+fn leading_with_history(percent: u64) -> Node {
+    let period = Period { last_revision: 100, reclaimable_bytes: QUOTA * percent / 100, ..Period::default() };
     let mut node = leading();
-    let hints = LeaderHints { half_of_history: Some(50), ..LeaderHints::default() };
-    node.hints = hints;
-    node.give(Event::Applied { index: node.engine.raft().last_index(), hints });
-    let full = Space { store_bytes: QUOTA, ..ROOM };
-    node.give(Event::Space(full));
-    let last = |node: &Node| node.engine.raft().last_index().0;
-    let before = last(&node);
-    node.now_ms += 9_000;
-    node.give(Event::Space(full));
-    assert_eq!(last(&node), before, "somebody may be about to make room");
-    // The leader keeps compacting history, however little space the previous compaction freed.
-    for more in 1..=3 {
-        node.now_ms += 60_000;
-        node.give(Event::Space(full));
-        node.give(Event::Space(full));
-        assert_eq!(last(&node), before + more);
-        node.all_respond(&[2]);
-    }
-    node.give(Event::Space(ROOM));
-    node.now_ms += 60_000;
-    node.give(Event::Space(ROOM));
-    assert_eq!(last(&node), before + 3, "there is room");
-}
-
-fn leading_with_churn(churn_percent: u64) -> Node {
-    let mut node = leading();
-    node.hints = LeaderHints {
-        churn_bytes: QUOTA * churn_percent / 100,
-        half_of_churn: Some(50),
-        feature_level: FEATURE_LEVEL,
-        ..node.hints
-    };
-    node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints });
+    node.hints.feature_level = FEATURE_LEVEL;
+    node.hints.history = HistorySize { revision: 100, periods: [period].into(), ..HistorySize::default() };
+    node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints.clone() });
     node
 }
 
 #[test]
-fn overwritten_values_are_compacted_before_the_store_is_full() {
-    for (used_percent, churn_percent, compacts) in
-        [(79, 70, false), (81, 70, true), (81, 10, false), (92, 5, true), (99, 2, false)]
-    {
-        let mut node = leading_with_churn(churn_percent);
-        node.give(Event::Space(Space { store_bytes: QUOTA * used_percent / 100, ..ROOM }));
-        assert_eq!(appended(&node), compacts, "{used_percent}% used, {churn_percent}% churn");
+fn rejected_writes_halve_a_history_of_unknown_size_once_a_minute() {
+    let mut node = leading_with_history(0);
+    for (pause_ms, is_written, compacts) in [
+        (0, true, false),
+        (9_000, true, false),
+        (9_000, false, false),
+        (0, true, true),
+        (50_000, true, false),
+        (10_000, true, true),
+    ] {
+        node.now_ms += pause_ms;
+        node.give(Event::Space(Space { store_bytes: QUOTA, ..ROOM }));
+        if is_written {
+            writes(&mut node, put());
+            assert!(rejection(&mut node).is_some());
+        }
+        assert_eq!(appended(&node), compacts, "at {} ms", node.now_ms);
+        node.all_respond(&[2]);
+    }
+}
+
+#[test]
+fn a_small_store_keeps_its_history_on_disks_that_others_have_filled() {
+    for (store_bytes, compacts) in [(HEADROOM / 10, false), (HEADROOM, true)] {
+        let mut node = leading_with_history(0);
+        says(&mut node, 2, true);
+        for _ in 0..2 {
+            node.now_ms += 10_000;
+            node.give(Event::Space(Space { store_bytes, ..LOW }));
+            writes(&mut node, put());
+        }
+        assert_eq!(appended(&node), compacts);
     }
 }
 
@@ -262,25 +258,12 @@ fn is_accepted(node: &mut Node, name: &str) -> bool {
 
 #[test]
 fn only_a_heavy_writer_waits_while_space_is_reclaimed() {
-    let mut node = leading_with_churn(70);
+    let mut node = leading_with_history(70);
     node.give(Event::Space(Space { store_bytes: QUOTA, ..ROOM }));
     assert_eq!(["a", "a", "b"].map(|name| is_accepted(&mut node, name)), [true, false, true]);
     node.now_ms += 10_000;
     assert_eq!(["a", "b"].map(|name| is_accepted(&mut node, name)), [false, true]);
+    assert_eq!(node.engine.status().space.unwrap().throttled, ["a"]);
     node.give(Event::Space(ROOM));
     assert!(is_accepted(&mut node, "a"));
-}
-
-#[test]
-fn an_unfinished_undo_loses_its_history_before_a_light_writer_must_wait() {
-    let mut node = leading_with_churn(70);
-    node.hints = LeaderHints { half_of_churn: None, half_of_all_churn: Some(50), ..node.hints };
-    node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints });
-    for writer in 0.. {
-        node.give(Event::Space(Space { store_bytes: QUOTA, ..ROOM }));
-        if node.engine.compacting.is_some() {
-            return assert!(writer > 0, "nobody needed the space yet");
-        }
-        assert!(is_accepted(&mut node, &writer.to_string()));
-    }
 }

@@ -192,7 +192,7 @@ fn forwards(node: &mut Node, operation: Option<Operation>) -> Vec<NodeId> {
 fn a_renewal_overtakes_large_writes_and_follows_a_new_leader() {
     let mut node = Node::following(3);
     node.hints.feature_level = FEATURE_LEVEL;
-    node.give(Event::Applied { index: Index(1), hints: node.hints });
+    node.give(Event::Applied { index: Index(1), hints: node.hints.clone() });
     node.give(Event::Connected(OTHER));
     let large = Operation::Put(command::Put { value: vec![0; 1 << 20].into(), ..Default::default() });
     assert_eq!([(); 3].map(|()| forwards(&mut node, Some(large.clone())).len()), [1, 0, 0]);

@@ -1,11 +1,13 @@
 //! The principals and prefixes that are near a limit, for status and the metrics, and the principals' shares of the connections.
 
+use crate::service::caller::Caller;
 use crate::service::context::RequestContext;
 use crate::service::error::Error;
 use crate::service::state::Service;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::{CrowdedTable, QuotaUse, SHARES_LEVEL, View};
 use balsa_wire::verdict::{Finding, Step, Tone};
+use std::collections::BTreeSet;
 
 /// The use of a quota from which status reports it. The alert `BalsaQuotaFilling` has the same threshold.
 const FILLING_PERCENT: u64 = 80;
@@ -64,9 +66,7 @@ impl RequestContext {
             }
         };
         let describe = |CrowdedTable { what, limit, heaviest, held }: CrowdedTable, has_shares| {
-            let name = if heaviest.is_empty() { ANONYMOUS } else { &heaviest };
-            let may_know = caller.rights().is_admin() || caller.name() == name;
-            let who = if may_know { format!("`{name}`") } else { "another principal".to_owned() };
+            let who = name_for(&caller, &heaviest);
             let sentence = format!(
                 "The limit of {limit} {what} is nearly or fully reached, and {who} holds {held} of them."
             );
@@ -103,6 +103,29 @@ impl RequestContext {
             )
         }));
         findings.extend(self.service.declared_prefixes.load().findings(&caller));
+        findings.extend(self.throttling_note(&caller));
         findings
     }
+
+    /// Names the principals that this node, as leader, makes wait for space.
+    fn throttling_note(&self, caller: &Caller) -> Option<Finding> {
+        let status = self.status();
+        let names = status.space.as_ref()?.throttled.iter().map(|name| name_for(caller, name));
+        let names = Vec::from_iter(BTreeSet::from_iter(names)).join(", ");
+        if names.is_empty() {
+            return None;
+        }
+
+        let sentence = format!("The store is short of space, so the heavy writes of {names} must wait.");
+        let step = Step { text: "See what the callers do:".to_owned(), run: "balsa top".to_owned() };
+        let steps = Vec::from_iter(caller.rights().is_admin().then_some(step));
+        Some(Finding::note("BalsaWriterThrottled", sentence, steps))
+    }
+}
+
+/// Names a principal, if the caller may know of it.
+fn name_for(caller: &Caller, principal: &str) -> String {
+    let name = if principal.is_empty() { ANONYMOUS } else { principal };
+    let may_know = caller.rights().is_admin() || caller.name() == name;
+    if may_know { format!("`{name}`") } else { "another principal".to_owned() }
 }

@@ -86,8 +86,7 @@ pub fn level_of(encoded: &[u8]) -> u32 {
 /// reply contains values. Returns `false` for bytes that are not a command.
 pub fn needs_space(encoded: &[u8]) -> bool {
     let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
-    let Some(Command { request, operation: Some(operation), .. }) = command else { return false };
-    operation.needs_space() || (request.is_some() && operation.returns_values())
+    command.is_some_and(|command| command.needs_space())
 }
 
 /// Returns the name of an encoded command's caller, which is empty if it has none.
@@ -178,6 +177,12 @@ pub struct Provenance {
 }
 
 impl Command {
+    /// Returns whether the command stores data, in its keys or in its recorded reply.
+    pub fn needs_space(&self) -> bool {
+        let Some(operation) = &self.operation else { return false };
+        operation.needs_space() || (self.request.is_some() && operation.returns_values())
+    }
+
     /// Creates a command without a request ID or a caller.
     pub fn of(operation: Operation) -> Command {
         Command { operation: Some(operation), ..Command::default() }

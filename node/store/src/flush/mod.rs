@@ -25,7 +25,7 @@ use self::progress::Stage;
 use self::sweep::Budget;
 use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::format::durable::Durable;
-use crate::format::periods;
+use crate::format::periods::{self, Period};
 use crate::format::rows::{
     self, ChangeAt, ChangeKind, HistoryRow, INLINE_VALUE_BYTES_MAX, KeyRow, META_KEY, TABLE_HISTORY,
     TABLE_KEYS, TABLE_STAMPS,
@@ -116,9 +116,8 @@ impl FlushJob {
         };
         let sweep = sweep::plan(beneath, &self.durable, &self.frozen, budget)?;
 
-        let (position, mut periods) = (self.frozen.position, self.durable.periods.clone());
-        let history_bytes = changes.history.iter().map(HistoryChange::bytes).sum();
-        periods::record(&mut periods, &position, history_bytes, changes.replaced_bytes);
+        let position = self.frozen.position;
+        let periods = self.periods(&changes.history, beneath.size_bytes());
         let durable = Durable { position, live_keys: changes.live_keys, sweep: sweep.done, periods };
         let mut system: BTreeMap<Bytes, Option<Bytes>> = sweep.rows.into_iter().collect();
         system.extend(self.frozen.system.iter());
@@ -157,6 +156,32 @@ impl FlushJob {
         Ok(durable)
     }
 
+    /// Returns the periods of the history after this flush. `stored_bytes` is the row store's size before it.
+    fn periods(&self, history: &[HistoryChange<'_>], stored_bytes: u64) -> Arc<[Period]> {
+        let position = &self.frozen.position;
+        let earlier = &self.durable.periods;
+
+        // A clear deletes keys without reading them, so their size can only be estimated.
+        let reclaimable_bytes = earlier.iter().map(|period| period.reclaimable_bytes).sum();
+        let mut live_bytes = stored_bytes.saturating_sub(reclaimable_bytes);
+
+        let revisions = history.chunk_by(|one, next| one.revision() == next.revision()).map(|changes| {
+            let reclaimable = changes.iter().map(|change| match change {
+                HistoryChange::Key { replaced_bytes, .. } => *replaced_bytes,
+                HistoryChange::Clear(_) => live_bytes,
+            });
+            let period = Period {
+                last_revision: changes[0].revision(),
+                end_ms: position.time_ms,
+                bytes: changes.iter().map(HistoryChange::bytes).sum(),
+                reclaimable_bytes: reclaimable.sum(),
+            };
+            live_bytes = (live_bytes + period.bytes).saturating_sub(period.reclaimable_bytes);
+            period
+        });
+        periods::record(earlier, revisions, position.compacted)
+    }
+
     /// Returns the rows for the memtable's stamps, and the deletions of the blocks that this flush has swept.
     fn stamp_rows(&self, row_store: &dyn RowSnapshot, swept: u64) -> Result<Vec<Change>, StoreError> {
         let key = |revision| rows::number_key(TABLE_STAMPS, revision);
@@ -183,7 +208,8 @@ impl FlushJob {
         let mut wrong_guesses = 0;
         for (key, rows) in self.frozen.overlay.iter() {
             let mut beneath: Option<Option<KeyRow>> = None;
-            for (newer, (revision, row)) in rows.enumerate() {
+            let mut rows = rows.enumerate().peekable();
+            while let Some((newer, (revision, row))) = rows.next() {
                 let replaces_flushed =
                     row.previous.is_none_or(|at| at.revision <= self.durable.position.revision);
                 let needs_lookup = row.previous.is_none()
@@ -201,15 +227,18 @@ impl FlushJob {
                 let change = KeyChange { key: key.clone(), revision, create_revision, version, row };
                 if newer == 0 {
                     changes.keys.push(change.clone());
-                } else {
-                    changes.replaced_bytes += HISTORY_ROW_BYTES + (key.len() + row.value.len()) as u64;
                 }
-                if replaces_flushed && version > 1 {
+
+                let replaced_len = match rows.peek() {
+                    Some((_, (_, older))) => Some(older.value.len() as u64),
                     // Without a lookup, the old value is presumed to be as long as the new one.
-                    let old = base.and_then(KeyRow::value_len).unwrap_or(row.value.len() as u64);
-                    changes.replaced_bytes += HISTORY_ROW_BYTES + key.len() as u64 + old;
-                }
-                changes.history.push(HistoryChange::Key { change, previous });
+                    None if replaces_flushed && version > 1 => {
+                        Some(base.and_then(KeyRow::value_len).unwrap_or(row.value.len() as u64))
+                    }
+                    None => None,
+                };
+                let replaced_bytes = replaced_len.map_or(0, |len| HISTORY_ROW_BYTES + key.len() as u64 + len);
+                changes.history.push(HistoryChange::Key { change, previous, replaced_bytes });
             }
         }
         changes.history.extend(self.frozen.clears.iter().copied().map(HistoryChange::Clear));
@@ -227,8 +256,6 @@ struct Changes<'a> {
     /// All changes, in order of revision.
     history: Vec<HistoryChange<'a>>,
     live_keys: u64,
-    /// The approximate size of the history rows that these changes have replaced.
-    replaced_bytes: u64,
 }
 
 #[derive(Clone)]
@@ -267,7 +294,12 @@ impl KeyChange<'_> {
 }
 
 enum HistoryChange<'a> {
-    Key { change: KeyChange<'a>, previous: ChangeAt },
+    Key {
+        change: KeyChange<'a>,
+        previous: ChangeAt,
+        /// The approximate size of the history row that this change has overwritten or deleted.
+        replaced_bytes: u64,
+    },
     Clear(ClearChange),
 }
 
@@ -277,6 +309,10 @@ impl HistoryChange<'_> {
         let HistoryChange::Key { change, .. } = self else { return HISTORY_ROW_BYTES };
         let key_copies = if change.row.shared { 2 } else { 1 };
         HISTORY_ROW_BYTES + (key_copies * change.key.len() + change.row.value.len()) as u64
+    }
+
+    fn revision(&self) -> u64 {
+        self.sort_key().0
     }
 
     /// Returns the sort key of the history row.
@@ -289,7 +325,7 @@ impl HistoryChange<'_> {
 
     fn row(&self) -> (ChangeAt, HistoryRow) {
         let row = match self {
-            HistoryChange::Key { change, previous } => HistoryRow {
+            HistoryChange::Key { change, previous, .. } => HistoryRow {
                 kind: if change.row.deleted { ChangeKind::Delete } else { ChangeKind::Put } as i32,
                 key: change.key.clone(),
                 create_revision: change.create_revision,

@@ -3,6 +3,7 @@
 //! Invariants: `sweep.swept <= position.compacted`, and the durable state is never ahead of the applied state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -34,7 +35,7 @@ pub(crate) struct Durable {
     pub(crate) live_keys: u64,
     pub(crate) sweep: Sweep,
     /// The readable history, oldest first. Like the sweep, its division is local to a node.
-    pub(crate) periods: Vec<Period>,
+    pub(crate) periods: Arc<[Period]>,
 }
 
 impl Durable {
@@ -60,7 +61,7 @@ impl Durable {
             client_compacts_until_ms: self.position.client_compacts_until_ms,
             timeline: self.position.timeline,
             hold: self.position.hold,
-            periods: self.periods.clone(),
+            periods: self.periods.to_vec(),
             live_keys: self.live_keys,
             swept: self.sweep.swept,
             clear_swept: self.sweep.clear_swept,
@@ -97,7 +98,7 @@ impl Durable {
                 timeline: row.timeline,
                 hold: row.hold,
             },
-            periods: row.periods,
+            periods: row.periods.into(),
             live_keys: row.live_keys,
             sweep: Sweep {
                 swept: row.swept,
@@ -137,7 +138,7 @@ mod tests {
                 clear: Some((10, Bytes::from("next"))),
                 journals: [(13, JournalState { bytes: 14, ..JournalState::default() })].into(),
             },
-            periods: Vec::new(),
+            periods: Default::default(),
         }
     }
 

@@ -1,47 +1,108 @@
 //! A coarse, durable record of the history's age and size, from which the leader derives how much history to keep.
 
 use crate::config::StoreConfig;
-use crate::position::Position;
+use std::sync::Arc;
 
 /// The maximum number of periods. History is kept or released one period at a time.
 const PERIODS_MAX: usize = 64;
+/// A flush is divided into periods of about this size, so that its older revisions can be dropped alone.
+const PERIOD_BYTES: u64 = 256 << 10;
 
-/// The changes of one or more consecutive flushes.
+/// The changes of consecutive revisions.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct Period {
+pub struct Period {
+    /// The period's newest revision.
     #[prost(uint64, tag = "1")]
-    last_revision: u64,
+    pub last_revision: u64,
     /// The cluster time at the end of the period.
     #[prost(uint64, tag = "2")]
-    end_ms: u64,
+    pub end_ms: u64,
     /// The size of the period's history rows.
     #[prost(uint64, tag = "3")]
-    bytes: u64,
-    /// The *churn*: the part of `bytes` that has only replaced other values, and that compaction therefore reclaims.
+    pub bytes: u64,
+    /// The size of the values that the period has overwritten or deleted. Compacting the period frees them.
     #[prost(uint64, tag = "4")]
-    churn_bytes: u64,
+    pub reclaimable_bytes: u64,
 }
 
-/// Records a flush of `bytes` of history that ends at `position`, and drops the compacted periods.
-pub(crate) fn record(periods: &mut Vec<Period>, position: &Position, bytes: u64, replaced_bytes: u64) {
-    if bytes > 0 {
-        // A mass deletion does not grow the store, and its undo needs the history, so it hardly counts.
-        let churn_bytes = replaced_bytes.min(bytes);
-        periods.push(Period {
-            last_revision: position.revision,
-            end_ms: position.time_ms,
-            bytes,
-            churn_bytes,
-        });
+impl Period {
+    fn weight(&self) -> u64 {
+        self.bytes.max(self.reclaimable_bytes)
     }
-    periods.retain(|period| period.last_revision > position.compacted);
-    if periods.len() > PERIODS_MAX
-        && let Some(smallest) = (1..periods.len()).min_by_key(|at| periods[at - 1].bytes + periods[*at].bytes)
-    {
-        periods[smallest].bytes += periods[smallest - 1].bytes;
-        periods[smallest].churn_bytes += periods[smallest - 1].churn_bytes;
-        periods.remove(smallest - 1);
+
+    fn merge(self, newer: Period) -> Period {
+        Period {
+            bytes: self.bytes + newer.bytes,
+            reclaimable_bytes: self.reclaimable_bytes + newer.reclaimable_bytes,
+            ..newer
+        }
     }
+}
+
+/// The extent of the readable history, and the space that compacting it would free. All sizes are estimates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HistorySize {
+    /// The oldest readable revision.
+    pub compacted: u64,
+    /// The newest revision.
+    pub revision: u64,
+    /// The flushed history, oldest first. The first periods may be compacted already.
+    pub periods: Arc<[Period]>,
+    /// The size of the active overlay, whose changes are in no period yet.
+    pub unflushed_bytes: u64,
+}
+
+impl HistorySize {
+    /// Returns the space that a compaction up to `revision` frees.
+    pub fn reclaimable_bytes(&self, revision: u64) -> u64 {
+        self.reclaimable_periods(revision).map(|period| period.reclaimable_bytes).sum()
+    }
+
+    /// Returns the lowest revision whose compaction frees `bytes`, or as much as is possible up to `limit`.
+    pub fn revision_that_frees(&self, bytes: u64, limit: u64) -> Option<u64> {
+        let mut freed_bytes = 0;
+        let mut revision = None;
+        for period in self.reclaimable_periods(limit) {
+            if freed_bytes >= bytes {
+                break;
+            }
+            freed_bytes += period.reclaimable_bytes;
+            revision = Some(period.last_revision);
+        }
+        revision
+    }
+
+    fn reclaimable_periods(&self, limit: u64) -> impl Iterator<Item = &Period> {
+        let revisions = self.compacted + 1..=limit;
+        self.periods
+            .iter()
+            .filter(move |period| period.reclaimable_bytes > 0 && revisions.contains(&period.last_revision))
+    }
+}
+
+/// Appends the revisions of a flush, given as one period each, and drops the compacted periods.
+pub(crate) fn record(
+    earlier: &[Period],
+    revisions: impl Iterator<Item = Period>,
+    compacted: u64,
+) -> Arc<[Period]> {
+    let mut flushed: Vec<Period> = Vec::new();
+    for revision in revisions.filter(|revision| revision.last_revision > compacted) {
+        match flushed.last_mut() {
+            Some(last) if last.weight() + revision.weight() <= PERIOD_BYTES => *last = last.merge(revision),
+            _ => flushed.push(revision),
+        }
+    }
+
+    let readable = earlier.iter().copied().filter(|period| period.last_revision > compacted);
+    let mut periods: Vec<Period> = readable.chain(flushed).collect();
+    while periods.len() > PERIODS_MAX {
+        let pair_weight = |newer: &usize| periods[newer - 1].weight() + periods[*newer].weight();
+        let newer = (1..periods.len()).min_by_key(pair_weight).expect("there are several periods");
+        periods[newer - 1] = periods[newer - 1].merge(periods[newer]);
+        periods.remove(newer);
+    }
+    periods.into()
 }
 
 /// Returns the newest revision up to which history is older than the minimum age, or beyond the budget.
@@ -54,15 +115,4 @@ pub(crate) fn releasable(periods: &[Period], now_ms: u64, config: &StoreConfig) 
         }
     }
     None
-}
-
-/// Returns the churn above the compacted revision, and the lowest revision whose compaction reclaims half of it.
-pub(crate) fn churn(periods: &[Period], compacted: u64) -> (u64, Option<u64>) {
-    let readable = &periods[periods.partition_point(|period| period.last_revision <= compacted)..];
-    let (total, mut older) = (readable.iter().map(|period| period.churn_bytes).sum(), 0);
-    let half = readable.iter().find(|period| {
-        older += period.churn_bytes;
-        older > 0 && 2 * older >= total
-    });
-    (total, half.map(|period| period.last_revision))
 }

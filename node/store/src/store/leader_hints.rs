@@ -2,12 +2,12 @@
 
 use super::Store;
 use crate::command::CompactKept;
-use crate::format::periods;
+use crate::format::periods::{self, HistorySize};
 use crate::level::{FIRST_LEVEL, STAMPS_LEVEL};
 use crate::position::{Hold, Position};
 
 /// A summary of the applied state that tells a leader when to propose an expiry or a compaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderHints {
     /// The feature level of the cluster.
     pub feature_level: u32,
@@ -19,18 +19,14 @@ pub struct LeaderHints {
     pub cleanup_ms: Option<u64>,
     /// History has exceeded its limit: the leader should propose to compact up to this revision.
     pub wants_compaction: Option<u64>,
-    /// If space is getting scarce, the leader should propose to compact up to this revision, regardless of the minimum age.
+    /// The revision up to which history exceeds `history_revisions`, regardless of its minimum age.
     pub extra_history: Option<u64>,
-    /// If the disk is full, the leader should propose to compact up to this revision, which keeps half of the history.
-    pub half_of_history: Option<u64>,
-    /// The size of the flushed history that has only replaced other values, and that compaction therefore reclaims.
-    pub churn_bytes: u64,
-    /// The revision whose compaction reclaims half of `churn_bytes`, or as much as an unfinished revert allows.
-    pub half_of_churn: Option<u64>,
-    /// The revision whose compaction reclaims half of `churn_bytes`, regardless of reverts.
-    pub half_of_all_churn: Option<u64>,
-    /// A kept prefix has exceeded its budget: the leader should propose this command.
+    /// The compaction that brings a kept prefix back within its budget.
     pub trim: Option<CompactKept>,
+    /// The oldest revision that a recent revert may still need. The two revisions above stay below it.
+    pub held: Option<u64>,
+    /// The space that the history takes.
+    pub history: HistorySize,
 }
 
 impl Default for LeaderHints {
@@ -42,16 +38,14 @@ impl Default for LeaderHints {
             cleanup_ms: None,
             wants_compaction: None,
             extra_history: None,
-            half_of_history: None,
-            churn_bytes: 0,
-            half_of_churn: None,
-            half_of_all_churn: None,
             trim: None,
+            held: None,
+            history: HistorySize::default(),
         }
     }
 }
 
-/// How long automatic compaction spares the history of a revert after each of its batches.
+/// How long compaction by age or count spares the history of a revert after each of its batches.
 const HOLD_MS: u64 = 5 * 60_000;
 /// How long reverts may hold the history without a pause.
 const HOLD_MS_MAX: u64 = 3_600_000;
@@ -82,7 +76,6 @@ impl Store {
         let Position { revision, compacted, .. } = self.position;
         let hold_ms = self.active_hold().map(|hold| hold.until_ms);
         let count_ms = self.next_to_count().map(|_| 0);
-        let (churn_bytes, half_of_churn) = periods::churn(&self.durable.periods, compacted);
         LeaderHints {
             feature_level: self.position.level(),
             due_ms: self.leases.next_due_ms(),
@@ -92,13 +85,14 @@ impl Store {
                 .min(),
             wants_compaction: self.wants_compaction(),
             extra_history: self.allowed(self.extra_history()),
-            half_of_history: self.allowed(Some(compacted + (revision - compacted).div_ceil(2))),
-            churn_bytes,
-            half_of_churn: self.allowed(half_of_churn),
-            half_of_all_churn: half_of_churn,
-            trim: self
-                .trim
-                .filter(|trim| self.active_hold().is_none_or(|hold| trim.revision < hold.revision)),
+            trim: self.trim,
+            held: self.active_hold().map(|hold| hold.revision),
+            history: HistorySize {
+                compacted,
+                revision,
+                periods: self.durable.periods.clone(),
+                unflushed_bytes: self.active_bytes() as u64,
+            },
         }
     }
 

@@ -130,61 +130,44 @@ fn a_restore_keeps_the_rules_and_their_counts_and_frees_the_kept_history() {
     assert_eq!((view.compacted_revision(), kept_bytes(&store), view.quotas()), (to.revision, 0, quotas));
 }
 
-#[test]
-fn only_overwritten_values_count_as_churn() {
-    let mut store = store_that_keeps(1);
-    for key in ["a", "b", "a", "a", "a", "a"] {
-        apply(&mut store, put(key, &"x".repeat(10_000)));
-        sweep(&mut store);
-    }
-    let churn =
-        |store: &Store| (store.leader_hints().churn_bytes / 10_000, store.leader_hints().half_of_churn);
-    assert_eq!(churn(&store), (4, Some(4)));
-    apply(&mut store, compact(4));
-    assert_eq!(churn(&store), (2, Some(5)));
-    apply(&mut store, compact(6));
-    assert_eq!(churn(&store), (0, None));
+/// Returns the space that a compaction up to `revision` would free, in units of 200,000 bytes.
+fn reclaimable(store: &Store, revision: u64) -> u64 {
+    store.leader_hints().history.reclaimable_bytes(revision) / 200_000
 }
 
 #[test]
-fn churn_counts_keys_and_deleted_values() {
-    let mut store = store_that_keeps(1);
-    let (key, value) = ("k".repeat(4000), "x".repeat(6000));
-    apply(&mut store, put(&key, &value));
-    sweep(&mut store);
-    assert_eq!(store.leader_hints().half_of_churn, None);
-    for nth in 1..=8 {
-        // The new keys make the flushes larger than their churn.
-        apply(&mut store, put(&nth.to_string(), &value.repeat(3)));
-        apply(&mut store, if nth % 2 == 1 { delete(&key) } else { put(&key, &value) });
+fn overwritten_deleted_and_cleared_values_are_reclaimable_from_their_revisions() {
+    let value = "x".repeat(300_000);
+    for is_each_flushed in [true, false] {
+        let mut store = store_that_keeps(1);
+        let puts = ["a", "b", "c", "a"].map(|key| put(key, &value));
+        for operation in puts.into_iter().chain([delete("b"), Operation::Clear(Default::default())]) {
+            apply(&mut store, operation);
+            if is_each_flushed {
+                sweep(&mut store);
+            }
+        }
         sweep(&mut store);
-        assert_eq!(store.leader_hints().churn_bytes / 10_000, u64::div_ceil(nth, 2), "flush {nth}");
+        assert_eq!([3, 4, 5, 6].map(|revision| reclaimable(&store, revision)), [0, 1, 3, 6]);
+
+        apply(&mut store, compact(5));
+        assert_eq!(reclaimable(&store, 6), 3);
     }
 }
 
 #[test]
-fn no_churn_is_lost_when_old_flushes_are_merged() {
+fn no_reclaimable_space_is_lost_when_old_periods_are_merged() {
     let mut store = store_that_keeps(1);
     let (mut replaced, mut previous) = (0, 0);
     for size in 1..=70 {
         apply(&mut store, put("a", &"x".repeat(size * 10_000)));
         sweep(&mut store);
         (replaced, previous) = (replaced + previous, size as u64);
-        assert_eq!(store.leader_hints().churn_bytes / 10_000, replaced, "flush {size}");
-    }
-}
-
-#[test]
-fn an_unfinished_undo_delays_the_trim_of_the_revisions_that_it_needs() {
-    let mut store = store_that_keeps(1);
-    (0..5).for_each(|_| apply(&mut store, put(KEY, "x")));
-    apply(&mut store, compact(3));
-    sweep(&mut store);
-    for (reverts, trim) in [(4, Some(3)), (3, None), (2, None)] {
-        let provenance = Some(Provenance { reverts: Some(reverts), ..Provenance::default() });
-        let batch = Command { provenance, ..Command::of(put(KEY, "y")) };
-        store.apply(store.applied_index() + 1, &command::encode(&batch)).unwrap();
-        assert_eq!(store.leader_hints().trim.map(|trim| trim.revision), trim, "from {reverts}");
+        assert_eq!(
+            store.leader_hints().history.reclaimable_bytes(u64::MAX) / 10_000,
+            replaced,
+            "flush {size}"
+        );
     }
 }
 

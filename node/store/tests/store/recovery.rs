@@ -223,7 +223,7 @@ fn no_automatic_compaction_passes_an_unfinished_revert_for_up_to_an_hour() {
         store.flush().unwrap();
         store = Store::open(store.row_store(), config.clone()).unwrap();
         let hints = store.leader_hints();
-        (hints.wants_compaction.max(hints.extra_history).max(hints.half_of_history), hints.cleanup_ms)
+        (hints.wants_compaction.max(hints.extra_history), hints.cleanup_ms)
     };
     assert_eq!(limits(0, Some(7)), (Some(6), Some(300_000)));
     assert_eq!(limits(200_000, Some(500)), (Some(6), Some(500_000)));

@@ -95,6 +95,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<balsa_wire::prefixes::PrefixRule>(&mut all);
     derive::<balsa_wire::prefixes::PrefixStatus>(&mut all);
     derive::<balsa_wire::prefixes::Prefixes>(&mut all);
+    derive::<balsa_wire::bulk::StoreSpace>(&mut all);
     derive::<balsa_wire::prefixes::QuotaEffect>(&mut all);
     derive::<balsa_wire::principals::CredentialKind>(&mut all);
     derive::<balsa_wire::principals::Principal>(&mut all);

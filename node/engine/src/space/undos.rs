@@ -1,0 +1,55 @@
+//! The running undos, as the leader infers them from their batches.
+//!
+//! Every batch but the last names the oldest revision that the undo still needs.
+
+use super::Write;
+use std::collections::BTreeMap;
+
+/// An undo that attempts no batch for this time counts as abandoned, in ms.
+pub(super) const ABANDONED_MS: u64 = 15_000;
+
+/// The undos by principal. `None` stands for those that began under an earlier leader.
+#[derive(Debug, Default)]
+pub(super) struct Undos(BTreeMap<Option<String>, Undo>);
+
+#[derive(Debug)]
+struct Undo {
+    oldest_revision: u64,
+    attempt_ms: u64,
+}
+
+impl Undos {
+    /// Presumes that the undo behind the store's hold is still running.
+    pub(super) fn inherited(now_ms: u64, held: Option<u64>) -> Undos {
+        let undo = held.map(|oldest_revision| (None, Undo { oldest_revision, attempt_ms: now_ms }));
+        Undos(undo.into_iter().collect())
+    }
+
+    /// Returns whether a write is a batch of an undo, and keeps that undo alive.
+    pub(super) fn note_attempt(&mut self, now_ms: u64, write: &Write) -> bool {
+        if write.reverts.is_none() && !write.is_bulk {
+            return false;
+        }
+
+        let principal = Some(write.principal.clone());
+        let known = self.0.get(&principal).map(|undo| undo.oldest_revision);
+        let Some(oldest_revision) = known.into_iter().chain(write.reverts).min() else { return false };
+        self.0.insert(principal, Undo { oldest_revision, attempt_ms: now_ms });
+        true
+    }
+
+    /// Ends an undo with its last batch.
+    pub(super) fn note_admitted(&mut self, write: &Write) {
+        if write.is_bulk && write.reverts.is_none() {
+            self.0.remove(&Some(write.principal.clone()));
+        }
+    }
+
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        self.0.retain(|_, undo| now_ms < undo.attempt_ms + ABANDONED_MS);
+    }
+
+    pub(super) fn oldest_revision(&self) -> Option<u64> {
+        self.0.values().map(|undo| undo.oldest_revision).min()
+    }
+}

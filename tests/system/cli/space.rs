@@ -1,0 +1,48 @@
+//! History in a store that is short of space. The engine's `space` module tests the policy itself.
+
+use super::values::Store;
+use balsa_harness::cluster::{WAIT_TIMEOUT, eventually};
+use balsa_harness::failure::Outcome;
+
+const WARNING: &str = "an undo of this write will probably not fit";
+
+/// Starts a store of 16 MiB, with the files `good.env` and `bad.env` of `keys` values of 500 kB.
+async fn small_store(keys: u32) -> Outcome<Store> {
+    let store = Store::start(&["--quota-bytes", "16MiB", "--overlay-bytes", "4MiB"]).await?;
+    let script = r"for name in good bad; do
+          for key in $(seq $1); do printf 'k%d=%s%0500000d\n' $key $name 0; done >$name.env
+        done";
+    store.sh(script, &keys.to_string()).await?;
+    Ok(store)
+}
+
+#[tokio::test]
+async fn a_bulk_write_warns_only_if_its_undo_will_not_fit() -> Outcome<()> {
+    for (keys, command, warns) in [
+        (7, "import shop/ bad.env", false),
+        (14, "import shop/ bad.env", true),
+        (14, "apply shop/ bad.env --allow batches --hide-values --dry-run", true),
+        (14, "delete-prefix shop/", false),
+        (18, "delete-prefix shop/", true),
+        (18, "clear --yes", true),
+    ] {
+        let store = small_store(keys).await?;
+        store.sh("$balsa import shop/ good.env", "").await?;
+        let (_, notes) = store.sh(&format!("$balsa {command}"), "").await?;
+        assert_eq!(notes.contains(WARNING), warns, "{keys} keys, {command}: {notes}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn deleted_values_make_room_for_later_writes() -> Outcome<()> {
+    let store = small_store(20).await?;
+    store.sh("$balsa import old/ good.env; $balsa delete-prefix old/; $balsa get old/k1 --at 1", "").await?;
+
+    eventually("the deleted values to be dropped", WAIT_TIMEOUT, async || {
+        let script = "$balsa import new/ bad.env; $balsa put light 1";
+        store.sh(script, "").await?;
+        Ok((!store.try_sh("$balsa get old/k1 --at 1", "").await?.status.success()).then_some(()))
+    })
+    .await
+}
