@@ -159,6 +159,7 @@ test('the dashboard shows a full prefix and a full store', async () => {
   await full.call('PUT', 'v1/prefixes?prefix=team/', { max_keys: 1 });
   await full.put('team/a', 1);
   await shows('Quota use', FULL, 100, { legend: 'prefix' });
+  await shows('Rejections by limit', FULL, positive, { load: () => assert.rejects(full.put('team/b', 1)) });
 
   // The writes fail once the store is full.
   const load = () => full.put(randomUUID(), randomBytes(600_000).toString('base64')).catch(() => {});
