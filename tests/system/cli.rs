@@ -8,6 +8,7 @@ mod link;
 mod load;
 mod prefixes;
 mod repository;
+mod services;
 mod shell;
 mod space;
 mod supervisor;

@@ -1,10 +1,11 @@
-//! The supervisor of the commands that `balsa lock`, `balsa elect` and `balsa sync` run.
+//! The supervisor of the commands that `lock`, `elect`, `sync`, `exec` and `register` run.
 //!
 //! A command inherits the connection of this process, gets the signals that this process gets, and does not outlive it.
 
 use super::connection;
 use super::error::CliError;
 use super::signals::{Received, Signals};
+use super::zombies::{Awaited, has_only_zombies};
 use rustix::process::{self, Pid, Signal};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
@@ -29,6 +30,8 @@ pub(super) struct ChildProcess {
     /// Whether it was sent a signal that ends a process by default.
     was_signalled: bool,
     was_terminated: bool,
+    was_asked_to_stop: bool,
+    _awaited: Awaited,
     /// A shell that stops the command with its descendants if this process is killed. Without a shell, the kernel sends SIGTERM to
     /// the command alone.
     _guard: Option<Child>,
@@ -42,11 +45,28 @@ impl ChildProcess {
         has_group: bool,
         orphan_grace: Duration,
     ) -> Result<ChildProcess, CliError> {
-        connection::pass_to(command.as_std_mut());
-        balsa_sys::tie_to_parent(command.as_std_mut());
         if has_group {
             command.process_group(0);
         }
+        ChildProcess::spawn(command, has_group, orphan_grace)
+    }
+
+    /// Starts a command in a session of its own. It has a process group, and can still read a terminal.
+    pub(super) fn start_session(
+        mut command: Command,
+        orphan_grace: Duration,
+    ) -> Result<ChildProcess, CliError> {
+        balsa_sys::start_session(command.as_std_mut());
+        ChildProcess::spawn(command, true, orphan_grace)
+    }
+
+    fn spawn(
+        mut command: Command,
+        has_group: bool,
+        orphan_grace: Duration,
+    ) -> Result<ChildProcess, CliError> {
+        connection::pass_to(command.as_std_mut());
+        balsa_sys::tie_to_parent(command.as_std_mut());
         let program = command.as_std().get_program().display().to_string();
         let failed = |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot run {program}: {why}"));
         let child = command.kill_on_drop(true).spawn().map_err(|error| failed(&error))?;
@@ -54,6 +74,7 @@ impl ChildProcess {
             .id()
             .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
             .ok_or_else(|| failed(&"it has no ID"))?;
+
         let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
         // Under another lock, this process is killed only when that lock has no time left.
         let orphan_grace =
@@ -72,13 +93,17 @@ impl ChildProcess {
             .stderr(Stdio::null())
             .process_group(0)
             .kill_on_drop(true);
+        let guard = guard.spawn().ok();
+
         Ok(ChildProcess {
+            _awaited: Awaited::new(guard.iter().chain([&child]).filter_map(Child::id).collect()),
             child,
             pid,
             has_group,
             was_signalled: false,
             was_terminated: false,
-            _guard: guard.spawn().ok(),
+            was_asked_to_stop: false,
+            _guard: guard,
         })
     }
 
@@ -92,10 +117,16 @@ impl ChildProcess {
         self.was_signalled || status.signal().is_some()
     }
 
+    /// Returns whether a signal that means "stop" was forwarded.
+    pub(super) fn was_asked_to_stop(&self) -> bool {
+        self.was_asked_to_stop
+    }
+
     /// Forwards a signal. Termination signals also go to the command's descendants.
     pub(super) fn forward(&mut self, received: Received) {
         self.was_signalled |= received.is_fatal();
         self.was_terminated |= received.is(Signal::TERM);
+        self.was_asked_to_stop |= received.asks_to_stop();
         // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip their cleanup.
         if self.has_group || !received.is_from_terminal {
             self.send(received.number, received.asks_to_stop());
@@ -131,8 +162,13 @@ impl ChildProcess {
                 () = &mut kill_deadline => break,
             }
         }
-        self.send(Signal::KILL.as_raw(), true);
+        self.kill();
         Ok((self.wait().await?, true))
+    }
+
+    /// Sends SIGKILL to the command and its descendants.
+    pub(super) fn kill(&self) {
+        self.send(Signal::KILL.as_raw(), true);
     }
 
     /// Returns whether the exited command has left processes in its group.
@@ -148,19 +184,6 @@ impl ChildProcess {
             balsa_sys::send_signal(self.pid.as_raw_pid(), signal);
         }
     }
-}
-
-/// Returns whether Linux shows that all processes of a group have exited. In a container, zombies may never be reaped.
-fn has_only_zombies(group: Pid) -> bool {
-    let state = |process: std::fs::DirEntry| {
-        let stat = std::fs::read_to_string(process.path().join("stat")).ok()?;
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let is_zombie = fields.next()? == "Z";
-        (fields.nth(1)?.parse() == Ok(group.as_raw_pid())).then_some(is_zombie)
-    };
-    let members: Vec<bool> =
-        std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(state).collect();
-    !members.is_empty() && !members.contains(&false)
 }
 
 /// Converts an exit status to the exit code that a shell would report.

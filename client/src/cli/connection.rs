@@ -117,9 +117,12 @@ pub(super) fn adopt_accepted_cluster() -> Option<String> {
     Some(accepted)
 }
 
-/// Makes a child process use the connection of this process.
+/// Makes a child process use the connection of this process, except for the variables that `command` already sets or removes.
 pub(super) fn pass_to(command: &mut std::process::Command) {
     for (name, value) in Connection::current().iter().flat_map(|connection| &connection.variables) {
+        if command.get_envs().any(|(own, _)| own == *name) {
+            continue;
+        }
         match value {
             Some(value) => command.env(name, value),
             None => command.env_remove(name),

@@ -16,6 +16,7 @@ mod yaml;
 mod yaml_1_1;
 
 pub(super) use detect::by_name;
+pub(super) use env::{is_shell_variable, variable_name};
 pub(super) use merge::merge;
 pub(super) use nesting::is_split;
 

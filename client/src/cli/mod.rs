@@ -16,10 +16,12 @@ mod input;
 mod output;
 mod permitted;
 mod reload;
+mod service;
 mod signals;
 mod table;
 mod terminal;
 mod value;
+mod zombies;
 
 mod apply;
 mod batch;
@@ -28,6 +30,7 @@ mod diff;
 mod difference;
 mod edit;
 mod exclude;
+mod exec;
 mod export;
 mod fields;
 mod formats;
@@ -40,6 +43,7 @@ mod lock;
 mod locks;
 mod plan;
 mod range;
+mod register;
 mod revisions;
 mod source;
 mod sync;
@@ -212,6 +216,10 @@ async fn run_command(args: Args, output: &Output) -> Result<u8, CliError> {
         // Some subcommands, such as `balsa lock`, determine their own exit code.
         Command::Lock(args) => return lock::lock(&client()?, output, args).await,
         Command::Elect(args) => return lock::elect(&client()?, output, args).await,
+        Command::Exec(args) => return zombies::reap_during(exec::run(&client()?, output, &args)).await,
+        Command::Register(args) => {
+            return zombies::reap_during(register::run(&client()?, output, &args)).await;
+        }
         Command::Diff(args) => return diff::run(&client()?, output, args).await,
         Command::Sync(args) => return sync::run(&client()?, output, args).await,
         Command::Restore { arguments } => return restore::run(&arguments),

@@ -63,6 +63,15 @@ impl Signals {
         Signals::listen((1..=NUMBER_MAX).filter(|number| !is_left_alone(number)))
     }
 
+    /// Like [`Signals::for_child`], but also catches Ctrl-Z, which would leave a service running unsupervised.
+    pub(super) fn for_service() -> Result<Signals, CliError> {
+        let mut signals = Signals::for_child()?;
+        if signals.had_terminal {
+            signals.listeners.extend(Signals::listen([Signal::TSTP.as_raw()])?.listeners);
+        }
+        Ok(signals)
+    }
+
     /// Skips the signals that cannot be caught, and those that are ignored, as SIGHUP is under `nohup`.
     fn listen(numbers: impl IntoIterator<Item = i32>) -> Result<Signals, CliError> {
         let mut listeners = Vec::new();

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
-    /// It does not use the cluster of its context.
+    /// Its result does not depend on the cluster of its context.
     Local,
     Read,
     Write,
@@ -42,6 +42,7 @@ const COMMANDS: &[(&str, &str, Kind)] = &[
     ("du", r#""$p""#, Read),
     ("edit", r#""$k""#, Write),
     ("elect", r#""$n" --value me --ttl 1m -- true"#, Write),
+    ("exec", r#""$p" -- true"#, Read),
     ("export", r#""$p""#, Read),
     ("failover-test", "--kill-command false --operation-timeout 1s", Rejected),
     ("feature-level", "6", Receipt),
@@ -73,6 +74,7 @@ const COMMANDS: &[(&str, &str, Kind)] = &[
     ("put", r#""$k" 2 --prev"#, Write),
     ("put", r#""$k" 2 -o json"#, Write),
     ("range", r#""$p""#, Read),
+    ("register", "", Local),
     ("restore", "", Local),
     ("role add-member", r#""$n" other"#, Write),
     ("role delete", r#""$n""#, Write),

@@ -113,7 +113,7 @@ fn arbitrary_value(random: &mut Random, way: Way) -> Stored {
 
 /// One node that serves both APIs, and a directory in which scripts run.
 pub(super) struct Store {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     pub(super) client: Client,
     directory: TempDir,
 }

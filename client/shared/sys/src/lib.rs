@@ -95,6 +95,15 @@ pub fn tie_to_parent(command: &mut std::process::Command) {
     unsafe { command.pre_exec(tie) };
 }
 
+/// Makes a child process lead a new session and process group. It can still use an inherited terminal, but
+/// gets no signals from it.
+#[allow(unsafe_code, reason = "code between fork and exec has no safe wrapper")]
+pub fn start_session(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt as _;
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+}
+
 /// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
 pub fn ignores_hangups() -> bool {
     ignores(Signal::HUP)

@@ -6,7 +6,7 @@ use clap::builder::StyledStr;
 use std::fmt::Write as _;
 
 /// The headings, each with the names of its commands.
-pub(in crate::cli) const GROUPS: [(&str, &[&str]); 8] = [
+pub(in crate::cli) const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Keys",
         &[
@@ -25,6 +25,7 @@ pub(in crate::cli) const GROUPS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Configuration files", &["apply", "diff", "sync", "export", "import"]),
+    ("Running services", &["exec", "register"]),
     ("History", &["history", "undo", "compact"]),
     ("Locks and leases", &["lock", "locks", "unlock", "elect", "lease"]),
     ("Connection and access", &["context", "whoami", "principals", "role", "token"]),

@@ -13,6 +13,7 @@ mod load;
 pub(super) mod prefix;
 mod prefix_rules;
 mod read;
+mod service;
 mod tree;
 
 pub(super) use access::{RoleCommand, TokenCommand};
@@ -26,6 +27,7 @@ pub(super) use leases::{ElectArgs, HolderArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
 pub(super) use prefix_rules::PrefixCommand;
 pub(super) use read::WARNINGS;
+pub(super) use service::{ExecArgs, RegisterArgs, ServiceArgs};
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
     SyncArgs, UndoArgs, WaitArgs,
@@ -103,6 +105,11 @@ impl Args {
     /// Returns whether the command is CPU-intensive, and should run at low priority in case a node shares the machine.
     pub fn is_heavy(&self) -> bool {
         matches!(self.command, Command::Backup(_) | Command::Check { .. })
+    }
+
+    /// Returns whether the command accompanies another program, and so should start quickly and stay small.
+    pub fn needs_one_thread(&self) -> bool {
+        matches!(self.command, Command::Exec(_) | Command::Register(_))
     }
 }
 
@@ -430,6 +437,26 @@ While this candidate leads, the key NAME holds its --value: `balsa get NAME` sho
 changes. Without a command it leads until it is interrupted. If the leadership is lost, the command is stopped as under
 `balsa lock`, and the exit code is 1.")]
     Elect(ElectArgs),
+    /// Run a command with keys as its environment variables
+    #[command(after_help = "\
+Examples:
+  balsa exec shop/ -- ./server
+  balsa exec shop/base/ shop/prod/ --restart --cache shop.cache -- ./server
+
+The key db/host becomes DB_HOST, and overrides an inherited variable. All
+prefixes are read at one revision. If they cannot be read, or have no key, the
+command does not start. Once it runs, its exit code is that of `balsa exec`.")]
+    Exec(ExecArgs),
+    /// Run a command, and keep a key while it is healthy
+    #[command(after_help = "\
+Examples:
+  balsa register services/web/1 10.0.0.7:8080 -- ./server
+  balsa register services/web/1 10.0.0.7:8080 \\
+    --check 'curl -fsS localhost:8080/health' -- ./server
+
+The command runs whether or not the cluster can be reached, and its exit code
+is that of `balsa register`. A newer instance takes over the same key.")]
+    Register(RegisterArgs),
     /// Delete every key in the cluster
     Clear {
         /// Confirm that every key should be deleted

@@ -76,7 +76,12 @@ fn differs_in_node(assignment: &str, value: &str) -> bool {
     }
 }
 
-fn is_shell_variable(name: &str) -> bool {
+/// Replaces the separators in a key with underscores.
+pub(in crate::cli) fn variable_name(key: &str) -> String {
+    key.replace(['/', '.', '-'], "_")
+}
+
+pub(in crate::cli) fn is_shell_variable(name: &str) -> bool {
     name.starts_with(|c: char| !c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

@@ -1,7 +1,7 @@
 //! Conversion between keys such as `db/host` and a file's own hierarchy: nested objects, dots in properties, or
 //! underscores in variables.
 
-use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, Warnings, object, value_json};
+use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, Warnings, object, value_json, variable_name};
 use crate::cli::args::FileFormat;
 use crate::cli::terminal::compact;
 use crate::cli::value::json_item;
@@ -74,9 +74,7 @@ pub(in crate::cli) fn is_split(item: &Item, format: FileFormat) -> bool {
 pub(super) fn nest(items: &[Item], format: FileFormat) -> anyhow::Result<Vec<Item>> {
     match format {
         FileFormat::Items => bail!("the format items cannot be nested"),
-        FileFormat::Env => {
-            ensure_distinct(renamed(items, |key| key.replace(['/', '.', '-'], "_").to_ascii_uppercase()))
-        }
+        FileFormat::Env => ensure_distinct(renamed(items, |key| variable_name(key).to_ascii_uppercase())),
         FileFormat::Properties => ensure_distinct(renamed(items, |key| key.replace('/', "."))),
         FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => nest_folder(items.to_vec(), ""),
     }

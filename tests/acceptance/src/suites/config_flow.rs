@@ -2,6 +2,7 @@
 //! watcher follow. All keys of a version have the same value, so a mixture of versions is easy to see.
 
 mod certificates;
+mod discovery;
 mod includes;
 mod watchers;
 
@@ -87,10 +88,12 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
     includes::check(&lab).await?;
     let changes = watchers::follow(&lab).await?;
     let Figures { conflicts, undos, kills } = figures;
+    let requests = discovery::run(&lab, &mut cluster, quick).await?;
     Ok(format!(
         "{rounds} applies of {KEYS} keys, {kills} leader kills, {conflicts} conflicts, {undos} undos; no mixture in {revisions} \
          revisions and {} files; other writes p99 {p99:.0?} (target {P99_TARGET:?}); {rounds} rotations of a \
-         certificate, {handshakes} handshakes; Traefik and Prometheus followed {changes} changes",
+         certificate, {handshakes} handshakes; Traefik and Prometheus followed {changes} changes; \
+         {requests} requests through the nginx example",
         delivered.lines().count()
     ))
 }

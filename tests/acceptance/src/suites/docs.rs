@@ -11,12 +11,13 @@ use balsa_harness::page;
 use std::time::Duration;
 
 /// The documentation pages with commands to run.
-const PAGES: [&str; 15] = [
+const PAGES: [&str; 16] = [
     "README.md",
     "docs/getting-started/tour.md",
     "docs/using/http-api.md",
     "docs/using/cli.md",
     "docs/using/files.md",
+    "docs/using/services.md",
     "docs/using/config-from-git.md",
     "docs/using/recipes.md",
     "docs/operating/machines.md",

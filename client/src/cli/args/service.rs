@@ -1,0 +1,89 @@
+//! Arguments of the commands that run a service: `exec` and `register`.
+
+use super::duration::{duration, lock_wait, wait};
+use super::prefix;
+use clap::Args as ClapArgs;
+use clap::builder::NonEmptyStringValueParser;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Arguments of `balsa exec`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct ExecArgs {
+    /// Folders whose keys become variables; later ones win
+    #[arg(required = true, value_name = "PREFIX", value_parser = folder)]
+    pub prefixes: Vec<String>,
+    /// Save the keys in this private file, and start from it if the cluster does not respond within --timeout
+    #[arg(long, value_name = "FILE")]
+    pub cache: Option<PathBuf>,
+    /// Stay running, and restart the command when its variables change
+    #[arg(long)]
+    pub restart: bool,
+    /// Delay each restart by a random time up to this, so that a fleet does not restart at once
+    #[arg(long, default_value = "10s", value_parser = wait, value_name = "TIME", requires = "restart")]
+    pub splay: Duration,
+    /// Let a key set this variable, although it decides which code runs, as PATH and LD_PRELOAD do
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub allow_variable: Vec<String>,
+    /// Do not convert the names to upper case
+    #[arg(long)]
+    pub keep_case: bool,
+    /// The command
+    #[command(flatten)]
+    pub service: ServiceArgs,
+}
+
+/// Arguments of `balsa register`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct RegisterArgs {
+    /// Key of this instance, such as services/web/1
+    #[arg(value_parser = instance_key)]
+    pub key: String,
+    /// Its value, such as an address: valid JSON is stored as is, other text as a JSON string
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub value: String,
+    /// How long the key stays if this process dies
+    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    pub ttl: Duration,
+    /// Shell command that must succeed for the key to exist
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    pub check: Option<String>,
+    /// Pause between checks, and the timeout of each
+    #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME", requires = "check")]
+    pub check_interval: Duration,
+    /// On SIGTERM or Ctrl-C, delete the key this long before the command gets the signal
+    #[arg(long, default_value = "2s", value_parser = wait, value_name = "TIME")]
+    pub drain: Duration,
+    /// The command
+    #[command(flatten)]
+    pub service: ServiceArgs,
+}
+
+/// The command of `balsa exec` or `balsa register`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct ServiceArgs {
+    /// Kill the command if it has not exited this long after it was asked to, or `forever`
+    #[arg(long, default_value = "30s", value_parser = lock_wait, value_name = "TIME")]
+    pub kill_after: Duration,
+    /// Let the command inherit Balsa's token and context
+    #[arg(long)]
+    pub pass_credentials: bool,
+    /// Command to run, with its arguments
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+fn folder(text: &str) -> Result<String, String> {
+    match prefix::hazard(text) {
+        Some((_, why)) => Err(format!("{why}. Name folders such as app/, and put -- before the command")),
+        None => Ok(text.to_owned()),
+    }
+}
+
+fn instance_key(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() || text.ends_with(prefix::DELIMITER) {
+        return Err("the instance's name is empty, as if a variable were unset");
+    }
+    Ok(text.to_owned())
+}

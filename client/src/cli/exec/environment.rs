@@ -1,0 +1,144 @@
+//! The conversion of keys to environment variables.
+//!
+//! A key whose name cannot be used is skipped with a warning. A variable whose value is in doubt is an error.
+
+use crate::cli::args::ExecArgs;
+use crate::cli::args::prefix::DELIMITER;
+use crate::cli::error::CliError;
+use crate::cli::formats::{Warnings, is_shell_variable, variable_name};
+use crate::cli::keys;
+use crate::cli::output::Output;
+use balsa_wire::kv::Item;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
+/// The variables with which a writer of keys could run code, or redirect the command's connections. A final `*`
+/// stands for any text.
+const PROTECTED: [&str; 7] = [
+    "PATH HOME SHELL TMPDIR XDG_* EDITOR VISUAL PAGER BROWSER BALSA_*",
+    "LD_* DYLD_* GCONV_PATH GLIBC_TUNABLES LOCPATH NLSPATH HOSTALIASES OPENSSL_*",
+    "IFS CDPATH BASH_* BASHOPTS SHELLOPTS PS4 PROMPT_COMMAND ZDOTDIR GIT_CONFIG* GIT_SSH* GIT_EXEC_PATH",
+    "PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONUSERBASE PYTHONWARNINGS NODE_OPTIONS NODE_PATH NPM_CONFIG_*",
+    "PERL5* PERLLIB RUBYOPT RUBYLIB GEM_HOME GEM_PATH LUA_* PHPRC PHP_INI_SCAN_DIR",
+    "CLASSPATH JAVA_HOME JAVA_OPTS JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS DOTNET_STARTUP_HOOKS CORECLR_*",
+    "HTTP_PROXY HTTPS_PROXY ALL_PROXY SSL_CERT_FILE SSL_CERT_DIR NODE_EXTRA_CA_CERTS",
+];
+
+/// Linux's limit on one variable, with its name, `=` and final NUL.
+const VARIABLE_BYTES_MAX: usize = 128 << 10;
+/// The limit on all variables. It is below the systems' limits, so that a restart does not fail after the stop.
+const TOTAL_BYTES_MAX: usize = 768 << 10;
+
+const EMPTY: &str = "there is no key with this prefix";
+const UNUSABLE: &str = "skipped, because a variable's name has only ASCII letters, digits and underscores, and \
+                        starts with no digit";
+const NOT_ALLOWED: &str = "skipped, because this variable controls what the command runs or trusts; \
+                           --allow-variable NAME permits it";
+
+/// The keys of a prefix, named without it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Folder {
+    pub(super) prefix: String,
+    pub(super) items: Vec<Item>,
+}
+
+#[derive(Default)]
+pub(super) struct Environment {
+    pub(super) variables: BTreeMap<String, OsString>,
+    pub(super) warnings: Warnings,
+}
+
+impl Environment {
+    pub(super) fn new(folders: &[Folder], args: &ExecArgs) -> Result<Environment, CliError> {
+        let mut environment = Environment::default();
+        for folder in folders {
+            environment.add(folder, args)?;
+        }
+
+        if environment.variables.is_empty() {
+            let skipped = environment.warnings.iter().find(|(why, _)| **why != EMPTY);
+            return Err(CliError::Failed(match skipped {
+                Some((why, keys)) => format!("no key can be used; `{}` was {why}", keys[0]),
+                None => format!("no key starts with `{}`", args.prefixes.join("` or `")),
+            }));
+        }
+        environment.check_values().map_err(CliError::Failed)?;
+        Ok(environment)
+    }
+
+    pub(super) fn warn(&self, output: &Output) {
+        for (problem, keys) in &self.warnings {
+            output.warn_about(keys.iter(), problem);
+        }
+    }
+
+    /// Adds the keys of a folder, which override those of earlier folders.
+    fn add(&mut self, folder: &Folder, args: &ExecArgs) -> Result<(), CliError> {
+        if folder.items.is_empty() {
+            self.warnings.entry(EMPTY).or_default().push(folder.prefix.clone());
+        }
+
+        let mut keys_by_name = BTreeMap::new();
+        for item in &folder.items {
+            let key = format!("{}{}", folder.prefix, item.key);
+            let value = keys::file_bytes(item);
+            // Consul marks a folder with an empty value.
+            if key.ends_with(DELIMITER) && value.is_empty() {
+                continue;
+            }
+
+            let mut name = variable_name(&item.key);
+            if !args.keep_case {
+                name.make_ascii_uppercase();
+            }
+            if let Some(why) = reason_to_skip(&name, &args.allow_variable) {
+                self.warnings.entry(why).or_default().push(key);
+                continue;
+            }
+
+            if let Some(other) = keys_by_name.insert(name.clone(), key.clone()) {
+                let why = format!("`{other}` and `{key}` would both become {name}; rename or delete one");
+                return Err(CliError::Failed(why));
+            }
+            self.variables.insert(name, OsString::from_vec(value));
+        }
+        Ok(())
+    }
+
+    fn check_values(&self) -> Result<(), String> {
+        let advice = "`balsa sync` can write such keys to files";
+        let mut total_bytes = 0;
+        for (name, value) in &self.variables {
+            let bytes = name.len() + value.len() + 2;
+            if value.as_encoded_bytes().contains(&0) {
+                return Err(format!("the variable {name} would contain a NUL byte; {advice}"));
+            }
+            if bytes > VARIABLE_BYTES_MAX {
+                return Err(format!("the variable {name} would exceed {VARIABLE_BYTES_MAX} bytes; {advice}"));
+            }
+            // The kernel also counts a pointer to each variable.
+            total_bytes += bytes + size_of::<usize>();
+        }
+
+        if total_bytes > TOTAL_BYTES_MAX {
+            return Err(format!("all variables together would exceed {TOTAL_BYTES_MAX} bytes; {advice}"));
+        }
+        Ok(())
+    }
+}
+
+fn reason_to_skip(name: &str, allowed: &[String]) -> Option<&'static str> {
+    if !is_shell_variable(name) {
+        return Some(UNUSABLE);
+    }
+
+    // Some of them, such as `http_proxy`, also work in lower case.
+    let name = name.to_ascii_uppercase();
+    let matches =
+        |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
+    let is_protected = PROTECTED.iter().flat_map(|line| line.split(' ')).any(matches);
+    let is_allowed = allowed.iter().any(|pattern| matches(&pattern.trim().to_ascii_uppercase()));
+    (is_protected && !is_allowed).then_some(NOT_ALLOWED)
+}

@@ -1,0 +1,166 @@
+//! The leased key of `balsa register`.
+//!
+//! Only the first write replaces another instance's key, and the key is deleted only by revoking its lease. So
+//! an old instance neither overwrites nor removes the key of its successor.
+//!
+//! Unlike a lock's lease, this one is renewed until the cluster says that it is gone. Leases do not age while
+//! the whole cluster is down, so the key survives such an outage without a gap.
+
+use crate::cli::args::RegisterArgs;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::cli::service::StateLog;
+use crate::cli::{connection, value};
+use crate::{Cause, Client, ReadError, WriteError};
+use balsa_wire::problem::Code;
+use serde_json::value::RawValue;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+const RENEWALS_PER_TTL: u32 = 3;
+/// The longest interval between renewals, which also restore a deleted key.
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The interval between attempts while the key is not as it should be.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an outage may delay the command's stop.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Registration<'a> {
+    client: &'a Client,
+    output: &'a Output,
+    args: &'a RegisterArgs,
+    value: Box<RawValue>,
+    /// The lease that the key may have.
+    lease: Option<u64>,
+    was_written: bool,
+    log: StateLog,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Registered,
+    /// Somebody else has written the key.
+    Displaced,
+    Withdrawn,
+}
+
+impl<'a> Registration<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        output: &'a Output,
+        args: &'a RegisterArgs,
+    ) -> Result<Self, CliError> {
+        let value = value::json(args.value.clone().into_bytes(), value::QUOTE_IT)?;
+        Ok(Registration {
+            client,
+            output,
+            args,
+            value,
+            lease: None,
+            was_written: false,
+            log: StateLog::default(),
+        })
+    }
+
+    /// Keeps the key while `is_healthy` holds. Never returns. Cancel-safe.
+    pub(super) async fn follow(&mut self, mut is_healthy: watch::Receiver<bool>) {
+        loop {
+            let is_wanted = *is_healthy.borrow_and_update();
+            tokio::select! {
+                () = self.update_and_pause(is_wanted) => {}
+                Ok(()) = is_healthy.changed() => {}
+            }
+        }
+    }
+
+    /// Deletes the key, or else leaves it to expire.
+    pub(super) async fn close(&mut self) {
+        if !matches!(timeout(CLOSE_TIMEOUT, self.withdraw()).await, Ok(Ok(_))) {
+            self.lease = None;
+            self.output.note("warning: the key could not be deleted, so it stays until its TTL expires");
+        }
+    }
+
+    pub(super) fn was_written(&self) -> bool {
+        self.was_written
+    }
+
+    async fn update_and_pause(&mut self, is_wanted: bool) {
+        let started = Instant::now();
+        let updated = if is_wanted { self.register().await } else { self.withdraw().await };
+
+        let key = &self.args.key;
+        match &updated {
+            Ok(State::Registered) => self.log.state(self.output, &format!("registered `{key}`")),
+            Ok(State::Displaced) => {
+                self.log.state(
+                    self.output,
+                    &format!("somebody else has written `{key}`; waiting until it is gone"),
+                );
+            }
+            Ok(State::Withdrawn) => self.log.recovery(self.output, &format!("deregistered `{key}`")),
+            Err(error) => {
+                self.log.failure(self.output, &format!("cannot update `{key}`, and will retry"), error);
+                connection::adopt_accepted_cluster();
+            }
+        }
+
+        let is_settled = updated.is_ok_and(|state| state != State::Displaced);
+        sleep_until(started + if is_settled { self.interval() } else { self.interval().min(RETRY_INTERVAL) })
+            .await;
+    }
+
+    async fn register(&mut self) -> Result<State, CliError> {
+        let lease = self.renew().await?;
+        let mut put = self.client.put(&self.args.key, &self.value).lease(lease);
+        if self.was_written {
+            // A hung read must not delay the next renewal.
+            let read = timeout(self.interval(), self.client.get(&self.args.key)).await;
+            match read.map_err(|_| ReadError { cause: Cause::Deadline })?? {
+                Some(item) if item.lease == Some(lease) => return Ok(State::Registered),
+                Some(_) => return Ok(State::Displaced),
+                None => put = put.if_absent(),
+            }
+        }
+
+        match put.await {
+            Ok(_) => self.was_written = true,
+            Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => {
+                return Ok(State::Displaced);
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(State::Registered)
+    }
+
+    /// Renews the lease, or grants one if there is none.
+    async fn renew(&mut self) -> Result<u64, WriteError> {
+        if let Some(lease) = self.lease {
+            match self.client.keep_lease_within(lease, self.interval()).await {
+                Err(error) if is_gone(&error) => self.lease = None,
+                renewed => return renewed.map(|_| lease),
+            }
+        }
+        let granted = self.client.grant_lease(self.args.ttl).await?;
+        Ok(*self.lease.insert(granted.lease))
+    }
+
+    async fn withdraw(&mut self) -> Result<State, CliError> {
+        if let Some(lease) = self.lease {
+            match self.client.revoke_lease(lease).await {
+                Err(error) if !is_gone(&error) => return Err(error.into()),
+                _ => self.lease = None,
+            }
+        }
+        Ok(State::Withdrawn)
+    }
+
+    fn interval(&self) -> Duration {
+        INTERVAL_MAX.min(self.args.ttl / RENEWALS_PER_TTL)
+    }
+}
+
+fn is_gone(error: &WriteError) -> bool {
+    error.cause().code() == Some(Code::LeaseNotFound)
+}
