@@ -4,23 +4,18 @@ use std::collections::VecDeque;
 
 /// The number of intervals that the forecast covers. Compacted space returns well within that time.
 const FORECAST_INTERVALS: u64 = 15;
-/// Writes count as a single burst until they have lasted this long, in ms.
-const BURST_MS: u64 = 1_500;
-/// How long writes are remembered, in ms.
-const MEMORY_MS: u64 = 60_000;
+/// Writes count as a single burst until they have lasted for more than this number of intervals.
+const BURST_INTERVALS: usize = 2;
+/// The number of intervals that are remembered.
+const INTERVALS_MAX: usize = 60;
 
 /// The size of recent writes, including rejected ones.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     /// The size of the writes since the last measurement, or `None` if there were none.
     current_bytes: Option<u64>,
-    finished: VecDeque<Interval>,
-}
-
-#[derive(Debug)]
-struct Interval {
-    end_ms: u64,
-    bytes: u64,
+    /// The size of the writes in each finished interval, newest first.
+    finished: VecDeque<u64>,
 }
 
 impl Demand {
@@ -28,9 +23,9 @@ impl Demand {
         *self.current_bytes.get_or_insert(0) += bytes;
     }
 
-    pub(super) fn start_interval(&mut self, now_ms: u64) {
-        self.finished.retain(|interval| now_ms < interval.end_ms + MEMORY_MS);
-        self.finished.push_back(Interval { end_ms: now_ms, bytes: self.current_bytes.take().unwrap_or(0) });
+    pub(super) fn start_interval(&mut self) {
+        self.finished.push_front(self.current_bytes.take().unwrap_or(0));
+        self.finished.truncate(INTERVALS_MAX);
     }
 
     /// Returns whether a write has arrived since the last measurement.
@@ -40,12 +35,9 @@ impl Demand {
 
     /// Extrapolates the latest writes, but expects no more than has been written before them. Neither a new
     /// burst nor a finished one therefore counts.
-    pub(super) fn expected_bytes(&self, now_ms: u64) -> u64 {
-        let previous_bytes = self.finished.back().map(|interval| interval.bytes);
-        let latest_bytes = self.current_bytes.max(previous_bytes).unwrap_or(0);
-
-        let earlier = self.finished.iter().filter(|interval| interval.end_ms + BURST_MS <= now_ms);
-        let earlier_bytes = earlier.map(|interval| interval.bytes).sum();
+    pub(super) fn expected_bytes(&self) -> u64 {
+        let latest_bytes = self.current_bytes.max(self.finished.front().copied()).unwrap_or(0);
+        let earlier_bytes = self.finished.iter().skip(BURST_INTERVALS).sum();
         (latest_bytes * FORECAST_INTERVALS).min(earlier_bytes)
     }
 }

@@ -113,7 +113,7 @@ impl SpacePolicy {
     pub(crate) fn measure(&mut self, now_ms: u64, measured: Measurement) {
         self.note_returned(now_ms, self.measured.store_bytes.saturating_sub(measured.store_bytes));
         self.measured = measured;
-        self.demand.start_interval(now_ms);
+        self.demand.start_interval();
         self.undos.expire(now_ms);
 
         let Some(limit_bytes) = measured.limit_bytes else {
@@ -131,7 +131,7 @@ impl SpacePolicy {
 
         // The overlay hides both growth and deletions, which matters only near the limit.
         let unflushed_bytes = self.history.unflushed_bytes;
-        let needed_bytes = measured.store_bytes + unflushed_bytes + self.reserve_bytes(now_ms, limit_bytes);
+        let needed_bytes = measured.store_bytes + unflushed_bytes + self.reserve_bytes(limit_bytes);
         let is_outdated = unflushed_bytes > limit_bytes / 16 || now_ms >= self.recount_ms;
         if needed_bytes >= limit_bytes && unflushed_bytes > 0 && is_outdated {
             self.recount_ms = now_ms + RECOUNT_MS;
@@ -265,8 +265,8 @@ impl SpacePolicy {
         self.undos.oldest_revision().filter(|_| !is_overridden)
     }
 
-    fn reserve_bytes(&self, now_ms: u64, limit_bytes: u64) -> u64 {
-        self.demand.expected_bytes(now_ms).min(limit_bytes / 3)
+    fn reserve_bytes(&self, limit_bytes: u64) -> u64 {
+        self.demand.expected_bytes().min(limit_bytes / 3)
     }
 
     /// Returns how much history to drop, so that the reserve is free again.
@@ -278,7 +278,7 @@ impl SpacePolicy {
 
         // Writes that have never filled the store may still end in time, so the first drop comes late.
         let used_bytes = self.used_bytes(now_ms);
-        let reserve_bytes = self.reserve_bytes(now_ms, limit_bytes);
+        let reserve_bytes = self.reserve_bytes(limit_bytes);
         let is_steady = now_ms < self.steady_until_ms;
         let wanted_bytes = if is_steady { reserve_bytes } else { reserve_bytes.min(limit_bytes / 10) };
         if used_bytes + wanted_bytes < limit_bytes {

@@ -117,7 +117,7 @@ impl FlushJob {
         let sweep = sweep::plan(beneath, &self.durable, &self.frozen, budget)?;
 
         let position = self.frozen.position;
-        let periods = self.periods(&changes.history, beneath.size_bytes());
+        let periods = self.periods(&changes.history, self.row_store.size_bytes());
         let durable = Durable { position, live_keys: changes.live_keys, sweep: sweep.done, periods };
         let mut system: BTreeMap<Bytes, Option<Bytes>> = sweep.rows.into_iter().collect();
         system.extend(self.frozen.system.iter());

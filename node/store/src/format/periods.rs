@@ -87,15 +87,15 @@ pub(crate) fn record(
     compacted: u64,
 ) -> Arc<[Period]> {
     let mut flushed: Vec<Period> = Vec::new();
-    for revision in revisions.filter(|revision| revision.last_revision > compacted) {
+    for revision in revisions {
         match flushed.last_mut() {
             Some(last) if last.weight() + revision.weight() <= PERIOD_BYTES => *last = last.merge(revision),
             _ => flushed.push(revision),
         }
     }
 
-    let readable = earlier.iter().copied().filter(|period| period.last_revision > compacted);
-    let mut periods: Vec<Period> = readable.chain(flushed).collect();
+    let mut periods = [earlier, &flushed].concat();
+    periods.retain(|period| period.last_revision > compacted);
     while periods.len() > PERIODS_MAX {
         let pair_weight = |newer: &usize| periods[newer - 1].weight() + periods[*newer].weight();
         let newer = (1..periods.len()).min_by_key(pair_weight).expect("there are several periods");
