@@ -96,7 +96,7 @@ impl Exec<'_> {
 
     /// Reads the keys, or the cache during an outage. A rejection, as of a revoked token, is no outage.
     async fn first_environment(&self) -> Result<Environment, CliError> {
-        let environment = match (self.read().await, &self.cache) {
+        let environment = match (self.read(None).await, &self.cache) {
             (Err(outage), Some(cache)) if outage.suggests_outage() => match cache.load() {
                 Ok(folders) => {
                     self.output
@@ -123,7 +123,7 @@ impl Exec<'_> {
             sleep(SETTLE_TIME + self.args.splay.mul_f64(share)).await;
 
             // The mirrors may be at different revisions, so the keys are read again.
-            match self.read().await {
+            match self.read(Some(current)).await {
                 Ok(next) => {
                     log.recovery(self.output, "the keys can be used again");
                     let previous = std::mem::replace(current, next);
@@ -146,7 +146,7 @@ impl Exec<'_> {
     }
 
     /// Reads all prefixes at one revision, and caches them if they are usable.
-    async fn read(&self) -> Result<Environment, CliError> {
+    async fn read(&self, running: Option<&Environment>) -> Result<Environment, CliError> {
         let mut revision = None;
         let mut folders = Vec::new();
         for prefix in &self.args.prefixes {
@@ -160,6 +160,10 @@ impl Exec<'_> {
         }
 
         let environment = Environment::new(&folders, self.args)?;
+        if let Some(running) = running.filter(|_| !self.args.allow_empty) {
+            environment.check_none_emptied(running)?;
+        }
+
         if let Some(Err(error)) = self.cache.as_ref().map(|cache| cache.save(folders)) {
             self.output.note(&format!("warning: cannot update the cache: {error:#}"));
         }

@@ -7,7 +7,7 @@ use super::error::CliError;
 use super::output::Output;
 use super::signals::{Received, Signals};
 use std::pin::pin;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -20,8 +20,9 @@ const CREDENTIALS: [&str; 6] = [
     "BALSA_CLUSTER_KEY",
     "BALSA_BACKUP_KEY",
 ];
-/// The longest time that a service outlives a killed supervisor.
-const ORPHAN_GRACE: Duration = Duration::from_secs(5);
+/// The time that killed descendants get to release their ports. Those of a nested supervisor are in another
+/// process group, so they cannot be waited for.
+const KILL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns the command of a service, with this process's endpoints.
 pub(super) fn command(args: &ServiceArgs) -> Command {
@@ -53,11 +54,16 @@ pub(super) enum Interruption<T> {
 
 impl<'a> Service<'a> {
     pub(super) fn start(
-        command: Command,
+        mut command: Command,
         args: &ServiceArgs,
         signals: &'a mut Signals,
     ) -> Result<Self, CliError> {
-        let process = ChildProcess::start_session(command.into(), ORPHAN_GRACE.min(args.kill_after))?;
+        // Outside the terminal's session, nothing keeps a background job from taking the shell's input.
+        if balsa_sys::is_background_job() {
+            command.stdin(Stdio::null());
+        }
+        // The service dies at once with this process, whose own supervisor may start a replacement.
+        let process = ChildProcess::start_session(command.into(), Duration::ZERO)?;
         Ok(Service { process, signals, kill_after: args.kill_after })
     }
 
@@ -84,6 +90,7 @@ impl<'a> Service<'a> {
         let (status, was_killed) = self.process.finish(self.signals, sleep(self.kill_after)).await?;
         if was_killed {
             output.note("the command did not stop in time, so it was killed; --kill-after gives it longer");
+            sleep(KILL_PAUSE).await;
         }
         Ok(exit_code(status))
     }

@@ -49,7 +49,10 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
     } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
     }
-    let (reload, hooks) = (Notify::new(), Hooks::new(output, &args)?);
+    let hooks = Hooks::new(output, &args)?;
+    undo_interrupted_check(&args);
+
+    let reload = Notify::new();
     let mut signals = Signals::for_child()?;
     let mut sync = FileSync {
         client,
@@ -71,6 +74,16 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
     };
     sync.hooks.stop(signal, &mut signals).await;
     Ok(if args.once { by_signal(signal) } else { 0 })
+}
+
+/// Rolls back the files that a killed process has left unchecked. This must not wait for the cluster. The first
+/// update tries again, and reports any error.
+fn undo_interrupted_check(args: &SyncArgs) {
+    if args.file.join(STATE_DIRECTORY).is_dir() {
+        let _ = Directory::open(&args.file);
+    } else if args.check_in_place.is_some() && !args.is_directory() {
+        let _ = trial::roll_back(&args.file);
+    }
 }
 
 /// Waits for a signal that ends the process. SIGHUP notifies `reload` instead, unless it means that the terminal is gone.

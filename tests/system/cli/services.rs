@@ -101,8 +101,8 @@ async fn a_service_gets_credentials_only_on_request() -> Outcome<()> {
 
 #[tokio::test]
 async fn only_a_usable_change_restarts_the_whole_group() -> Outcome<()> {
-    let script = r#"exec 3>&1 >&2; $balsa put a/x 1
-        $balsa exec a/ --restart --splay 0s -- bash -c "echo \$X >&3; bash -c '$idle' & wait" 2>notes & supervisor=$!
+    let script = r#"exec 3>&1 >&2; $balsa put a/x 1; $balsa put base/x 0
+        $balsa exec base/ a/ --restart --splay 0s -- bash -c "echo \$X >&3; bash -c '$idle' & wait" 2>notes & supervisor=$!
         await '[ -s pid ]'; first=$(cat pid)
         $balsa delete a/x; await 'grep keeps notes'
         $balsa put a/x 1; await 'grep again notes'
@@ -147,6 +147,27 @@ async fn a_lost_key_returns_but_a_successor_keeps_its_own() -> Outcome<()> {
         kill -9 $(cat pid); wait $new || echo $?; ! is new"#;
     assert_eq!(scenario(script).await?.0, "new\n137\n");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_registration_replaces_neither_an_ordinary_key_nor_a_later_instance() -> Outcome<()> {
+    let script = r#"$balsa put k ordinary >&2; $balsa register k v -- sleep 100 2>notes &
+        await 'grep -q "somebody else" notes'; kill $!; wait $! || $balsa get -r k
+
+        $balsa register k v -- sleep 100 2>later &
+        await 'grep -q "somebody else" later'; $balsa put k later --ttl 3s >&2
+        await '[ $($balsa get -r k) = v ]'; $balsa -o json get k | grep -c '"version": *1'; kill $!; wait"#;
+    assert_eq!(scenario(script).await?.0, "ordinary\n1\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stubborn_service_under_both_commands_never_overlaps_its_replacement() -> Outcome<()> {
+    let script = r#"$balsa put a/x 1 >&2; export -f gone
+        service="if [ \$X = 2 ]; then gone; exit; fi; trap '' TERM; $idle"
+        $balsa exec a/ --restart --splay 0s --kill-after 100ms -- $balsa register k v -- bash -c "$service" &
+        await '[ -s pid ]'; $balsa put a/x 2 >&2; wait $!"#;
+    scenario(script).await.map(drop)
 }
 
 #[tokio::test]

@@ -56,6 +56,18 @@ async fn a_file_that_is_not_accepted_in_place_is_rolled_back() -> Outcome<()> {
 }
 
 #[tokio::test]
+async fn an_interrupted_check_is_undone_without_the_keys() -> Outcome<()> {
+    let script = r#"for target in 's/A file --raw' 's/ d/'; do
+            $balsa put s/A good >&2; $balsa sync $target --once; $balsa put s/A bad >&2
+            $balsa sync $target --once --check-in-place 'kill -9 $PPID' || $balsa delete s/A >&2
+            $balsa sync $target --once --check-in-place false || true
+        done
+        cat file d/A"#;
+    assert_eq!(scenario(script).await?, "goodgood");
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_last_key_leaves_only_on_request() -> Outcome<()> {
     let script = r#"for target in 's/ f.json' 's/ f.yaml --nested' 's/ f.env' 's/ f.toml' 's/ d/' 's/A raw --raw'; do
             $balsa put s/A instance >&2; $balsa sync $target --once; $balsa delete s/A >&2

@@ -104,6 +104,14 @@ pub fn start_session(command: &mut std::process::Command) {
     unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
 }
 
+/// Returns whether standard input is a terminal that has another job in the foreground.
+#[allow(unsafe_code, reason = "the safe wrapper needs all of termios")]
+pub fn is_background_job() -> bool {
+    // SAFETY: the call takes no pointers.
+    let foreground = unsafe { libc::tcgetpgrp(libc::STDIN_FILENO) };
+    foreground > 0 && foreground != rustix::process::getpgrp().as_raw_pid()
+}
+
 /// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
 pub fn ignores_hangups() -> bool {
     ignores(Signal::HUP)

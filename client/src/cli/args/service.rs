@@ -23,6 +23,9 @@ pub struct ExecArgs {
     /// Delay each restart by a random time up to this, so that a fleet does not restart at once
     #[arg(long, default_value = "10s", value_parser = wait, value_name = "TIME", requires = "restart")]
     pub splay: Duration,
+    /// Also restart when one of several prefixes has lost all its keys
+    #[arg(long, requires = "restart")]
+    pub allow_empty: bool,
     /// Let a key set this variable, although it decides which code runs, as PATH and LD_PRELOAD do
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub allow_variable: Vec<String>,
@@ -44,7 +47,7 @@ pub struct RegisterArgs {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub value: String,
     /// How long the key stays if this process dies
-    #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
+    #[arg(long, default_value = "10s", value_parser = ttl, value_name = "TIME")]
     pub ttl: Duration,
     /// Shell command that must succeed for the key to exist
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
@@ -79,6 +82,12 @@ fn folder(text: &str) -> Result<String, String> {
         Some((_, why)) => Err(format!("{why}. Name folders such as app/, and put -- before the command")),
         None => Ok(text.to_owned()),
     }
+}
+
+/// Parses a TTL. The cluster's own check would come after the command has started.
+fn ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration(text)?;
+    if ttl < Duration::from_millis(100) { Err("a TTL is at least 100ms".to_owned()) } else { Ok(ttl) }
 }
 
 fn instance_key(text: &str) -> Result<String, &'static str> {

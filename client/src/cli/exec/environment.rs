@@ -68,6 +68,17 @@ impl Environment {
         Ok(environment)
     }
 
+    /// Fails if a prefix has lost all its keys. The defaults of an earlier prefix would then take their place.
+    pub(super) fn check_none_emptied(&self, before: &Environment) -> Result<(), CliError> {
+        let was_empty = |prefix: &String| before.warnings.get(EMPTY).is_some_and(|all| all.contains(prefix));
+        match self.warnings.get(EMPTY).into_iter().flatten().find(|prefix| !was_empty(prefix)) {
+            Some(prefix) => Err(CliError::Failed(format!(
+                "`{prefix}` has lost all its keys, and --allow-empty is not set"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     pub(super) fn warn(&self, output: &Output) {
         for (problem, keys) in &self.warnings {
             output.warn_about(keys.iter(), problem);

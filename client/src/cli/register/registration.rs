@@ -1,7 +1,7 @@
 //! The leased key of `balsa register`.
 //!
-//! Only the first write replaces another instance's key, and the key is deleted only by revoking its lease. So
-//! an old instance neither overwrites nor removes the key of its successor.
+//! An instance replaces only the registration that it found at its start, and deletes its key only by revoking
+//! its lease. So it harms neither its successor's key nor an ordinary one.
 //!
 //! Unlike a lock's lease, this one is renewed until the cluster says that it is gone. Leases do not age while
 //! the whole cluster is down, so the key survives such an outage without a gap.
@@ -12,6 +12,7 @@ use crate::cli::output::Output;
 use crate::cli::service::StateLog;
 use crate::cli::{connection, value};
 use crate::{Cause, Client, ReadError, WriteError};
+use balsa_wire::kv::Item;
 use balsa_wire::problem::Code;
 use serde_json::value::RawValue;
 use std::time::Duration;
@@ -23,8 +24,8 @@ const RENEWALS_PER_TTL: u32 = 3;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The interval between attempts while the key is not as it should be.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an outage may delay the command's stop.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an outage may delay the command's stop. It outlasts a frozen leader, but not Docker's 10 s.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(super) struct Registration<'a> {
     client: &'a Client,
@@ -33,6 +34,8 @@ pub(super) struct Registration<'a> {
     value: Box<RawValue>,
     /// The lease that the key may have.
     lease: Option<u64>,
+    /// The revision of the key when it was first read, which is 0 if it did not exist.
+    first_revision: Option<u64>,
     was_written: bool,
     log: StateLog,
 }
@@ -58,6 +61,7 @@ impl<'a> Registration<'a> {
             args,
             value,
             lease: None,
+            first_revision: None,
             was_written: false,
             log: StateLog::default(),
         })
@@ -88,7 +92,7 @@ impl<'a> Registration<'a> {
 
     async fn update_and_pause(&mut self, is_wanted: bool) {
         let started = Instant::now();
-        let updated = if is_wanted { self.register().await } else { self.withdraw().await };
+        let updated = self.update(is_wanted).await;
 
         let key = &self.args.key;
         match &updated {
@@ -111,27 +115,40 @@ impl<'a> Registration<'a> {
             .await;
     }
 
+    async fn update(&mut self, is_wanted: bool) -> Result<State, CliError> {
+        // The predecessor is noted before the check passes, because a successor may be quicker.
+        if self.first_revision.is_none() {
+            self.first_revision = Some(self.read().await?.map_or(0, |item| item.revision));
+        }
+        if is_wanted { self.register().await } else { self.withdraw().await }
+    }
+
+    /// Reads the key. A hung read must not delay the next renewal.
+    async fn read(&self) -> Result<Option<Item>, ReadError> {
+        let time_limit = if self.lease.is_some() { self.interval() } else { self.client.timeout() };
+        let read = timeout(time_limit, self.client.get(&self.args.key)).await;
+        read.unwrap_or(Err(ReadError { cause: Cause::Deadline }))
+    }
+
     async fn register(&mut self) -> Result<State, CliError> {
         let lease = self.renew().await?;
-        let mut put = self.client.put(&self.args.key, &self.value).lease(lease);
-        if self.was_written {
-            // A hung read must not delay the next renewal.
-            let read = timeout(self.interval(), self.client.get(&self.args.key)).await;
-            match read.map_err(|_| ReadError { cause: Cause::Deadline })?? {
-                Some(item) if item.lease == Some(lease) => return Ok(State::Registered),
-                Some(_) => return Ok(State::Displaced),
-                None => put = put.if_absent(),
+        let put = self.client.put(&self.args.key, &self.value).lease(lease);
+        let put = match self.read().await? {
+            None => put.if_absent(),
+            Some(item) if item.lease == Some(lease) => return Ok(State::Registered),
+            Some(item) if item.lease.is_some() && Some(item.revision) == self.first_revision => {
+                put.if_revision(item.revision)
             }
-        }
+            Some(_) => return Ok(State::Displaced),
+        };
 
+        // The write may be applied even if it fails or is cancelled.
+        self.was_written = true;
         match put.await {
-            Ok(_) => self.was_written = true,
-            Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => {
-                return Ok(State::Displaced);
-            }
-            Err(error) => return Err(error.into()),
+            Ok(_) => Ok(State::Registered),
+            Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(State::Displaced),
+            Err(error) => Err(error.into()),
         }
-        Ok(State::Registered)
     }
 
     /// Renews the lease, or grants one if there is none.
