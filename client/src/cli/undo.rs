@@ -344,7 +344,7 @@ impl Undo<'_> {
              request or to make room for other writes. `balsa export --from` reads the other keys from a backup",
             totals.text()
         ));
-        CliError::Indeterminate(Box::new(error.into_partial().into()))
+        CliError::Indeterminate(Box::new(ReadError { cause: error.cause().clone() }.into()))
     }
 
     fn revision_before(&self) -> u64 {

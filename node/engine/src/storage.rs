@@ -25,6 +25,8 @@ pub use super::event::Space;
 const NON_MEMBERS_MAX: usize = 64;
 /// The free space beyond the headroom below which a disk is scarce.
 const SCARCE_BYTES: u64 = 512 << 20;
+/// The step by which the log's files usually grow: one segment of the default size.
+const LOG_STEP_BYTES: u64 = 16 << 20;
 
 /// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block, however
 /// small its entries are.
@@ -90,9 +92,11 @@ impl<T: Tickets> Engine<T> {
             self.introduce_to_all();
         }
 
+        let limit_bytes = self.limit_bytes(space, enough);
         let measurement = Measurement {
             store_bytes: space.store_bytes,
-            limit_bytes: self.limit_bytes(space),
+            limit_bytes,
+            log_step_bytes: if limit_bytes == self.quota_bytes() { 0 } else { LOG_STEP_BYTES },
             is_any_disk_scarce: self.is_any_disk_scarce(),
         };
         self.space_policy.measure(self.now_ms, measurement);
@@ -150,8 +154,8 @@ impl<T: Tickets> Engine<T> {
         })
     }
 
-    /// Returns the size that the space policy keeps the store below.
-    fn limit_bytes(&self, space: Space) -> Option<u64> {
+    /// Returns the size that the space policy keeps the store below, so that the disk has `enough_bytes` free.
+    fn limit_bytes(&self, space: Space, enough_bytes: u64) -> Option<u64> {
         // The history is not to blame if the store is small, and need not go if another member can lead.
         let headroom = self.config.disk_headroom_bytes;
         let is_small = space.store_bytes < headroom / 8;
@@ -162,7 +166,8 @@ impl<T: Tickets> Engine<T> {
         }
 
         // Light writers may exceed a quota for a while, but not a disk, so a margin is left for them.
-        let capacity = space.store_bytes.saturating_add(self.usable_bytes()?);
+        let free_bytes = space.free_bytes.saturating_add(self.archived.bytes());
+        let capacity = space.store_bytes.saturating_add(free_bytes).saturating_sub(enough_bytes);
         let by_disk = capacity - (capacity / 10).min(SCARCE_BYTES);
         Some(self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)))
     }

@@ -9,11 +9,13 @@ const BURST_INTERVALS: usize = 2;
 /// The number of intervals that are remembered.
 const INTERVALS_MAX: usize = 60;
 
-/// The size of recent writes, including rejected ones.
+/// The size of the recent writes that have taken space, or were rejected for lack of it.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     /// The size of the writes since the last measurement, or `None` if there were none.
     current_bytes: Option<u64>,
+    /// The size of the writes since the last measurement that may still fail, as by their conditions.
+    proposed_bytes: Option<u64>,
     /// The size of the writes in each finished interval, newest first.
     finished: VecDeque<u64>,
 }
@@ -23,7 +25,21 @@ impl Demand {
         *self.current_bytes.get_or_insert(0) += bytes;
     }
 
+    pub(super) fn add_proposed(&mut self, bytes: u64) {
+        *self.proposed_bytes.get_or_insert(0) += bytes;
+    }
+
+    /// Counts the proposed writes, as far as the store has grown.
+    pub(super) fn confirm(&mut self, grown_bytes: u64) {
+        if let Some(proposed_bytes) = self.proposed_bytes.filter(|_| grown_bytes > 0) {
+            let bytes = proposed_bytes.min(grown_bytes);
+            self.proposed_bytes = Some(proposed_bytes - bytes);
+            self.add(bytes);
+        }
+    }
+
     pub(super) fn start_interval(&mut self) {
+        self.proposed_bytes = None;
         self.finished.push_front(self.current_bytes.take().unwrap_or(0));
         self.finished.truncate(INTERVALS_MAX);
     }

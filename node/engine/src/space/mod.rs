@@ -43,6 +43,8 @@ pub(crate) struct Measurement {
     pub(crate) store_bytes: u64,
     /// The size beyond which writers are throttled, or `None` if dropping history would not make room.
     pub(crate) limit_bytes: Option<u64>,
+    /// The step by which the limit falls when writes make the log grow. It is 0 if the limit is the quota.
+    pub(crate) log_step_bytes: u64,
     /// Whether some member's disk is nearly full. The limit does not reflect the other members' disks.
     pub(crate) is_any_disk_scarce: bool,
 }
@@ -94,6 +96,8 @@ struct Returning {
 pub(crate) struct SpacePolicy {
     measured: Measurement,
     history: HistorySize,
+    /// The size of the changes since the last measurement.
+    grown_bytes: u64,
     demand: Demand,
     undos: Undos,
     /// Present while heavy writers must wait.
@@ -111,7 +115,8 @@ pub(crate) struct SpacePolicy {
 impl SpacePolicy {
     /// Records a measurement. They must arrive about once a second.
     pub(crate) fn measure(&mut self, now_ms: u64, measured: Measurement) {
-        self.note_returned(now_ms, self.measured.store_bytes.saturating_sub(measured.store_bytes));
+        let expected_bytes = self.measured.store_bytes + std::mem::take(&mut self.grown_bytes);
+        self.note_returned(now_ms, expected_bytes.saturating_sub(measured.store_bytes));
         self.measured = measured;
         self.demand.start_interval();
         self.undos.expire(now_ms);
@@ -141,12 +146,15 @@ impl SpacePolicy {
 
     /// Records the store's history, after entries were applied or flushed.
     pub(crate) fn note_history(&mut self, now_ms: u64, history: &HistorySize) {
+        let grown_bytes = history.written_bytes.saturating_sub(self.history.written_bytes);
+        self.grown_bytes += grown_bytes;
+        self.demand.confirm(grown_bytes);
+
         if history.compacted > self.history.compacted {
             let bytes = self.history.reclaimable_bytes(history.compacted);
             self.returning.push_back(Returning { since_ms: now_ms, bytes });
             // Only a flush removes the compacted rows.
-            let Measurement { store_bytes, limit_bytes, .. } = self.measured;
-            self.wants_flush |= limit_bytes.is_some_and(|limit| store_bytes > limit / 2);
+            self.wants_flush |= self.nearby_limit_bytes().is_some();
         }
         self.history = history.clone();
     }
@@ -164,16 +172,19 @@ impl SpacePolicy {
 
     /// Records the demand of a write, and returns `false` if its principal must wait.
     pub(crate) fn admits(&mut self, now_ms: u64, write: &Write) -> bool {
-        // A single import is no sign of further writes, so it gets no reserve while it fits.
-        let continues = !write.is_bulk || now_ms < self.steady_until_ms;
-        self.demand.add(if continues { write.bytes } else { 0 });
-
         let is_undo = self.undos.note_attempt(now_ms, write);
         let is_exempt = is_undo && !self.is_at_limit();
         let is_admitted =
             is_exempt || self.throttle.as_mut().is_none_or(|throttle| throttle.admits(now_ms, write));
-        if is_admitted {
+
+        // A single import is no sign of further writes, so it gets no reserve while it fits.
+        let continues = !write.is_bulk || now_ms < self.steady_until_ms;
+        let demand_bytes = if continues { write.bytes } else { 0 };
+        if is_admitted && !self.is_full() {
+            self.demand.add_proposed(demand_bytes);
             self.undos.note_admitted(write);
+        } else {
+            self.demand.add(demand_bytes);
         }
         is_admitted
     }
@@ -231,7 +242,7 @@ impl SpacePolicy {
         self.measured.store_bytes.saturating_sub(expected.map(|returning| returning.bytes).sum())
     }
 
-    /// Credits a shrinking of the store to the oldest compactions.
+    /// Credits the space that has left the disk to the oldest compactions.
     fn note_returned(&mut self, now_ms: u64, mut returned_bytes: u64) {
         for returning in &mut self.returning {
             let part = returned_bytes.min(returning.bytes);
@@ -239,6 +250,16 @@ impl SpacePolicy {
             returned_bytes -= part;
         }
         self.returning.retain(|returning| returning.bytes > 0 && now_ms < returning.since_ms + RETURN_MS);
+    }
+
+    fn is_full(&self) -> bool {
+        self.last_resort_ms.is_some()
+    }
+
+    /// Returns the limit, unless the store is so far below it that any reserve fits.
+    fn nearby_limit_bytes(&self) -> Option<u64> {
+        let Measurement { store_bytes, limit_bytes, log_step_bytes, .. } = self.measured;
+        limit_bytes.filter(|limit| store_bytes + log_step_bytes >= limit / 2)
     }
 
     fn is_at_limit(&self) -> bool {
@@ -260,8 +281,8 @@ impl SpacePolicy {
 
     /// Returns the oldest revision that running undos need, unless writers have waited too long for them.
     fn held(&self, now_ms: u64) -> Option<u64> {
-        let is_overridden = self.last_resort_ms.is_some()
-            || self.throttle.as_ref().is_some_and(|throttle| throttle.is_overdue(now_ms));
+        let is_overridden =
+            self.is_full() || self.throttle.as_ref().is_some_and(|throttle| throttle.is_overdue(now_ms));
         self.undos.oldest_revision().filter(|_| !is_overridden)
     }
 
@@ -271,13 +292,11 @@ impl SpacePolicy {
 
     /// Returns how much history to drop, so that the reserve is free again.
     fn shortage_bytes(&self, now_ms: u64) -> u64 {
-        let Some(limit_bytes) = self.measured.limit_bytes else { return 0 };
-        if self.measured.store_bytes < limit_bytes / 2 {
-            return 0;
-        }
+        let Some(limit_bytes) = self.nearby_limit_bytes() else { return 0 };
+        let log_bytes = self.demand.expected_bytes().min(self.measured.log_step_bytes);
+        let used_bytes = self.used_bytes(now_ms) + log_bytes;
 
         // Writes that have never filled the store may still end in time, so the first drop comes late.
-        let used_bytes = self.used_bytes(now_ms);
         let reserve_bytes = self.reserve_bytes(limit_bytes);
         let is_steady = now_ms < self.steady_until_ms;
         let wanted_bytes = if is_steady { reserve_bytes } else { reserve_bytes.min(limit_bytes / 10) };

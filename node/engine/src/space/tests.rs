@@ -52,6 +52,7 @@ impl Model {
         if is_admitted {
             let history = &mut self.hints.history;
             history.revision += 1;
+            history.written_bytes += write.bytes;
             let last_revision = history.revision;
             self.periods.push(Period { last_revision, reclaimable_bytes: write.bytes, ..Period::default() });
             history.periods = self.periods.as_slice().into();
@@ -92,6 +93,7 @@ impl Model {
                 let measured = Measurement {
                     store_bytes: self.kept_bytes() + garbage_bytes,
                     limit_bytes: Some(LIMIT),
+                    log_step_bytes: 0,
                     is_any_disk_scarce: self.is_any_disk_scarce,
                 };
                 self.policy.measure(self.now_ms, measured);
@@ -177,6 +179,22 @@ fn a_short_burst_gets_no_reserve() {
     model.run(2_000, |model| model.put("a", 6 * PERCENT));
     model.run(60_000, |model| model.put("light", 10));
     assert_eq!(model.compacted(), 0);
+}
+
+#[test]
+fn writes_that_store_nothing_get_no_reserve() {
+    let mut model = Model::new(47, 2_000);
+    model.bulk(47 * PERCENT, None);
+    let failing = Write { bytes: PERCENT, ..Write::default() };
+    model.run(60_000, |model| model.policy.admits(model.now_ms, &failing) && model.put("light", 10));
+    assert_eq!(model.compacted(), 0);
+}
+
+#[test]
+fn fast_overwriting_stops_waiting_once_it_is_steady() {
+    let mut model = Model::new(30, 500);
+    model.run(10_000, |model| model.put("a", 4 * PERCENT));
+    assert_eq!(model.run(60_000, |model| model.put("a", 4 * PERCENT)), 0);
 }
 
 /// Returns a store in which an undo of revision 2 has written its first batch.

@@ -236,6 +236,23 @@ fn rejected_writes_halve_a_history_of_unknown_size_once_a_minute() {
 }
 
 #[test]
+fn a_low_disk_gets_back_its_whole_headroom() {
+    let mut node = leading();
+    let period = |last_revision| Period { last_revision, reclaimable_bytes: 10, ..Period::default() };
+    node.hints.history =
+        HistorySize { revision: 90, periods: (1..=90).map(period).collect(), ..HistorySize::default() };
+    node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints.clone() });
+    says(&mut node, 2, true);
+    for _ in 0..2 {
+        node.give(Event::Space(Space { store_bytes: 1_000, free_bytes: HEADROOM / 2, ..ROOM }));
+    }
+    writes(&mut node, put());
+
+    let planned = node.engine.space_policy.compaction(node.now_ms, &node.hints);
+    assert!(matches!(planned, Some(crate::space::Compaction::ForSpace(63..75))), "{planned:?}");
+}
+
+#[test]
 fn a_small_store_keeps_its_history_on_disks_that_others_have_filled() {
     for (store_bytes, compacts) in [(HEADROOM / 10, false), (HEADROOM, true)] {
         let mut node = leading_with_history(0);

@@ -44,7 +44,7 @@ const SWEEP_BYTES: usize = 64 << 20;
 /// The disk space that a flush needs in addition to its rows.
 const FLUSH_HEADROOM_BYTES: u64 = 1 << 20;
 /// The approximate size of a history row on disk, without its key and value.
-const HISTORY_ROW_BYTES: u64 = 40;
+pub(crate) const HISTORY_ROW_BYTES: u64 = 40;
 
 /// A flushed overlay (memtable) and the row cache that was in use with it, both waiting to be freed.
 pub(crate) type Retired = (Arc<Frozen>, RowCache);

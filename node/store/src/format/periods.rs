@@ -50,6 +50,8 @@ pub struct HistorySize {
     pub periods: Arc<[Period]>,
     /// The size of the active overlay, whose changes are in no period yet.
     pub unflushed_bytes: u64,
+    /// The size of all changes since the store was opened.
+    pub written_bytes: u64,
 }
 
 impl HistorySize {

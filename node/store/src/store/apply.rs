@@ -15,6 +15,7 @@ use crate::command::{
     RevokeTokens, SessionOpened, SetFeatureLevel, User,
 };
 use crate::error::{ApplyError, StoreError};
+use crate::flush::HISTORY_ROW_BYTES;
 use crate::flush::frozen::wrong_guesses;
 use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
 use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL, SHARES_LEVEL};
@@ -301,6 +302,7 @@ impl Store {
     pub(crate) fn insert_at(&mut self, revision: u64, key: bytes::Bytes, row: OverlayRow) {
         self.position.revision = revision;
         self.active.changes += 1;
+        self.written_bytes += HISTORY_ROW_BYTES + (key.len() + row.value.len()) as u64;
         self.active.row_bytes +=
             ROW_BYTES + key.len() + row.value.len() + row.content_type.as_ref().map_or(0, String::len);
         if matches!(row.counters, Counters::Deferred { guessed_new: true, .. }) {

@@ -92,6 +92,7 @@ impl Store {
                 revision,
                 periods: self.durable.periods.clone(),
                 unflushed_bytes: self.active_bytes() as u64,
+                written_bytes: self.written_bytes,
             },
         }
     }

@@ -76,6 +76,8 @@ pub struct Store {
     /// The last overlay (memtable) that was flushed. Freeing its many rows takes milliseconds, so the next flush job
     /// frees them.
     retired: Option<Retired>,
+    /// See [`HistorySize::written_bytes`](crate::HistorySize::written_bytes).
+    written_bytes: u64,
     /// The state of the row store after the last flush.
     durable: Durable,
     replies: Replies,
@@ -193,6 +195,7 @@ impl Store {
             active: Active::default(),
             frozen: None,
             retired: None,
+            written_bytes: 0,
             durable,
             replies,
             sessions,
