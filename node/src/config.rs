@@ -316,7 +316,7 @@ settings! {
         /// Time after which an idle client connection is closed, in milliseconds [default: 120000]
         idle_timeout_ms: u64 = 120_000, "BALSA_IDLE_TIMEOUT_MS", "MS";
         /// Number of threads that serve client connections. With 0, they run on the Raft engine's thread, which is most
-        /// efficient on small machines. Default: the number of CPUs minus one, or 0 with one or two CPUs
+        /// efficient on small machines. Default: the number of CPUs minus one but at most 8, or 0 with one or two CPUs
         client_threads: usize, "BALSA_CLIENT_THREADS", "N";
     }
 
@@ -546,10 +546,13 @@ impl Config {
     }
 }
 
+/// With more client threads than this, the engine's thread limits the throughput.
+const DEFAULT_CLIENT_THREADS_MAX: usize = 8;
+
 /// Returns the default number of client threads: one per CPU, minus one for the Raft engine. With one or two CPUs the
 /// default is 0, and the engine thread serves clients itself.
 fn threads_for_clients(processors: usize) -> usize {
-    if processors <= 2 { 0 } else { processors - 1 }
+    if processors <= 2 { 0 } else { DEFAULT_CLIENT_THREADS_MAX.min(processors - 1) }
 }
 
 /// Converts milliseconds to ticks, rounding down. Validated settings are far too small to overflow a `u32`.

@@ -125,7 +125,7 @@ fn main() -> ExitCode {
     }
     let outcome = match command {
         Command::Serve(args) => serve(*args),
-        Command::Ready { listen } => run(1, probe::check_ready(listen)),
+        Command::Ready { listen } => run(probe::check_ready(listen)),
         Command::PreStop(args) => pre_stop(*args),
         Command::Crash { data } => data_dir::kill_holder(&data),
         Command::Recover { repair, json, new_cluster, allow_damage } => {
@@ -141,7 +141,7 @@ fn main() -> ExitCode {
         }
         Command::Ca { cluster_key } => ca(&cluster_key).map(|certificates| print!("{certificates}")),
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
-        Command::Dev(args) => run(1, async { dev::run(args, terminated_or_hung_up()).await }),
+        Command::Dev(args) => run(async { dev::run(args, terminated_or_hung_up()).await }),
     };
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -200,8 +200,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
             tracing::warn!("{setting} is {address}: other machines cannot connect to that");
         }
     }
-    let threads = config.client_threads().max(1);
-    run(threads, async {
+    run(async {
         // Operators send SIGHUP to reload certificates. The node reloads them by itself, so this handler only keeps the
         // signal from terminating the process.
         let _hangups = signal(SignalKind::hangup());
@@ -211,7 +210,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
 
 fn pre_stop(args: ServeArgs) -> anyhow::Result<()> {
     let config = args.load()?;
-    run(1, async {
+    run(async {
         let released = pre_stop::wait(&config).await?;
         print_message(format_args!("the Pod may stop: {released}"));
         Ok(())
@@ -514,9 +513,9 @@ impl RepairArgs {
     }
 }
 
-fn run(threads: usize, future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn run(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
+        .worker_threads(1)
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .enable_all()
         .build();

@@ -12,7 +12,7 @@ use crate::membership::ControlCall;
 use crate::metrics::Metrics;
 use crate::recent::Recent;
 use crate::service::{ClientCertificates, LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
-use crate::shell::{Arrival, EventLoop, Fatal, Handle, Signal};
+use crate::shell::{Arrival, ClientThreads, EventLoop, Fatal, Handle, Signal};
 use crate::topology::Locations;
 use crate::watch::Hub;
 use crate::{etcd, http};
@@ -77,6 +77,7 @@ pub(super) struct Listeners {
     _certificates: JoinSet<()>,
     /// The metric samples and notable events of the last minutes.
     pub(super) recent: Recent,
+    pub(super) client_threads: ClientThreads,
     /// The thread that runs the engine and the peer listener. It must be the last field, because dropping it cancels
     /// all its tasks.
     pub(super) event_loop: EventLoop,
@@ -98,19 +99,17 @@ impl Listeners {
         let connection_limits = config.connection_limits().within_open_files();
         let engine_health = EngineHealth::new();
         let fatal = Fatal::default();
-        let event_loop = EventLoop::start(fatal.clone()).map_err(ServeError::rejected)?;
+        let event_loop = EventLoop::start("balsa-engine", fatal.clone()).map_err(ServeError::rejected)?;
         let peer_runtime = event_loop.handle();
         let with_engine = config.client_threads() == 0;
-        let client_runtime = if with_engine { peer_runtime.clone() } else { runtime::Handle::current() };
-        let client_tasks = event_loop.client_tasks();
-        let spawn: Spawn = if with_engine {
-            Arc::new(move |connection| client_tasks.spawn(connection))
-        } else {
-            Arc::new(|connection| drop(tokio::spawn(connection)))
-        };
-        let client_listener = listen(&client_runtime, config.listen).await?;
+        let accept_runtime = if with_engine { peer_runtime.clone() } else { runtime::Handle::current() };
+        let client_threads =
+            ClientThreads::start(config.client_threads(), &fatal).map_err(ServeError::rejected)?;
+        let spawn: Spawn = Arc::new(client_threads.spawner(&event_loop));
+
+        let client_listener = listen(&accept_runtime, config.listen).await?;
         let etcd_listener = match config.etcd_listen {
-            Some(address) => Some(listen(&client_runtime, address).await?),
+            Some(address) => Some(listen(&accept_runtime, address).await?),
             None => None,
         };
         let peer_listener = listen(peer_runtime, config.peer_listen).await?;
@@ -165,10 +164,10 @@ impl Listeners {
             let port_offset = listener.local_addr().map_or(0, port) - port(config.listen);
             let serving =
                 etcd::serve(listener, service.clone(), port_offset, spawn.clone(), resolves(stopped.clone()));
-            client_runtime.spawn(serving)
+            accept_runtime.spawn(serving)
         });
         let serving = http::serve(client_listener, service.clone(), spawn, resolves(stopped));
-        let clients = client_runtime.spawn(serving);
+        let clients = accept_runtime.spawn(serving);
 
         let inbox = EngineInbox::new(inputs.clone(), control);
         let (identity, identity_seen) = watch::channel(None);
@@ -202,6 +201,7 @@ impl Listeners {
             key,
             service_accounts,
             recent,
+            client_threads,
             event_loop,
         };
         let queues = Queues { requests: waiting_requests, inputs: waiting_inputs, control: waiting_control };

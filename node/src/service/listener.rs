@@ -143,6 +143,9 @@ impl<H: ConnectionHandler> Listener<H> {
         mut state: watch::Receiver<ListenerState>,
         _permit: Claim,
     ) {
+        // Move the socket to this thread's I/O driver, or the accepting thread would relay each of its events.
+        let Ok(stream) = stream.into_std().and_then(TcpStream::from_std) else { return };
+
         let limits = &self.service.connection_limits;
         self.service.metrics.connections.inc();
         let first = tokio::select! {

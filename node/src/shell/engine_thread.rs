@@ -71,6 +71,8 @@ pub struct Wiring {
     pub tick: Duration,
     /// The runtime for the tasks that send snapshots.
     pub runtime: tokio::runtime::Handle,
+    /// The runtimes of the client threads.
+    pub client_runtimes: Vec<tokio::runtime::Handle>,
     /// The rate limit and timeout for sending snapshots.
     pub snapshots: StreamSettings,
     /// Called when a store flush starts.
@@ -389,7 +391,11 @@ impl Driver {
             Effect::WriteMark(mark) => drop(self.marks.send_replace(mark)),
             Effect::Flush => self.apply_lane.send(ApplyJob::FlushAll),
             Effect::ReleaseMemory => {
+                // Only a thread itself can release its part of the heap.
                 balsa_sys::release_memory();
+                for runtime in &self.wiring.client_runtimes {
+                    runtime.spawn(async { balsa_sys::release_memory() });
+                }
                 self.apply_lane.send(ApplyJob::ReleaseMemory);
             }
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),

@@ -33,12 +33,20 @@ pub const BLOCKING_THREADS_MAX: usize = 32;
 
 /// Spawns client tasks on the event loop, at a lower priority than the engine, peer connections and listeners.
 #[derive(Clone)]
-pub struct ClientTasks(mpsc::UnboundedSender<ClientTask>);
+pub struct ClientTasks {
+    tasks: mpsc::UnboundedSender<ClientTask>,
+    thread: ThreadId,
+}
 
 impl ClientTasks {
     /// Spawns a client task on the event loop.
     pub fn spawn(&self, client_task: ClientTask) {
-        let _ = self.0.send(client_task); // sending a task to the event loop fails only during shutdown
+        let _ = self.tasks.send(client_task); // sending a task to the event loop fails only during shutdown
+    }
+
+    /// Returns whether the caller runs on this event loop.
+    pub(super) fn is_current(&self) -> bool {
+        thread::current().id() == self.thread
     }
 }
 
@@ -55,7 +63,7 @@ pub struct EventLoop {
 
 impl EventLoop {
     /// Starts the event loop's thread, without an engine yet.
-    pub fn start(fatal: Fatal) -> std::io::Result<EventLoop> {
+    pub fn start(name: &'static str, fatal: Fatal) -> std::io::Result<EventLoop> {
         let runtime =
             Builder::new_current_thread().enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
         let handle = runtime.handle().clone();
@@ -63,7 +71,7 @@ impl EventLoop {
         let (driver, arriving) = oneshot::channel::<Driver>();
         let (ended, driver_ended) = oneshot::channel();
         let (alive, dropped) = oneshot::channel::<()>();
-        super::spawn("balsa-engine", fatal.clone(), move || {
+        let thread = super::spawn(name, fatal.clone(), move || {
             let clients = LocalSet::new();
             let (woken, mut woken_elsewhere) = mpsc::unbounded_channel::<Waker>();
             let slice = Rc::new(TimeSlice::default());
@@ -113,7 +121,7 @@ impl EventLoop {
         })?;
         Ok(EventLoop {
             handle,
-            client_tasks: ClientTasks(client_tasks),
+            client_tasks: ClientTasks { tasks: client_tasks, thread: thread.thread().id() },
             driver: Some(driver),
             driver_ended: Some(driver_ended),
             _alive: alive,
@@ -208,7 +216,7 @@ mod tests {
     #[test]
     fn slow_client_tasks_run_in_order_and_let_the_engine_run_between_them() {
         const TASKS: usize = 130; // more than twice as many as a `LocalSet` runs at once
-        let mut event_loop = EventLoop::start(Fatal::default()).unwrap();
+        let mut event_loop = EventLoop::start("test", Fatal::default()).unwrap();
         let (finished, mut seen_by_engine) = mpsc::unbounded_channel();
         let (report, reports) = std::sync::mpsc::channel();
         let clients = event_loop.client_tasks();
@@ -231,7 +239,7 @@ mod tests {
     #[test]
     fn client_tasks_that_another_thread_wakes_take_turns_with_those_that_are_always_ready() {
         const TASKS: u64 = 200;
-        let event_loop = EventLoop::start(Fatal::default()).unwrap();
+        let event_loop = EventLoop::start("test", Fatal::default()).unwrap();
         let turns = Arc::new(AtomicU64::new(0));
         for _ in 0..TASKS {
             let turns = turns.clone();

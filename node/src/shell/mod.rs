@@ -3,6 +3,7 @@
 //! | thread | owns | job |
 //! | --- | --- | --- |
 //! | `balsa-engine` | the [`EventLoop`], the [`Engine`] and the peer connections | handles events in batches and performs the effects |
+//! | `balsa-client` | some of the client connections | serves their requests; see [`ClientThreads`] |
 //! | `balsa-log` | the log's writer | persists all pending writes with one fdatasync (group commit) |
 //! | `balsa-apply` | the store's writer | applies entries that may read the disk, and sends their replies |
 //! | `balsa-flush` | nothing | writes frozen overlays to disk at low priority; waits while the disk is full |
@@ -22,6 +23,7 @@
 mod apply_thread;
 mod arrival;
 mod backups;
+mod client_threads;
 mod engine_thread;
 mod event_loop;
 mod flush_thread;
@@ -39,6 +41,7 @@ mod write_stages;
 
 pub use apply_thread::{BeginFlush, Flushed};
 pub use arrival::{Arrival, BufferPermit, Live};
+pub use client_threads::ClientThreads;
 pub use engine_thread::{Departure, Running, Wiring, start};
 pub use event_loop::{BLOCKING_THREADS_MAX, ClientTask, ClientTasks, EventLoop};
 pub use gauges::set_transport;

@@ -1,0 +1,70 @@
+//! The threads that serve client connections on a machine with more than two CPUs.
+//!
+//! Each is an [`EventLoop`] without an engine. A connection and its HTTP/2 streams stay on one thread, so they
+//! never wake another one, and all replies of an engine's turn share one wake-up. A work-stealing runtime
+//! would pay for both on every request.
+
+use super::{ClientTask, ClientTasks, EventLoop, Fatal};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::runtime::Handle;
+
+/// The client threads, which exit when this is dropped.
+pub struct ClientThreads(Vec<EventLoop>);
+
+impl ClientThreads {
+    /// Starts `count` threads.
+    pub fn start(count: usize, fatal: &Fatal) -> std::io::Result<ClientThreads> {
+        let loops = (0..count).map(|_| EventLoop::start("balsa-client", fatal.clone()));
+        loops.collect::<Result<_, _>>().map(ClientThreads)
+    }
+
+    /// Returns a function that spawns a task on the calling client thread, or else on each one in turn. Without
+    /// client threads, it uses the engine's.
+    pub fn spawner(&self, engine: &EventLoop) -> impl Fn(ClientTask) + Send + Sync + use<> {
+        let mut threads: Vec<ClientTasks> = self.0.iter().map(EventLoop::client_tasks).collect();
+        if threads.is_empty() {
+            threads.push(engine.client_tasks());
+        }
+
+        let turn = AtomicUsize::new(0);
+        move |task| {
+            let next = || &threads[turn.fetch_add(1, Ordering::Relaxed) % threads.len()];
+            threads.iter().find(|thread| thread.is_current()).unwrap_or_else(next).spawn(task);
+        }
+    }
+
+    /// Returns the runtime of each thread.
+    pub fn runtimes(&self) -> Vec<Handle> {
+        self.0.iter().map(|thread| thread.handle().clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::HashSet;
+    use std::sync::{Arc, mpsc};
+    use std::thread;
+
+    #[test]
+    fn connections_use_all_threads_and_keep_their_streams() {
+        let engine = EventLoop::start("engine", Fatal::default()).unwrap();
+        let threads = ClientThreads::start(3, &Fatal::default()).unwrap();
+        let spawn = Arc::new(threads.spawner(&engine));
+
+        let mut used = HashSet::new();
+        for _ in 0..3 {
+            let (sender, receiver) = mpsc::channel();
+            let spawn_stream = Arc::clone(&spawn);
+            spawn(Box::pin(async move {
+                sender.send(thread::current().id()).unwrap();
+                spawn_stream(Box::pin(async move { sender.send(thread::current().id()).unwrap() }));
+            }));
+
+            let connection = receiver.recv().unwrap();
+            assert_eq!(receiver.recv().unwrap(), connection);
+            used.insert(connection);
+        }
+        assert_eq!(used.len(), 3);
+    }
+}
