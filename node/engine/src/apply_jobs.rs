@@ -193,6 +193,11 @@ pub struct StoreWriter {
 }
 
 impl StoreWriter {
+    /// See [`Store::take_retired`].
+    pub fn take_retired(&mut self) -> Option<impl Send + use<>> {
+        self.stage.store_mut().take_retired()
+    }
+
     /// Creates the store's writer, which takes ownership of the apply stage.
     pub fn new(stage: ApplyStage) -> StoreWriter {
         StoreWriter {

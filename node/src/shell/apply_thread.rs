@@ -211,6 +211,13 @@ impl Writer {
             // Sending to the flush thread fails only during shutdown.
             let _ = self.flushes.send((job, (self.begin_flush)()));
         }
+        if let Some(overlay) = self.store.take_retired() {
+            // If no thread can be started, the overlay is dropped here.
+            let _ = std::thread::Builder::new().name("balsa-free".into()).spawn(move || {
+                balsa_sys::lower_thread_priority();
+                drop(overlay);
+            });
+        }
         self.backups.begin_durable(self.store.store());
         self.publish_stats();
     }

@@ -592,6 +592,12 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the last flushed overlay once no reader uses it. Dropping it takes milliseconds, so the caller
+    /// should do that on another thread.
+    pub fn take_retired(&mut self) -> Option<impl Send + use<>> {
+        self.retired.take_if(|(frozen, _)| Arc::strong_count(&frozen.overlay) == 1)
+    }
+
     /// Frees the last flushed overlay (memtable) without waiting for the next flush. This takes milliseconds.
     pub fn free_retired(&mut self) {
         self.retired = None;
