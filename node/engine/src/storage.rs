@@ -42,6 +42,8 @@ pub(super) struct Storage {
     log_bytes: u64,
     /// The free space on this node's disk, or `None` if it has not been measured yet.
     own_free_bytes: Option<u64>,
+    /// The part of the disk that was free or used by the store, at the last two measurements.
+    disk_bytes: [u64; 2],
     /// The free disk space that other nodes reported. Covers the members and at most [`NON_MEMBERS_MAX`] non-members.
     free_bytes: BTreeMap<NodeId, u64>,
     reported_ms: u64,
@@ -55,6 +57,12 @@ pub(super) struct Storage {
 }
 
 impl Storage {
+    /// Returns the size at which the store would leave `free_bytes` on the disk. A single low measurement does
+    /// not count, because merged files leave the store a moment before they leave the disk.
+    fn disk_capacity(&self, free_bytes: u64) -> u64 {
+        self.disk_bytes[0].max(self.disk_bytes[1]).saturating_sub(free_bytes)
+    }
+
     /// Forgets the disk space reports of all nodes except those in the given set, `others`.
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.low.retain(|id| others.contains(id));
@@ -73,6 +81,9 @@ impl<T: Tickets> Engine<T> {
         self.storage.store_bytes = space.store_bytes;
         self.storage.log_bytes = space.log_bytes;
         self.storage.own_free_bytes = Some(space.free_bytes);
+        let disk_bytes = space.free_bytes.saturating_add(space.store_bytes + self.archived.bytes());
+        self.storage.disk_bytes = [disk_bytes, self.storage.disk_bytes[0]];
+
         let is_due = self.now_ms >= self.storage.reported_ms + REPORT_INTERVAL_MS;
         let has_changed = is_low != self.storage.is_low;
         if has_changed {
@@ -145,10 +156,11 @@ impl<T: Tickets> Engine<T> {
 
     /// Returns the use of the store's capacity, once the disk has been measured.
     pub(super) fn space_status(&self) -> Option<SpaceStatus> {
-        let by_disk = self.storage.store_bytes.saturating_add(self.usable_bytes()?);
+        let store_bytes = self.store_bytes()?;
+        let by_disk = self.storage.disk_capacity(self.config.disk_headroom_bytes);
         Some(SpaceStatus {
             capacity_bytes: self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)),
-            returning_bytes: self.storage.store_bytes - self.space_policy.used_bytes(self.now_ms),
+            returning_bytes: store_bytes - self.space_policy.used_bytes(self.now_ms),
             history: self.leader_hints().history.clone(),
             throttled: self.space_policy.throttled().map(str::to_owned).collect(),
         })
@@ -166,8 +178,7 @@ impl<T: Tickets> Engine<T> {
         }
 
         // Light writers may exceed a quota for a while, but not a disk, so a margin is left for them.
-        let free_bytes = space.free_bytes.saturating_add(self.archived.bytes());
-        let capacity = space.store_bytes.saturating_add(free_bytes).saturating_sub(enough_bytes);
+        let capacity = self.storage.disk_capacity(enough_bytes);
         let by_disk = capacity - (capacity / 10).min(SCARCE_BYTES);
         Some(self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)))
     }

@@ -42,7 +42,13 @@ impl Service {
         let status = self.handle.status();
         let space = status.space.as_ref()?;
         let droppable_bytes = space.returning_bytes + space.history.reclaimable_bytes(revision);
-        let used_bytes = self.view().size_bytes().saturating_sub(droppable_bytes);
+
+        // The view is the first to show a flush, but the engine's measurement may be the first to show a merge.
+        let view = self.view();
+        let measured_bytes = status.store_bytes? + view.stats().overlay_bytes;
+        let total_bytes = if view.has_obsolete_files() { measured_bytes } else { view.size_bytes() };
+
+        let used_bytes = total_bytes.saturating_sub(droppable_bytes);
         Some(StoreSpace {
             used_bytes,
             free_bytes: space.capacity_bytes.saturating_sub(used_bytes),

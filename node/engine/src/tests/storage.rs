@@ -236,6 +236,15 @@ fn rejected_writes_halve_a_history_of_unknown_size_once_a_minute() {
 }
 
 #[test]
+fn one_low_measurement_does_not_lower_the_capacity() {
+    let mut node = leading();
+    for capacity_bytes in [QUOTA, 100] {
+        node.give(Event::Space(Space { free_bytes: HEADROOM + 100, ..ROOM }));
+        assert_eq!(node.engine.status().space.unwrap().capacity_bytes, capacity_bytes);
+    }
+}
+
+#[test]
 fn a_low_disk_gets_back_its_whole_headroom() {
     let mut node = leading();
     let period = |last_revision| Period { last_revision, reclaimable_bytes: 10, ..Period::default() };

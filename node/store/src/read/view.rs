@@ -138,6 +138,11 @@ impl View {
         self.state.layers.row_store.size_bytes() + self.state.stats.overlay_bytes
     }
 
+    /// Returns whether [`View::size_bytes`] includes files that have been merged into others since.
+    pub fn has_obsolete_files(&self) -> bool {
+        self.state.layers.row_store.is_outdated()
+    }
+
     /// Returns statistics for the metrics.
     pub fn stats(&self) -> Stats {
         self.state.stats
