@@ -316,7 +316,7 @@ settings! {
         /// Time after which an idle client connection is closed, in milliseconds [default: 120000]
         idle_timeout_ms: u64 = 120_000, "BALSA_IDLE_TIMEOUT_MS", "MS";
         /// Number of threads that serve client connections. With 0, they run on the Raft engine's thread, which is most
-        /// efficient on small machines. Default: the number of CPUs minus one but at most 8, or 0 with one or two CPUs
+        /// efficient on small machines. Default: the number of CPUs minus one but at most 4, or 0 with one or two CPUs
         client_threads: usize, "BALSA_CLIENT_THREADS", "N";
     }
 
@@ -546,8 +546,9 @@ impl Config {
     }
 }
 
-/// With more client threads than this, the engine's thread limits the throughput.
-const DEFAULT_CLIENT_THREADS_MAX: usize = 8;
+/// A get costs the client threads about three times as much as the engine's thread, and a put about the same.
+/// With more of them than this, the engine limits the throughput.
+const DEFAULT_CLIENT_THREADS_MAX: usize = 4;
 
 /// Returns the default number of client threads: one per CPU, minus one for the Raft engine. With one or two CPUs the
 /// default is 0, and the engine thread serves clients itself.

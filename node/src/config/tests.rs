@@ -350,7 +350,7 @@ fn a_joining_node_has_no_default_slot() {
 
 #[test]
 fn small_machines_have_no_dedicated_client_threads() {
-    assert_eq!([1, 2, 3, 8, 64].map(threads_for_clients), [0, 0, 2, 7, 8]);
+    assert_eq!([1, 2, 3, 8, 64].map(threads_for_clients), [0, 0, 2, 4, 4]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::format::rows::{self, KeyRow, TABLE_KEYS};
 use crate::row_store::{RowIter, RowSnapshot};
 
 /// The approximate memory limit of one row cache. Two caches can exist at once, because a replaced cache is freed only
-/// by the next flush.
+/// once its readers are gone.
 const BYTES_MAX: u64 = 7 << 20;
 /// The approximate memory overhead of a cached row.
 const ROW_BYTES: usize = 260;
