@@ -10,7 +10,7 @@ const SEEDS: std::ops::Range<u64> = 501..517;
 /// Only one run in ten loses a chunk of a snapshot.
 const SEED_WITH_CUT_SNAPSHOT: u64 = 13;
 /// Compaction usually keeps the store below its quota.
-const SEED_WITH_FULL_STORE: u64 = 35;
+const SEED_WITH_FULL_STORE: u64 = 140;
 
 fn run(seed: u64, seconds: u64) -> Report {
     let report = run_hour(seed, &Options { length: seconds * SECOND, ..Options::default() });
