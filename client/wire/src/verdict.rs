@@ -378,7 +378,7 @@ fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<
     );
     let steps = steps_to_enlarge(low, place);
     let sentence = format!(
-        "Free space on the {disks}. Writes resume automatically once more than `disk_headroom_bytes` is free."
+        "Free space on the {disks}. Writes resume automatically once an eighth more than `disk_headroom_bytes` is free."
     );
     let finding = Finding::new("BalsaDiskFilling", Tone::Bad, low, sentence, steps);
     (Verdict::new(Tone::Bad, "This node knows no leader.", text), vec![finding])
