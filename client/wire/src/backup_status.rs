@@ -1,7 +1,5 @@
 //! The state of scheduled backups, in the field `backups` of `GET /v1/cluster`.
 
-use crate::duration::spoken;
-use crate::verdict::{Finding, Tone};
 use serde::{Deserialize, Serialize};
 
 /// The code of the health finding about scheduled backups, and the name of the corresponding alert.
@@ -60,27 +58,6 @@ impl BackupStatus {
     /// Returns whether [`OVERDUE_INTERVALS`] have passed without a verified backup.
     pub fn is_overdue(&self) -> bool {
         self.age_ms > self.interval_ms.saturating_mul(OVERDUE_INTERVALS)
-    }
-
-    /// Returns a health finding if backups fail or are overdue. It is a note until they are overdue.
-    pub fn finding(&self) -> Option<Finding> {
-        let problem = match &self.error {
-            Some(error) => format!("Scheduled backups have a problem: {}.", error.trim_end_matches('.')),
-            None if self.is_overdue() => format!("Scheduled backups to {} are overdue.", self.destination),
-            None => return None,
-        };
-        let newest = match self.newest {
-            Some(_) => format!("The newest backup is {} old.", spoken(self.age_ms)),
-            None => "This node knows of no backup.".to_owned(),
-        };
-        Some(Finding {
-            code: BACKUP_OLD.to_owned(),
-            tone: Tone::Warning,
-            slots: Vec::new(),
-            for_ms: self.is_overdue().then_some(self.age_ms),
-            sentence: format!("{problem} {newest}"),
-            steps: Vec::new(),
-        })
     }
 }
 

@@ -7,7 +7,8 @@
 //!    `challenge` requests them.
 //! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for old feature levels
 //!    and `renewals`), `watch`, `locks`, `backup`, `prefixes` and `key_hash`.
-//! 4. `limits` bounds the resources that they use, and reports who is near a limit.
+//! 4. `limits` bounds the resources that they use. `long_reads`, `reservation` and `table_space` apply
+//!    further limits to a request, and `pressure` reports who is near a limit.
 //! 5. `state` holds the shared state, and records each finished request in the metrics and in `telemetry`. `stream_meter` does
 //!    that for streams.
 //!
@@ -21,6 +22,7 @@ mod challenge;
 mod compat;
 mod connection;
 mod context;
+mod declared_rules;
 mod error;
 mod health;
 mod key_hash;
@@ -29,11 +31,15 @@ mod limits;
 mod listener;
 mod locks;
 mod login;
+mod long_reads;
 mod prefixes;
+mod pressure;
 mod renewals;
+mod reservation;
 mod state;
 mod store_size;
 mod stream_meter;
+mod table_space;
 mod telemetry;
 mod watch;
 mod write;
@@ -55,15 +61,15 @@ pub(crate) use caller::{Caller, FIRST_ENTRIES};
 pub(crate) use connection::{ClientStream, ConnectionInfo, may_warn};
 pub use context::Consistency;
 pub(crate) use context::RequestContext;
+pub(crate) use declared_rules::DeclaredRules;
 pub(crate) use error::{Error, ErrorReport};
 pub(crate) use limits::admission::WritePermit;
-pub(crate) use limits::long_reads::{IncompleteResponse, LongRead};
 pub(crate) use limits::response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use limits::unread::UnreadGuard;
 pub(crate) use limits::value_size::{TXN_BYTES_MAX, TooLarge, unescaped_len};
 pub(crate) use listener::{CLOSE_TIMEOUT, Connection, ConnectionHandler, ListenerState, listen};
 pub(crate) use locks::{Disconnect, LockWaiter, release_as_node};
-pub(crate) use prefixes::declared::DeclaredRules;
+pub(crate) use long_reads::{IncompleteResponse, LongRead};
 pub(crate) use prefixes::rule_set::{RuleChange, RuleSet, overlap};
 pub(crate) use state::BackupReport;
 pub(crate) use stream_meter::StreamMeter;

@@ -1,6 +1,6 @@
 //! The size of this node's store, and the size to which it may grow.
 
-use super::limits::pressure::used_percent;
+use super::pressure::used_percent;
 use super::state::Service;
 use crate::metrics::Metrics;
 use balsa_wire::bulk::StoreSpace;

@@ -3,6 +3,7 @@
 use super::{Finding, HEALTHY, INTEGRITY, Step, Tone, Verdict};
 use crate::backup_status::{BACKUP_OLD, BackupStatus};
 use crate::cluster::{ClusterAnswer, Health};
+use crate::duration::spoken;
 use std::cmp::Reverse;
 
 impl Finding {
@@ -31,6 +32,29 @@ impl Finding {
             BACKUP_OLD => "Scheduled backups are overdue. Writes continue.".to_owned(),
             _ => format!("{first_sentence} Writes continue."),
         }
+    }
+}
+
+impl BackupStatus {
+    /// Returns a health finding if backups fail or are overdue. It is a note until they are overdue.
+    pub fn finding(&self) -> Option<Finding> {
+        let problem = match &self.error {
+            Some(error) => format!("Scheduled backups have a problem: {}.", error.trim_end_matches('.')),
+            None if self.is_overdue() => format!("Scheduled backups to {} are overdue.", self.destination),
+            None => return None,
+        };
+        let newest = match self.newest {
+            Some(_) => format!("The newest backup is {} old.", spoken(self.age_ms)),
+            None => "This node knows of no backup.".to_owned(),
+        };
+        Some(Finding {
+            code: BACKUP_OLD.to_owned(),
+            tone: Tone::Warning,
+            slots: Vec::new(),
+            for_ms: self.is_overdue().then_some(self.age_ms),
+            sentence: format!("{problem} {newest}"),
+            steps: Vec::new(),
+        })
     }
 }
 

@@ -2,12 +2,8 @@
 
 pub(super) mod admission;
 pub(super) mod limiters;
-pub(super) mod long_reads;
-pub(super) mod pressure;
 pub(super) mod reads;
-mod reservation;
 pub(super) mod response_budget;
 pub(super) mod settings;
-mod table_space;
 pub(super) mod unread;
 pub(super) mod value_size;

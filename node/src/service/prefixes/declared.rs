@@ -1,23 +1,12 @@
-//! The state of the declared prefix rules, and the findings about those that are not in force.
+//! The findings about declared prefix rules that are not in force.
 
 use crate::service::caller::Caller;
+use crate::service::declared_rules::DeclaredRules;
 use balsa_wire::prefixes::EACH_FOLDER;
 use balsa_wire::verdict::{Finding, Step, Tone};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of rules that status names.
 const NAMED_RULES: usize = 5;
-
-/// The result of this node's last comparison of the stored rules with their declaration.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DeclaredRules {
-    /// The declared prefixes, whose rules the API must not change.
-    pub(crate) prefixes: BTreeSet<String>,
-    /// The reason for each prefix whose rule is not as declared.
-    pub(crate) problems: BTreeMap<String, String>,
-    /// The error, if the declaration as a whole cannot be parsed.
-    pub(crate) syntax_error: Option<String>,
-}
 
 impl DeclaredRules {
     /// Describes the rules that are not in force, as far as the caller may know.

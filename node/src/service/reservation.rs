@@ -3,10 +3,10 @@
 //! A response's size is known only after the read. If the budget has no space for it, the request drops the result, waits until it
 //! can reserve that much, and reads again. A waiting request therefore holds no data, and small reads never wait.
 
-use super::response_budget::POLL_INTERVAL;
-use crate::service::context::RequestContext;
-use crate::service::error::Error;
-use crate::service::telemetry::trace::RequestTrace;
+use super::context::RequestContext;
+use super::error::Error;
+use super::limits::response_budget::POLL_INTERVAL;
+use super::telemetry::trace::RequestTrace;
 use balsa_engine::limit::Limit;
 use std::time::Instant;
 

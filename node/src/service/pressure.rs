@@ -1,9 +1,9 @@
 //! The principals and prefixes that are near a limit, for status and the metrics, and the principals' shares of the connections.
 
-use crate::service::caller::Caller;
-use crate::service::context::RequestContext;
-use crate::service::error::Error;
-use crate::service::state::Service;
+use super::caller::Caller;
+use super::context::RequestContext;
+use super::error::Error;
+use super::state::Service;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::{CrowdedTable, QuotaUse, SHARES_LEVEL, View};
 use balsa_wire::verdict::{Finding, Step, Tone};
@@ -15,7 +15,7 @@ const FILLING_PERCENT: u64 = 80;
 const NAMED_PREFIXES: usize = 5;
 
 /// Returns the use of the tighter limit of a quota, in percent.
-pub(in crate::service) fn used_percent(QuotaUse { rule, used, .. }: &QuotaUse) -> u64 {
+pub(super) fn used_percent(QuotaUse { rule, used, .. }: &QuotaUse) -> u64 {
     let percent =
         |used: i64, limit: Option<u64>| limit.map_or(0, |limit| 100 * used.cast_unsigned() / limit.max(1));
     percent(used.keys, rule.max_keys).max(percent(used.bytes, rule.max_bytes))
@@ -23,7 +23,7 @@ pub(in crate::service) fn used_percent(QuotaUse { rule, used, .. }: &QuotaUse) -
 
 impl Service {
     /// Returns this node's own limits that one principal has nearly reached.
-    pub(in crate::service) fn crowded_budgets(&self) -> impl Iterator<Item = CrowdedTable> {
+    pub(super) fn crowded_budgets(&self) -> impl Iterator<Item = CrowdedTable> {
         let budgets = [("watchers", self.hub.budget()), ("connections", &self.connections)];
         budgets.into_iter().filter_map(|(what, budget)| {
             let (heaviest, held) = budget.dominant()?;

@@ -3,12 +3,12 @@
 //! A long read pins a view of the store, and with it memtables and replaced files. Their number and duration are
 //! therefore limited. A long read occupies a thread only while it reads a page, and never while it waits for the client.
 
-use super::response_budget::POLL_INTERVAL;
+use super::connection::may_warn;
+use super::context::RequestContext;
+use super::error::Error;
+use super::limits::response_budget::POLL_INTERVAL;
+use super::state::Service;
 use crate::fair::{FairPermit, Holder};
-use crate::service::connection::may_warn;
-use crate::service::context::RequestContext;
-use crate::service::error::Error;
-use crate::service::state::Service;
 use balsa_engine::limit::Limit;
 use bytes::Bytes;
 use futures_util::{Stream, stream};

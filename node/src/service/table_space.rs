@@ -4,8 +4,8 @@
 //! replicated, so the node that receives a write adds the limit to its command. The store enforces it, because only the store can
 //! recognize a retry.
 
-use crate::service::context::RequestContext;
-use crate::service::state::Service;
+use super::context::RequestContext;
+use super::state::Service;
 use balsa_store::command::{Operation, RequestId};
 use balsa_store::{CrowdedTable, Rights, Table, View};
 
@@ -16,11 +16,7 @@ const LIMIT_BYTES_MIN: u64 = 1 << 20;
 
 impl RequestContext {
     /// Returns the limit for a write that may add a row to a table.
-    pub(in crate::service) fn table_bytes_max(
-        &self,
-        operation: &Operation,
-        request: Option<&RequestId>,
-    ) -> Option<u64> {
+    pub(super) fn table_bytes_max(&self, operation: &Operation, request: Option<&RequestId>) -> Option<u64> {
         let adds_row =
             request.is_some() || matches!(operation, Operation::GrantLease(_) | Operation::AcquireLock(_));
         adds_row.then(|| self.service.table_bytes_max(&self.view(), self.caller.rights()))?
@@ -29,7 +25,7 @@ impl RequestContext {
 
 impl Service {
     /// Returns the tables in which a principal has used 80% of its space.
-    pub(in crate::service) fn crowded_table_space(&self, view: &View) -> impl Iterator<Item = CrowdedTable> {
+    pub(super) fn crowded_table_space(&self, view: &View) -> impl Iterator<Item = CrowdedTable> {
         let tables = [
             (Table::Leases, "bytes for leases"),
             (Table::Locks, "bytes for locks"),
