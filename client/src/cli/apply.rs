@@ -55,8 +55,8 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
 
     // A rejection may be due to a wrong prefix or file, whose values do not belong in a log.
     let checked = checked.await;
-    if !difference::print_changes(output, &plan.changes, &plan.excluded, args.hide_values || checked.is_err())
-    {
+    let hide_values = args.hide_values || checked.is_err() || plan.may_lose_secrets;
+    if !difference::print_changes(output, &plan.changes, &plan.excluded, hide_values) {
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
     let batches = checked?;

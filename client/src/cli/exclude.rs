@@ -21,6 +21,8 @@ pub(super) struct Exclusions {
 struct Exclusion {
     text: String,
     globs: Vec<Pattern>,
+    /// The globs of the text read as a dotted path, such as `db.*` or jq's `.db.password`.
+    slashed_globs: Vec<Pattern>,
     has_matched: Cell<bool>,
 }
 
@@ -28,9 +30,7 @@ impl Exclusions {
     pub(super) fn new(prefix: &str, patterns: &[String]) -> Result<Exclusions, CliError> {
         let parse = |typed: &String| match typed.trim_start_matches("./").trim_matches('/') {
             "" => Err(CliError::Usage("--exclude is empty; is a variable unset?".to_owned())),
-            text => {
-                Ok(Exclusion { text: text.to_owned(), globs: globs(text), has_matched: Cell::new(false) })
-            }
+            text => Ok(Exclusion::new(text)),
         };
         Ok(Exclusions {
             prefix: prefix.to_owned(),
@@ -115,6 +115,13 @@ impl Exclusions {
 }
 
 impl Exclusion {
+    fn new(text: &str) -> Exclusion {
+        // A single leading dot belongs to a hidden file, such as `.env`.
+        let path = text.strip_prefix('.').filter(|rest| rest.contains('.')).unwrap_or(text);
+        let slashed_globs = globs(&path.replace('.', "/"));
+        Exclusion { text: text.to_owned(), globs: globs(text), slashed_globs, has_matched: Cell::new(false) }
+    }
+
     fn covers(&self, prefix: &str, name: &str) -> bool {
         let prefix = prefix.trim_start_matches('/');
         let matches = |path: &str| self.globs.iter().any(|glob| glob.matches(path));
@@ -126,8 +133,9 @@ impl Exclusion {
 
     /// Returns whether the pattern matches no key, but would cover `name` if dots and slashes were the same.
     fn misspells(&self, name: &str) -> bool {
-        let meant = self.text.replace('.', "/");
-        !self.has_matched.get() && with_folders(name).any(|path| path.replace('.', "/") == meant)
+        let matches =
+            |path: &str| self.slashed_globs.iter().any(|glob| glob.matches(&path.replace('.', "/")));
+        !self.has_matched.get() && with_folders(name).any(matches)
     }
 }
 

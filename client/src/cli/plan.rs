@@ -6,6 +6,7 @@ use super::args::{FileFormat, Hazard, SourceArgs};
 use super::batch::{self, Change};
 use super::error::CliError;
 use super::exclude::Exclusions;
+use super::fields;
 use super::formats::{self, PLAIN_TEXT};
 use super::keys::{self, Items, matching};
 use super::output::{Output, name};
@@ -23,6 +24,8 @@ pub(super) struct Plan {
     pub(super) unleased: BTreeMap<String, u64>,
     pub(super) changes: Vec<Change>,
     pub(super) excluded: Exclusions,
+    /// Whether a stored value is lost beside a blank overlay, which may have provided it.
+    pub(super) may_lose_secrets: bool,
     source_hazards: Vec<(Hazard, String)>,
 }
 
@@ -94,13 +97,29 @@ impl Plan {
 
         let changes = batch::changes(now, wanted);
         hazards.extend(blank_overlays.iter().find_map(|path| source::blank_overlay_hazard(path, &changes)));
+        let may_lose_secrets =
+            !blank_overlays.is_empty() && changes.iter().flat_map(fields::losses).next().is_some();
+        if may_lose_secrets {
+            let problem = "this overlay is blank, as after a failed decryption, so no values are shown; if it \
+                           is empty on purpose, put a comment into it";
+            let names = Vec::from_iter(blank_overlays.iter().map(|path| path.display().to_string()));
+            output.warn_about(names.iter(), problem);
+        }
 
         let large = changes
             .iter()
             .filter(|change| change.value_bytes() > batch::TXN_BYTES_MAX)
             .map(|change| &change.key);
         output.warn_about(large, "larger than 1 MiB, the default limit of a value");
-        Ok(Plan { prefix: prefix.to_owned(), revision, unleased, changes, excluded, source_hazards: hazards })
+        Ok(Plan {
+            prefix: prefix.to_owned(),
+            revision,
+            unleased,
+            changes,
+            excluded,
+            source_hazards: hazards,
+            may_lose_secrets,
+        })
     }
 
     pub(super) fn deleted(&self) -> impl Iterator<Item = &str> + Clone {
@@ -155,9 +174,7 @@ impl Plan {
 
     /// Returns whether an input is empty by a likely mistake. The differences would then show its secrets.
     pub(super) fn lacks_input(&self) -> bool {
-        self.source_hazards
-            .iter()
-            .any(|(hazard, _)| matches!(hazard, Hazard::EmptyFile | Hazard::EmptyOverlay))
+        self.may_lose_secrets || self.source_hazards.iter().any(|(hazard, _)| *hazard == Hazard::EmptyFile)
     }
 
     /// Warns where `apply` would fail.

@@ -51,7 +51,7 @@ pub(super) struct Source {
 /// The contents of one file or directory.
 struct Layer {
     parsed: Parsed,
-    /// Whether it contains nothing at all. A comment or `{}` shows that a file has no keys on purpose.
+    /// Whether it is [blank](blank::is_blank).
     is_blank: bool,
 }
 
@@ -133,7 +133,7 @@ fn read_file(
             "{name} looks like YAML; {when}confirm that with --format yaml"
         )));
     }
-    Ok(Layer { parsed, is_blank: text.trim().is_empty() })
+    Ok(Layer { parsed, is_blank: blank::is_blank(&text) })
 }
 
 fn name_of(file: &Path) -> std::path::Display<'_> {

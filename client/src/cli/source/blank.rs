@@ -8,6 +8,12 @@ use crate::is_stdout;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
+/// Returns whether a text has no content. A converter between YAML and JSON turns empty input into `null` or
+/// a document marker, whereas a comment or `{}` shows that a file has no keys on purpose.
+pub(super) fn is_blank(text: &str) -> bool {
+    text.split_whitespace().all(|word| matches!(word, "null" | "---" | "..."))
+}
+
 /// Returns a hazard if the changes lose a stored value that the blank overlay at `path` may have provided.
 pub(in crate::cli) fn blank_overlay_hazard(path: &Path, changes: &[Change]) -> Option<(Hazard, String)> {
     // Repositories keep blank files as placeholders, which must not block every edit of the first file.
