@@ -300,7 +300,10 @@ impl FileSync<'_> {
         let mut directory = Directory::open(path).map_err(failed)?;
         directory::check_names(&files).map_err(failed)?;
         if !self.may_switch_prefix {
-            directory.check_prefix(prefix, &files).map_err(failed)?;
+            let doubtful = directory.check_prefix(prefix, &files).map_err(failed)?;
+            let problem = "removing this file, which has no key; if another prefix wrote it, give that \
+                           prefix its own directory";
+            self.output.warn_about(doubtful.iter(), problem);
         }
 
         let copies = directory.adopt(&files).map_err(failed)?;

@@ -104,6 +104,23 @@ async fn a_directory_of_0_5_0_loses_its_outdated_version_and_gets_an_owner() -> 
 }
 
 #[tokio::test]
+async fn the_first_update_of_a_directory_of_0_5_0_names_the_files_that_it_removes() -> Outcome<()> {
+    let script = r#"{ $balsa put s/a 1; $balsa put s/b 1; $balsa put t/a 2; } >&2
+        $balsa sync s/ out/ --once; rm out/.balsa/prefix; $balsa sync t/ out/ --once"#;
+    let (_, said) = scenario(script).await?;
+    assert!(said.contains("warning: `b`: removing this file"), "{said}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_copy_without_links_is_synced_as_advised() -> Outcome<()> {
+    let script = r#"$balsa put s/a 1 >&2; $balsa sync s/ out/ --once; cp -RL out copy
+        fails 'delete `.balsa`' sync s/ copy/ --once; rm -r copy/.balsa; $balsa sync s/ copy/ --once; cat copy/a"#;
+    assert_eq!(scenario(script).await?.0, "1");
+    Ok(())
+}
+
+#[tokio::test]
 async fn identical_files_are_adopted_with_their_permissions() -> Outcome<()> {
     let script = r#"mkdir -p out/d; printf 1 | tee out/{a,gone} >out/d/b; chmod 600 out/a; chmod 700 out/d
         $balsa apply t/ out >&2; printf L >out/d/local; $balsa sync t/ out/ --once
@@ -144,7 +161,7 @@ async fn an_excluded_field_is_neither_lost_nor_shown() -> Outcome<()> {
         sed s/hunter2/default/ all.yaml >default.yaml; sed 's/host: a/host: c/' all.yaml >moved.yaml
         $balsa import s/ all.yaml; $balsa import flat/ all.yaml --flatten; $balsa import t/ app.yaml
 
-        for pattern in db/password s/db/password db.password '*password' 'db/users/*/pin'; do
+        for pattern in db/password s/db/password db.password .db.password '*.password' '*password' 'db/users/*/pin'; do
           for command in apply 'apply --flatten' import; do fails 'would be lost' $command s/ app.yaml --exclude "$pattern"; done
           for sides in 's/ --file app.yaml' 's/ t/' 't/ s/'; do $balsa diff $sides --exclude "$pattern" || [ $? = 1 ]; done
         done
@@ -169,8 +186,13 @@ async fn an_empty_overlay_is_rejected_only_if_stored_values_are_lost() -> Outcom
 
           true | fails empty-overlay apply $target app.yaml -
           fails empty-overlay apply $target default.yaml <(echo)
+          fails empty-overlay apply $target default.yaml <(echo null)
+          fails empty-overlay apply $target default.yaml <(echo ---)
           fails empty-overlay apply $target app.yaml blank.yaml
-          for base in '' '--file app.yaml'; do $balsa diff $target $base --file blank.yaml || [ $? = 1 ]; done
+          for base in '' '--file app.yaml' '--file default.yaml'; do
+            $balsa diff $target $base --file blank.yaml || [ $? = 1 ]
+          done
+          $balsa apply $target default.yaml blank.yaml; store
 
           $balsa apply $target app.yaml none.yaml --hide-values; store
           $balsa apply $target app.yaml blank.yaml --hide-values --allow empty-overlay

@@ -85,9 +85,10 @@ async fn only_a_successful_render_replaces_the_file() -> Outcome<()> {
         $balsa put s/d/x 1 >&2; TMPDIR=missing render 'tr -d " \n"' --nested
         render 'printf good' --check 'grep -q good "$1"'; render 'printf bad' --check 'grep -q good "$1"'
         render 'echo half; false'; render 'false | cat'; render 'echo half; sleep 100' --command-timeout 100ms
-        render ' ' --allow-empty; render true --allow-empty
+        render ' ' --allow-empty; render 'false | cat' --allow-empty
+        $balsa delete s/d/x >&2; render true --allow-empty
         $balsa sync s/ d/ --once --render cat || echo $?"#;
-    let kept = "kept good\n".repeat(5);
+    let kept = "kept good\n".repeat(6);
     assert_eq!(scenario(script).await?, format!("{}\ngood\n{kept}\n2\n", r#"{"d":{"x":1}}"#));
     Ok(())
 }

@@ -261,7 +261,7 @@ pub struct SyncArgs {
     /// Shell command that reads the keys as a JSON object, and prints the file
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["format", "raw"], value_parser = script)]
     pub render: Option<String>,
-    /// Update the file or directory even if there are no keys, or if --render prints nothing
+    /// Update the file or directory even if there are no keys
     #[arg(long)]
     pub allow_empty: bool,
     /// Replace the files that another prefix has written to the directory

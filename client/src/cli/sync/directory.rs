@@ -86,6 +86,11 @@ impl Directory {
         }
         ensure!(path.symlink_metadata()?.is_dir(), "`{STATE_DIRECTORY}` is not a directory");
 
+        ensure!(
+            !root.join(CURRENT).symlink_metadata().is_ok_and(|current| current.is_dir()),
+            "`{CURRENT}` is no link, as after a copy that followed links; delete `{STATE_DIRECTORY}`"
+        );
+
         // Some file systems have no locks.
         let state = File::open(&path)?;
         ensure!(

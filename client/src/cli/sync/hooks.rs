@@ -63,10 +63,10 @@ impl<'a> Hooks<'a> {
         output.rewind().and_then(|()| output.read_to_end(&mut contents)).map_err(failed)?;
 
         // A pipeline succeeds without output when its first command fails.
-        if contents.is_empty() && !self.args.allow_empty {
-            return Err(CliError::Failed(
-                "the render command printed nothing, which needs --allow-empty".to_owned(),
-            ));
+        if contents.is_empty() && json.trim_ascii() != b"{}" {
+            let why = "the render command printed nothing, although there are keys; if it may leave out all \
+                       of them, let it print a comment or an empty line too";
+            return Err(CliError::Failed(why.to_owned()));
         }
         Ok(contents)
     }

@@ -16,19 +16,26 @@ use walkdir::WalkDir;
 const PREFIX: &str = ".balsa/prefix";
 
 impl Directory {
-    /// Fails if the directory has the files of another prefix.
-    pub(in crate::cli::sync) fn check_prefix(&self, prefix: &str, files: &Files) -> anyhow::Result<()> {
+    /// Fails if the directory has the files of another prefix. If that is unknown, returns the files that an
+    /// update would delete.
+    pub(in crate::cli::sync) fn check_prefix(
+        &self,
+        prefix: &str,
+        files: &Files,
+    ) -> anyhow::Result<Vec<String>> {
         let advice = "give each prefix its own directory, or pass --switch-prefix to replace the files";
         if let Some(recorded) = self.recorded_prefix() {
             ensure!(recorded == prefix, "it has the files of the prefix `{recorded}`; {advice}");
-            return Ok(());
+            return Ok(Vec::new());
         }
 
         // Balsa 0.5.0 recorded no prefix, so the names are the only evidence.
         let written = self.current.written();
         let is_related = written.is_empty() || files.keys().any(|name| written.contains(Path::new(name)));
         ensure!(is_related, "none of its synced files is a key of `{prefix}`; {advice}");
-        Ok(())
+
+        let names = written.iter().map(|name| name.display().to_string());
+        Ok(names.filter(|name| !files.contains_key(name)).collect())
     }
 
     pub(in crate::cli::sync) fn record_prefix(&self, prefix: &str) -> anyhow::Result<()> {
