@@ -150,6 +150,17 @@ async fn a_lost_key_returns_but_a_successor_keeps_its_own() -> Outcome<()> {
 }
 
 #[tokio::test]
+async fn a_lease_that_has_lost_its_key_is_neither_reused_nor_revoked() -> Outcome<()> {
+    let script = r#"lease() { $balsa -o json get k | grep -Eo '"lease": *[0-9]+' | tr -dc 0-9; }
+        $balsa register k v --ttl 10m --drain 0s -- sleep 100 2>notes &
+        await 'grep -q registered notes'; first=$(lease)
+        { $balsa put other kept --lease $first; $balsa delete k; } >&2
+        await '[ "$(lease)" ]'; kill $!; wait $! || $balsa get -r other"#;
+    assert_eq!(scenario(script).await?.0, "kept\n");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_registration_replaces_neither_an_ordinary_key_nor_a_later_instance() -> Outcome<()> {
     let script = r#"$balsa put k ordinary >&2; $balsa register k v -- sleep 100 2>notes &
         await 'grep -q "somebody else" notes'; kill $!; wait $! || $balsa get -r k

@@ -34,6 +34,8 @@ pub(super) struct Registration<'a> {
     value: Box<RawValue>,
     /// The lease that the key may have.
     lease: Option<u64>,
+    /// Whether the key had that lease when it was last read or written.
+    is_attached: bool,
     /// The revision of the key when it was first read, which is 0 if it did not exist.
     first_revision: Option<u64>,
     was_written: bool,
@@ -61,6 +63,7 @@ impl<'a> Registration<'a> {
             args,
             value,
             lease: None,
+            is_attached: false,
             first_revision: None,
             was_written: false,
             log: StateLog::default(),
@@ -131,33 +134,56 @@ impl<'a> Registration<'a> {
     }
 
     async fn register(&mut self) -> Result<State, CliError> {
-        let lease = self.renew().await?;
-        let put = self.client.put(&self.args.key, &self.value).lease(lease);
-        let put = match self.read().await? {
+        self.renew().await?;
+        let item = self.read().await?;
+        if self.lease.is_some() && item.as_ref().is_some_and(|item| item.lease == self.lease) {
+            self.is_attached = true;
+            return Ok(State::Registered);
+        }
+
+        // A lease that has lost its key is left to expire. If the cluster was recreated, its ID may now
+        // belong to another client.
+        if std::mem::take(&mut self.is_attached) {
+            self.lease = None;
+        }
+
+        let put = self.client.put(&self.args.key, &self.value);
+        let put = match item {
             None => put.if_absent(),
-            Some(item) if item.lease == Some(lease) => return Ok(State::Registered),
             Some(item) if item.lease.is_some() && Some(item.revision) == self.first_revision => {
                 put.if_revision(item.revision)
             }
             Some(_) => return Ok(State::Displaced),
         };
 
+        let lease = self.lease_or_grant().await?;
+
         // The write may be applied even if it fails or is cancelled.
         self.was_written = true;
-        match put.await {
-            Ok(_) => Ok(State::Registered),
+        match put.lease(lease).await {
+            Ok(_) => {
+                self.is_attached = true;
+                Ok(State::Registered)
+            }
             Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(State::Displaced),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Renews the lease, or grants one if there is none.
-    async fn renew(&mut self) -> Result<u64, WriteError> {
+    /// Renews the lease, or forgets it if it has expired.
+    async fn renew(&mut self) -> Result<(), WriteError> {
+        let Some(lease) = self.lease else { return Ok(()) };
+        match self.client.keep_lease_within(lease, self.interval()).await {
+            Ok(_) => {}
+            Err(error) if is_gone(&error) => self.lease = None,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn lease_or_grant(&mut self) -> Result<u64, WriteError> {
         if let Some(lease) = self.lease {
-            match self.client.keep_lease_within(lease, self.interval()).await {
-                Err(error) if is_gone(&error) => self.lease = None,
-                renewed => return renewed.map(|_| lease),
-            }
+            return Ok(lease);
         }
         let granted = self.client.grant_lease(self.args.ttl).await?;
         Ok(*self.lease.insert(granted.lease))
