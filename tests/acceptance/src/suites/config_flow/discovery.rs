@@ -13,6 +13,8 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/nginx");
+/// The longest delay of a restart in the example.
+const SPLAY: Duration = Duration::from_secs(30);
 
 /// A copy of the example, with nginx on a free port.
 struct Example<'a> {
@@ -72,6 +74,13 @@ pub(super) async fn run(lab: &Lab<'_>, cluster: &mut Cluster, quick: bool) -> Ou
         outcome
     };
     let (first, second, ()) = tokio::try_join!(load(), load(), faults)?;
+
+    if !quick {
+        lab.client.put("web/greeting", "Welcome").await.context("change the setting")?;
+        for (port, _) in &instances {
+            example.wait_for_greeting("Welcome", *port).await?;
+        }
+    }
 
     for (_, instance) in &mut instances {
         instance.stop().await?;
@@ -136,7 +145,7 @@ impl<'a> Example<'a> {
         for node in 0..cluster.size() {
             cluster.restart(node)?;
         }
-        self.wait_for_response_from(port).await?;
+        self.wait_for_greeting("Hello", port).await?;
         eventually("the stopped instance's key to expire", WAIT_TIMEOUT, async || {
             let count = self.lab.client.range().prefix("services/web/").count().await.context("count")?;
             Ok((count == 3).then_some(()))
@@ -158,13 +167,14 @@ impl<'a> Example<'a> {
 
     async fn start_instance(&self, port: u16) -> Outcome<Job> {
         let instance = self.start(&format!("./instance {port}"))?;
-        self.wait_for_response_from(port).await?;
+        self.wait_for_greeting("Hello", port).await?;
         Ok(instance)
     }
 
-    async fn wait_for_response_from(&self, port: u16) -> Outcome<()> {
-        eventually("nginx to use an instance", WAIT_TIMEOUT, async || {
-            Ok(self.get().await.is_ok_and(|body| body == format!("Hello from {port}\n")).then_some(()))
+    async fn wait_for_greeting(&self, greeting: &str, port: u16) -> Outcome<()> {
+        let expected = format!("{greeting} from {port}\n");
+        eventually("nginx to use an instance", SPLAY + WAIT_TIMEOUT, async || {
+            Ok(self.get().await.is_ok_and(|body| body == expected).then_some(()))
         })
         .await
     }
