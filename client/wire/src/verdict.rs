@@ -337,7 +337,7 @@ fn without_leader(
     let silent: Vec<&Member> = seen.voters().filter(|member| !is_reached(member)).collect();
     let others: Vec<&str> = silent.iter().map(|member| member.client_address.as_str()).collect();
     let mut steps = steps_for_unreachable(&silent, platform, None);
-    steps.push(step_for_recovery(platform.place));
+    steps.push(step_for_recovery(platform));
     let finding = Finding {
         code: "BalsaNoLeader".to_owned(),
         tone: Tone::Bad,

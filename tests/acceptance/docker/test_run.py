@@ -30,6 +30,9 @@ class Run(ShellTest):
             self.sh(f"balsa put kept {number}\n{restart}")
             self.assertEqual(self.sh("balsa get kept --timeout 60s"), f"{number}\n", restart)
 
+    def follow_advice(self, container):
+        return self.sh(self.eventually("balsa status 2>&1 | grep '^ *docker '").replace("CONTAINER", container))
+
     def start_dev(self, options, arguments):
         self.addCleanup(self.sh, "docker rm --force balsa")
         self.sh(f"docker run --detach --name balsa {options} {IMAGE} dev {arguments}")
@@ -76,15 +79,22 @@ class Run(ShellTest):
         self.assertRegex(report, r"acknowledged writes lost +0")
         self.assertEqual(self.sh("balsa range '' --keys --timeout 60s"), "kept\n")
 
-        self.sh("balsa backup backup.balsa; balsa put later 1\n" + documented(PAGE, "restore -"))
+        restore = documented(PAGE, "restore -")
+        self.sh(f"rm -f backup.balsa\n{restore}true")
+        self.assertEqual(self.sh("balsa range '' --keys"), "kept\n", "a restore without a backup")
+        self.sh(documented(PAGE, "balsa backup backup.balsa") + "balsa put later 1\n" + restore)
         self.assertEqual(self.sh("balsa range '' --keys"), "kept\n")
 
         self.sh(f"{COMPOSE} stop balsa-2")
-        self.sh(self.eventually("balsa status 2>&1 | grep '^ *docker '"))
+        self.assertIn("balsa-balsa-2-1", self.follow_advice("balsa-balsa-2-1"))
         self.eventually("balsa status --check")
 
         self.sh(f"{COMPOSE} kill balsa-1 balsa-2")
         self.eventually(f"! {COMPOSE} exec -T balsa-0 balsa-node ready")
+
+        recover = self.eventually("{ balsa status 2>&1 || true; } | grep '^ *docker .* recover'")
+        self.sh(f"{COMPOSE} stop")
+        self.assertIn("--yes", self.sh(recover.replace("CONTAINER", "balsa-balsa-0-1").replace("IMAGE", IMAGE)))
 
     def test_compose_with_a_cluster_key(self):
         self.addCleanup(self.sh, "docker compose -f deploy/compose.secure.yaml down --volumes")

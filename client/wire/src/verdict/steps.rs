@@ -32,16 +32,16 @@ impl ProcessCommands {
             };
         };
 
-        // On a container network, a host name without dots is a part of the container's name.
+        // On a container network, a host name without dots is a part of the container's name. Another
+        // cluster's container may match it too, so the user chooses from the list.
         let is_name =
             |host: &&str| host.chars().all(|sign| sign.is_ascii_alphanumeric() || "-_".contains(sign));
         let name = host_and_port(&member.peer_address).map(|(host, _)| host).filter(is_name);
-        let list = format!("{engine} ps --latest --filter name={}", name.unwrap_or("balsa"));
         ProcessCommands {
-            log: format!("{engine} logs $({list} --quiet) 2>&1"),
-            log_tail: format!("{engine} logs --tail 20 $({list} --quiet)"),
-            restart: format!("{engine} restart $({list} --quiet)"),
-            state: list,
+            state: format!("{engine} ps --all --filter name={}", name.unwrap_or("balsa")),
+            log: format!("{engine} logs CONTAINER 2>&1"),
+            log_tail: format!("{engine} logs --tail 20 CONTAINER"),
+            restart: format!("{engine} restart CONTAINER"),
         }
     }
 }
@@ -106,8 +106,13 @@ pub(super) fn steps_for_unreachable(
             step(text, plugin_command(namespace, stateful_set, &format!("replace {slot}")))
         }
         Place::Machines => {
-            let text = "If its disk or machine is lost, start the node with an empty data directory. Add its other settings, such as \
-                        --cluster-key, and on a new machine, change its addresses. This is safe, because a majority is healthy:";
+            let text = if platform.container_engine.is_some() {
+                "If its volume is lost, replace its container and volume. This is safe, because a majority is healthy. \
+                 With Compose, remove both and run `up`. Otherwise, the new container runs this, with its other settings:"
+            } else {
+                "If its disk or machine is lost, start the node with an empty data directory. Add its other settings, such as \
+                 --cluster-key, and on a new machine, change its addresses. This is safe, because a majority is healthy:"
+            };
             let run = format!("{} --join http://{}", serve_command(first), responding.client_address);
             step(text, run)
         }
@@ -138,9 +143,9 @@ fn address_flags(prefix: &str, address: &str) -> String {
     }
 }
 
-pub(super) fn step_for_recovery(place: &Place) -> Step {
+pub(super) fn step_for_recovery(platform: Platform<'_>) -> Step {
     let lost = "Only if a majority of the disks is permanently lost";
-    match place {
+    match platform.place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: format!("{lost}, see what can be recovered. This changes nothing yet:"),
             run: plugin_command(namespace, stateful_set, "recover"),
@@ -149,7 +154,10 @@ pub(super) fn step_for_recovery(place: &Place) -> Step {
             text: format!(
                 "{lost}, stop the remaining nodes and see what can be recovered. This changes nothing yet:"
             ),
-            run: "balsa-node recover --data DIR".to_owned(),
+            run: match platform.container_engine {
+                Some(engine) => format!("{engine} run --rm --volumes-from CONTAINER IMAGE recover"),
+                None => "balsa-node recover --data DIR".to_owned(),
+            },
         },
     }
 }
