@@ -10,6 +10,16 @@ use std::collections::BTreeMap;
 const IMPORT: &str = "seq -w 2560 | sed 's/.*/k&=1/' | $balsa import shop/ - --format env";
 
 #[tokio::test]
+async fn a_deletion_is_no_part_of_the_import_before_it() -> Outcome<()> {
+    let store = Store::start(&[]).await?;
+    let script = "seq -w 128 | sed 's/.*/k&=1/' | $balsa import shop/ - --format env
+        $balsa delete-prefix shop/; $balsa undo --revision 2";
+    let (_, said) = store.sh(script, "").await?;
+    assert!(!said.contains("only a part"), "{said}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_operation_reports_all_its_revisions_and_a_part_of_it_is_noticed() -> Outcome<()> {
     let mut store = Store::start(&["--log-filter", "info", "--feature-level", "5"]).await?;
     let (_, hint) = store.sh(IMPORT, "").await?;

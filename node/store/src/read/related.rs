@@ -59,6 +59,8 @@ impl Batch {
             && (self.put.is_empty() || !previous.put.is_empty())
             && follows(&previous.put, &self.put)
             && follows(&previous.deleted, &self.deleted)
+            // One operation does not delete a key that it has just put.
+            && self.deleted.iter().all(|key| previous.put.binary_search(key).is_err())
     }
 }
 
