@@ -119,6 +119,7 @@ impl Config {
             etcd_address: self.etcd_address(),
             fixed_addresses,
             former_addresses: Default::default(),
+            start_kind: Default::default(),
             feature_level: self.feature_level,
             max_writes: IN_FLIGHT_MAX,
             max_reads: IN_FLIGHT_MAX,

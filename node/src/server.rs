@@ -39,6 +39,7 @@ use crate::repair::BootstrapRestore;
 use crate::scheduled_backups;
 use crate::shell::{self, Arrival, Departure, Wiring};
 use balsa_engine::Event;
+use balsa_engine::StartKind;
 use balsa_engine::boot::{self, BootConfig, BootError};
 use balsa_engine::directory::Directory;
 use balsa_engine::request::Unavailable;
@@ -265,12 +266,17 @@ async fn start(
     }
 
     let directory = Directory::from_context(&booted.raft.membership().context).unwrap_or_default();
-    let former_addresses = membership::check_relocation(folder, settings, member, &directory).await;
-    let former_addresses = former_addresses.map_err(|error| ServeError::Member(error.to_string()))?;
+    let addresses = membership::check_relocation(folder, settings, member, &directory).await;
+    let addresses = addresses.map_err(|error| ServeError::Member(error.to_string()))?;
     let mut first_peers = member.peers.clone();
-    first_peers.retain(|(_, address)| !former_addresses.contains(address));
-    let is_relocated = !former_addresses.is_empty();
-    boot_config.engine.former_addresses = former_addresses;
+    first_peers.retain(|(_, address)| !addresses.former.contains(address));
+    let is_relocated = !addresses.former.is_empty();
+    boot_config.engine.former_addresses.clone_from(&addresses.blocked);
+    boot_config.engine.start_kind = match directory.get(member.node) {
+        Some(own) if addresses.blocked.contains(&own.peer_address) => StartKind::Relocated,
+        None if local.is_new => StartKind::Joined,
+        _ => StartKind::Ordinary,
+    };
 
     listeners.reader.store(Arc::new(booted.apply.store().reader()));
     let log_verifier = booted.log.verifier();
@@ -330,6 +336,9 @@ async fn start(
     let (metrics, handle) = (listeners.metrics.clone(), listeners.handle.clone());
     metrics.disk_headroom_bytes.set(i64::try_from(config.disk_headroom_bytes).unwrap_or(i64::MAX));
     background.spawn(background::finish_bootstrap(folder.clone(), member.clone(), settings.clone()));
+    if !addresses.blocked.is_empty() {
+        background.spawn(background::record_blocked(folder.clone(), handle.clone(), addresses.blocked));
+    }
     if is_relocated && settings.join.is_some() {
         background.spawn(background::announce_by_join(
             handle.clone(),

@@ -4,7 +4,7 @@ use crate::advice::{shell, wait_until_healthy};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
 use balsa_harness::failure::Outcome;
 use balsa_harness::http::{Request, send};
-use balsa_harness::process::Process;
+use balsa_harness::process::{Process, ProcessSpec};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -28,6 +28,30 @@ async fn write_through(node: &Process, path: &str) -> Outcome<()> {
         Ok(response.ok().filter(|response| response.is_success()).map(drop))
     });
     written.await.inspect_err(|_| eprintln!("{}", node.log_tail(30)))
+}
+
+/// Starts a node with an empty volume and the other settings of `template`, which joins through `member`.
+fn join_empty_node(template: &Process, member: &Process, slot: u32) -> Outcome<(Process, TempDir)> {
+    let volume = tempfile::tempdir().unwrap();
+    let (data, log) = (volume.path().join("data"), volume.path().join("output"));
+    let mut node = Process::new(ProcessSpec { data: data.clone(), log, ..template.spec().clone() });
+
+    let peer_address = free_address()?;
+    for (name, value) in [
+        ("--data", data.to_str().unwrap().to_owned()),
+        ("--slot", slot.to_string()),
+        ("--join", format!("http://{}", member.argument("--listen")?)),
+        ("--listen", free_address()?),
+        ("--etcd-listen", free_address()?),
+        ("--peer-listen", peer_address.clone()),
+        ("--peer-advertise", peer_address),
+    ] {
+        if node.argument(name).is_ok() {
+            node.set_argument(name, &value);
+        }
+    }
+    node.start()?;
+    Ok((node, volume))
 }
 
 /// Waits until every node serves writes, and has recorded the current address of every other.
@@ -103,6 +127,10 @@ async fn copies_of_a_grown_cluster_never_dial_originals_that_start_later() -> Ou
     for copy in &copies {
         write_through(copy, "/copy").await?;
     }
+
+    // A new node replays the original's memberships, and has no data that it could recognize as a copy.
+    let newcomer = join_empty_node(&copies[3], &copies[0], 5)?;
+    write_through(&newcomer.0, "/copy").await?;
     assert!(fifth.accept().is_err(), "a copy has dialled an original");
     drop(fifth);
 
@@ -148,6 +176,32 @@ async fn members_move_one_by_one_with_stale_settings_and_then_swap_addresses() -
         cluster.process(node).set_argument("--initial-peers", &initial_peers);
         cluster.restart(node)?;
     }
+    wait_until_recorded(&mut cluster).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_members_move_at_once_and_return_one_by_one() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SETTINGS).await?;
+    let home = [0, 1, 2].map(|node| cluster.argument(node, "--peer-listen").unwrap());
+    let away = [free_address()?, free_address()?, free_address()?];
+    let initial_peers = format!("0={},1={},2={}", away[0], away[1], away[2]);
+    cluster.kill_all()?;
+    for (node, address) in away.iter().enumerate() {
+        cluster.process(node).set_argument("--peer-listen", address);
+        cluster.process(node).set_argument("--initial-peers", &initial_peers);
+        cluster.restart(node)?;
+    }
+    wait_until_recorded(&mut cluster).await?;
+
+    for (node, address) in home.iter().enumerate() {
+        cluster.kill(node)?;
+        cluster.process(node).set_argument("--peer-listen", address);
+        cluster.restart(node)?;
+        wait_until_recorded(&mut cluster).await?;
+    }
+
+    cluster.kill_all()?;
+    (0..3).try_for_each(|node| cluster.restart(node))?;
     wait_until_recorded(&mut cluster).await
 }
 

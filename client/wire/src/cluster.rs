@@ -227,6 +227,17 @@ pub struct MembershipAnswer {
     pub members: Vec<MemberAddress>,
 }
 
+/// A [`MembershipAnswer`], with the field that only a joining node needs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct JoinAnswer {
+    /// The new membership.
+    #[serde(flatten)]
+    pub membership: MembershipAnswer,
+    /// The peer addresses that must not be dialled, because they may lead to the cluster that this one was copied from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_addresses: Vec<String>,
+}
+
 /// A member in a [`MembershipAnswer`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -21,6 +21,7 @@
 //!
 //! `docs/internals/engine.md` is a guided tour with a reading order.
 
+mod address_filter;
 mod admin;
 pub mod apply_jobs;
 pub mod apply_stage;
@@ -58,8 +59,10 @@ mod to_leader;
 mod write_window;
 mod writes;
 
+pub use address_filter::StartKind;
 pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets};
 
+use crate::address_filter::AddressFilter;
 use crate::admin::{AdminRequests, CatchUpTarget};
 use crate::clock::ClusterClock;
 use crate::directory::Directory;
@@ -107,6 +110,8 @@ pub struct EngineConfig {
     /// Addresses that are not dialled although the membership records them, until a peer introduces itself with one. They
     /// may belong to the cluster that this node's data was copied from.
     pub former_addresses: BTreeSet<String>,
+    /// Whether the log may still have the addresses of such a cluster.
+    pub start_kind: StartKind,
     /// The highest feature level that this node supports. Operators may set it below the build's maximum to keep a
     /// rollback to an older build possible.
     pub feature_level: u32,
@@ -187,6 +192,7 @@ pub struct Engine<T: Tickets> {
     inbound: BTreeSet<NodeId>,
     /// The state of the other members, and whether this node has been removed.
     members: Members,
+    address_filter: AddressFilter,
     levels: Levels,
     storage: Storage,
     space_policy: SpacePolicy,
@@ -243,6 +249,7 @@ impl<T: Tickets> Engine<T> {
         space_policy.note_history(0, &hints.history);
 
         let mut engine = Engine {
+            address_filter: AddressFilter::new(&config),
             config,
             raft,
             directory: Directory::default(),
@@ -763,6 +770,7 @@ impl<T: Tickets> Engine<T> {
             store_bytes: self.store_bytes(),
             space: self.space_status(),
             members: self.directory.members.iter().map(|member| self.member_status(member)).collect(),
+            former_addresses: self.address_filter.former().clone(),
             leader_changes: self.leader_changes,
             notices: self.notices(),
             has_set_aside_a_fork: self.integrity.has_set_aside_a_fork,

@@ -162,6 +162,11 @@ impl<T: Tickets> Engine<T> {
             return;
         }
         self.members.settled = at;
+        if self.address_filter.note_committed(&self.config, &self.directory) {
+            self.status_changed = true;
+            self.set_peers();
+        }
+
         let until_ms = self.now_ms + if self.raft.is_leader() { REMOVAL_GRACE_MS } else { 0 };
         for leaving in self.members.leaving.values_mut() {
             leaving.until_ms.get_or_insert(until_ms);
@@ -370,7 +375,8 @@ impl<T: Tickets> Engine<T> {
 
     /// Allows a [former address](crate::EngineConfig::former_addresses) to be dialled again.
     pub(super) fn confirm_address(&mut self, address: &str) {
-        if self.config.former_addresses.remove(address) {
+        if self.address_filter.confirm(address) {
+            self.status_changed = true;
             self.set_peers();
         }
     }
@@ -379,7 +385,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn relocation_wait(&self) -> Option<String> {
         let recorded = &self.directory.get(self.config.id)?.peer_address;
         let wait = "the peers in its settings. It has a new address, and dials the recorded ones only if its settings name one";
-        (self.raft.leader().is_none() && self.config.former_addresses.contains(recorded))
+        (self.raft.leader().is_none() && self.address_filter.former().contains(recorded))
             .then(|| wait.to_owned())
     }
 
@@ -400,7 +406,7 @@ impl<T: Tickets> Engine<T> {
         let member = self.directory.get(id);
         let fixed = member.and_then(|member| self.config.fixed_addresses.get(&member.slot));
         let recorded = member.map(|member| &member.peer_address);
-        let recorded = recorded.filter(|address| !self.config.former_addresses.contains(*address));
+        let recorded = recorded.filter(|address| self.address_filter.allows(address));
         let mut addresses: Vec<&str> = Vec::new();
         for address in fixed.into_iter().chain(&introduced).chain(recorded) {
             if !addresses.contains(&address.as_str()) {

@@ -149,6 +149,8 @@ pub struct Status {
     pub space: Option<SpaceStatus>,
     /// The cluster's members, sorted by member slot number.
     pub members: Vec<MemberStatus>,
+    /// The recorded peer addresses that this node does not dial, because they may lead to the original of a copy.
+    pub former_addresses: std::collections::BTreeSet<String>,
     /// The number of leader changes that this node has seen since startup.
     pub leader_changes: u64,
     /// The notices of this node and the other members, each with the slot of the node that has raised it.
@@ -199,6 +201,7 @@ impl Default for Status {
             store_bytes: None,
             space: None,
             members: Vec::new(),
+            former_addresses: Default::default(),
             leader_changes: 0,
             notices: Vec::new(),
             is_store_outdated: false,

@@ -1,5 +1,6 @@
 //! Unit tests of a single engine. Each test plays the peers, the log and the store, and checks the engine's effects.
 
+mod address_filter;
 mod archive;
 mod connections;
 mod health;
@@ -21,7 +22,7 @@ use super::limit::Limit;
 use super::message::{BUILD, ForwardResult, PeerMessage};
 use super::request::{Unavailable, WriteError};
 use super::status::ClusterId;
-use super::{Committed, Effect, Engine, EngineConfig, Event, LogJob, Tickets};
+use super::{Committed, Effect, Engine, EngineConfig, Event, LogJob, StartKind, Tickets};
 use balsa_raft::membership::Membership;
 use balsa_raft::message::{Body, Message};
 use balsa_raft::ready::SnapshotMeta;
@@ -56,6 +57,7 @@ fn config() -> EngineConfig {
         etcd_address: Default::default(),
         fixed_addresses: BTreeMap::new(),
         former_addresses: Default::default(),
+        start_kind: StartKind::Ordinary,
         feature_level: FEATURE_LEVEL,
         max_writes: 10,
         max_reads: 10,

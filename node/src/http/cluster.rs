@@ -22,7 +22,8 @@ use balsa_wire::access::{Anonymous, Peers, Security};
 use balsa_wire::address::host_and_port;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{
-    AddMember, ClusterAnswer, FeatureLevel, MemberAddress, MembershipAnswer, StoreState, TransferLeadership,
+    AddMember, ClusterAnswer, FeatureLevel, JoinAnswer, MemberAddress, MembershipAnswer, StoreState,
+    TransferLeadership,
 };
 use balsa_wire::history::HistoryStatus;
 use balsa_wire::verdict::topology::Topology;
@@ -228,7 +229,9 @@ async fn change(context: &RequestContext, request: AdminRequest) -> Result<Respo
         peer_address: member.peer_address,
         client_address: member.client_address,
     });
-    Ok(Json(MembershipAnswer { cluster: cluster.to_string(), members: members.collect() }).into_response())
+    let membership = MembershipAnswer { cluster: cluster.to_string(), members: members.collect() };
+    let former_addresses = Vec::from_iter(context.status().former_addresses.iter().cloned());
+    Ok(Json(JoinAnswer { membership, former_addresses }).into_response())
 }
 
 /// Parses a member's ID from a field of the request body.

@@ -4,12 +4,13 @@
 use super::blank::BlankNode;
 use super::control::{CONTROL_TIMEOUT, FIND_INTERVAL, encode, find_member};
 use super::member::{Member, MemberError, MembershipSettings};
+use crate::data_dir::addresses::Addresses;
 use crate::data_dir::identity::{self, Identity, random_id};
 use crate::http_call;
 use balsa_engine::status::ClusterId;
 use balsa_raft::NodeId;
 use balsa_wire::address::{host_and_port, of_endpoint};
-use balsa_wire::cluster::{AddMember, ClusterAnswer, MembershipAnswer};
+use balsa_wire::cluster::{AddMember, ClusterAnswer, JoinAnswer, MembershipAnswer};
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -59,7 +60,7 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
         let is_rejected = matches!(asked, Err(JoinError::Status { status: StatusCode::CONFLICT, .. }));
         rejections = if is_rejected { rejections + 1 } else { 0 };
         match asked {
-            Ok((member, others)) => {
+            Ok(Admission { member, others, former_addresses }) => {
                 if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
                     // A removed node may only rejoin its old cluster, so it must not start in a different cluster, even
                     // one that has added it.
@@ -72,6 +73,10 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
                 own.cluster = Some(member.cluster);
                 own.slot = Some(member.slot);
                 own.members = others;
+                if !former_addresses.is_empty() {
+                    let former = former_addresses.into_iter().collect();
+                    Addresses::record_blocked(blank.folder, former).map_err(MemberError::Addresses)?;
+                }
                 identity::save(blank.folder, &own)?;
                 blank.begin(&own, None)?;
                 tracing::info!(cluster = %member.cluster, node = %member.node, slot = member.slot, "joined the cluster");
@@ -232,23 +237,28 @@ pub(super) enum JoinError {
     NoMember(String),
 }
 
-/// Sends one request to add this node to the cluster at `url`. Also returns the slots and peer addresses of the other members.
-async fn ask(
-    url: &str,
-    own: &Identity,
-    settings: &MembershipSettings,
-) -> Result<(Member, Vec<(u32, String)>), JoinError> {
+/// The result of a successful join request.
+struct Admission {
+    member: Member,
+    /// The slots and peer addresses of the other members.
+    others: Vec<(u32, String)>,
+    /// The addresses that the cluster does not dial.
+    former_addresses: Vec<String>,
+}
+
+/// Sends one request to add this node to the cluster at `url`.
+async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result<Admission, JoinError> {
     let request = AddMember {
         id: own.node.to_string(),
         slot: own.slot,
         peer_address: settings.peer_address.clone(),
         client_address: settings.client_address.clone(),
     };
-    let response: MembershipAnswer =
+    let JoinAnswer { membership, former_addresses } =
         call(url, Method::POST, "/v1/cluster/members", encode(&request).to_vec(), settings).await?;
-    let others = response.members.iter().filter(|member| member.id != request.id);
+    let others = membership.members.iter().filter(|member| member.id != request.id);
     let others = others.map(|member| (member.slot, member.peer_address.clone())).collect();
-    Ok((member_of(response, own.node)?, others))
+    Ok(Admission { member: member_of(membership, own.node)?, others, former_addresses })
 }
 
 /// Sends one request to the client API at `url`, and parses the response.

@@ -28,6 +28,6 @@ pub(crate) use former_member::respond_to_former_member;
 pub use former_member::{check_set_aside_data, is_running_at, wait_until_contradicted, wait_until_excluded};
 pub use join::{JoinProgress, address_of_leaderless_member, repeat_join};
 pub use member::{InitialRestore, Member, MemberError, MembershipSettings, RestoredState};
-pub use relocation::check_relocation;
+pub(crate) use relocation::check_relocation;
 pub use waiting::WaitReason;
 pub use wrong_cluster::{contradicting_setting, wrong_cluster};

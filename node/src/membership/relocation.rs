@@ -11,24 +11,21 @@ use balsa_engine::directory::Directory;
 use balsa_log::DiskDir;
 use std::collections::BTreeSet;
 
-/// Returns the recorded addresses that this node must not dial. Fails if its data is a copy of a running member's.
-pub async fn check_relocation(
+/// Returns the addresses that this node must avoid. Fails if its data is a copy of a running member's.
+pub(crate) async fn check_relocation(
     dir: &DiskDir,
     settings: &MembershipSettings,
     member: &Member,
     directory: &Directory,
-) -> Result<BTreeSet<String>, MemberError> {
+) -> Result<Addresses, MemberError> {
     let stored = Addresses::load(dir);
     let before = stored.clone().unwrap_or_else(|| assume_for_older_release(settings, member));
-    let mut now = Addresses {
-        configured: configured_addresses(settings),
-        former: before.former.clone(),
-        copy_of: None,
-    };
+    let mut now = Addresses { configured: configured_addresses(settings), copy_of: None, ..before.clone() };
 
     // Settings that name a former address lead back to that cluster on purpose.
     if !now.configured.is_disjoint(&now.former) {
         now.former.clear();
+        now.blocked.clear();
     }
 
     let recorded_address = directory.get(member.node).map(|own| &own.peer_address);
@@ -57,18 +54,19 @@ pub async fn check_relocation(
         now.former.extend(directory.members.iter().map(|recorded| recorded.peer_address.clone()));
         now.former.extend(member.peers.iter().map(|(_, address)| address.clone()));
         now.former.retain(|address| !now.configured.contains(address));
+        now.blocked.clone_from(&now.former);
     }
 
     if stored.as_ref() != Some(&now)
         && let Err(error) = now.save(dir)
     {
         // A full disk must not prevent an ordinary start.
-        if now.former != before.former {
+        if now.blocked != before.blocked {
             return Err(MemberError::Addresses(error));
         }
         tracing::warn!(%error, "cannot record the configured peers");
     }
-    Ok(now.former)
+    Ok(now)
 }
 
 /// Returns the likely record of a release that kept none. Settings with `join` or an initial member count as unchanged.

@@ -1,5 +1,6 @@
 //! Background tasks that run from the start of the engine until the node stops.
 
+use crate::data_dir::addresses::Addresses;
 use crate::data_dir::identity::{self, Identity};
 use crate::membership::{self, ControlCall, JoinProgress, Member, MembershipSettings};
 use crate::metrics::Metrics;
@@ -11,6 +12,7 @@ use balsa_log::DiskDir;
 use balsa_peer::{Inbound, PeerHub};
 use balsa_store::row_store::RowStore;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -140,6 +142,31 @@ pub(super) async fn announce(handle: Handle, (peer_address, client_address): (St
             }
         }
         tokio::time::sleep(ANNOUNCE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Keeps the file of a relocated node equal to the addresses that its engine does not dial.
+pub(super) async fn record_blocked(folder: DiskDir, handle: Handle, mut recorded: BTreeSet<String>) {
+    let mut interval = ANNOUNCE_CHECK_INTERVAL;
+    loop {
+        tokio::time::sleep(interval).await;
+        let status = handle.status();
+        // Only a status with members is certainly the engine's.
+        if status.members.is_empty() {
+            continue;
+        }
+
+        if status.former_addresses != recorded {
+            if let Err(error) = Addresses::record_blocked(&folder, status.former_addresses.clone()) {
+                tracing::debug!(%error, "cannot record the addresses that this node does not dial");
+                interval = ANNOUNCE_TIMEOUT;
+                continue;
+            }
+            recorded.clone_from(&status.former_addresses);
+        }
+        if recorded.is_empty() {
+            return;
+        }
     }
 }
 

@@ -263,6 +263,7 @@ impl SimNode {
                 etcd_address: Default::default(),
                 fixed_addresses: BTreeMap::new(),
                 former_addresses: Default::default(),
+                start_kind: Default::default(),
                 feature_level: self.feature_level,
                 max_writes: 256,
                 max_reads: 256,
