@@ -47,7 +47,12 @@ pub(super) async fn warn_about_deletion(client: &Client, output: &Output, prefix
 fn warn_unless_it_fits(output: &Output, space: StoreSpace, old: Volume, new: Volume) {
     let has_several_batches = old.keys > bulk::CHANGES_MAX as u64 || old.bytes > bulk::BYTES as u64;
     let reserve_bytes = if has_several_batches { space.reserve_bytes } else { 0 };
-    if new.stored_bytes() + old.stored_bytes() + reserve_bytes > space.free_bytes {
+    if new.stored_bytes() > space.free_bytes {
+        output.note(
+            "warning: an undo of this write will probably not fit into the store, and neither will the old \
+             values, which will be dropped from the history. `balsa export` can save them beforehand",
+        );
+    } else if new.stored_bytes() + old.stored_bytes() + reserve_bytes > space.free_bytes {
         output.note(
             "warning: an undo of this write will probably not fit into the store. The old values stay in the \
              history, for `balsa export --at`, until further writes need their space",

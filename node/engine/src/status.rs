@@ -172,6 +172,8 @@ pub struct SpaceStatus {
     pub returning_bytes: u64,
     /// The history, which the leader drops if writes need its space.
     pub history: HistorySize,
+    /// Whether that history is large enough to make room for a write that is rejected.
+    pub can_make_room: bool,
     /// The principals that this node, as leader, makes wait for space.
     pub throttled: Vec<String>,
 }

@@ -46,6 +46,8 @@ pub(super) struct Storage {
     disk_bytes: [u64; 2],
     /// The free disk space that other nodes reported. Covers the members and at most [`NON_MEMBERS_MAX`] non-members.
     free_bytes: BTreeMap<NodeId, u64>,
+    /// For the same nodes, that space plus the size of this node's store at the time. Writes do not change the sum.
+    reported_disk_bytes: BTreeMap<NodeId, u64>,
     reported_ms: u64,
     /// Whether this node's disk is low on space.
     is_low: bool,
@@ -67,6 +69,7 @@ impl Storage {
     pub(super) fn keep(&mut self, others: &BTreeSet<NodeId>) {
         self.low.retain(|id| others.contains(id));
         self.free_bytes.retain(|id, _| others.contains(id));
+        self.reported_disk_bytes.retain(|id, _| others.contains(id));
     }
 }
 
@@ -162,6 +165,7 @@ impl<T: Tickets> Engine<T> {
             capacity_bytes: self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)),
             returning_bytes: store_bytes - self.space_policy.used_bytes(self.now_ms),
             history: self.leader_hints().history.clone(),
+            can_make_room: self.space_policy.can_make_room(self.now_ms),
             throttled: self.space_policy.throttled().map(str::to_owned).collect(),
         })
     }
@@ -178,9 +182,25 @@ impl<T: Tickets> Engine<T> {
         }
 
         // Light writers may exceed a quota for a while, but not a disk, so a margin is left for them.
-        let capacity = self.storage.disk_capacity(enough_bytes);
+        let capacity = match self.smaller_disks_of_quorum() {
+            Some(disk_bytes) => disk_bytes.saturating_sub(headroom.saturating_add(headroom / 8)),
+            None => self.storage.disk_capacity(enough_bytes),
+        };
         let by_disk = capacity - (capacity / 10).min(SCARCE_BYTES);
         Some(self.quota_bytes().map_or(by_disk, |quota| quota.min(by_disk)))
+    }
+
+    /// Returns the largest disk size that a quorum has, if that is less than half of this node's. Smaller
+    /// differences are within the error of the other members' reports.
+    fn smaller_disks_of_quorum(&self) -> Option<u64> {
+        let own_bytes = self.storage.disk_capacity(0);
+        let reported = &self.storage.reported_disk_bytes;
+        let has_quorum = |bytes: &u64| {
+            let is_large_enough = |id| Some(reported.get(&id).is_none_or(|disk_bytes| disk_bytes >= bytes));
+            joint_vote(self.raft.membership(), is_large_enough) == VoteResult::Won
+        };
+        let largest = reported.values().copied().chain([own_bytes]).filter(has_quorum).max()?;
+        (largest < own_bytes / 2).then_some(largest)
     }
 
     /// Returns the space beyond the headroom on this node's disk. The archive is temporary, so it counts as free.
@@ -212,10 +232,11 @@ impl<T: Tickets> Engine<T> {
 
     /// Records another node's report of its disk space.
     pub(super) fn note_disk(&mut self, of: NodeId, is_low: bool, free_bytes: u64) {
-        let Storage { low, free_bytes: all_free, .. } = &mut self.storage;
+        let Storage { low, free_bytes: all_free, reported_disk_bytes, store_bytes, .. } = &mut self.storage;
         let is_member = self.directory.get(of).is_some();
         if free_bytes > 0 && (is_member || all_free.len() < NON_MEMBERS_MAX) {
             all_free.insert(of, free_bytes);
+            reported_disk_bytes.insert(of, free_bytes.saturating_add(*store_bytes));
         }
         let has_place = is_member || low.len() < NON_MEMBERS_MAX;
         let changed = if is_low && has_place { low.insert(of) } else { low.remove(&of) };

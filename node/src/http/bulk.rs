@@ -64,7 +64,11 @@ pub(super) async fn post(
         context.check_write(&operation).await?;
         context.confirm_read().await?;
         response.quotas = context.quota_effects(operation).await?;
-        if let Some(why) = context.status().storage_full.clone().filter(|_| needs_space) {
+
+        // The leader drops history only for a real write, so a dry run must not keep that from being sent.
+        let status = context.status();
+        let can_make_room = status.space.as_ref().is_some_and(|space| space.can_make_room);
+        if let Some(why) = status.storage_full.clone().filter(|_| needs_space && !can_make_room) {
             return Err(Error::from(WriteError::StorageFull { why }).into());
         }
         response.revision = context.view().revision();

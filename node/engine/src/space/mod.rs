@@ -49,27 +49,32 @@ pub(crate) struct Measurement {
     pub(crate) is_any_disk_scarce: bool,
 }
 
-/// A write that needs space.
+/// A write that needs space, or that may belong to an undo.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Write {
     pub(crate) principal: String,
     pub(crate) bytes: u64,
     /// Whether this is a batch of an operation that ends by itself, such as an import.
     pub(crate) is_bulk: bool,
+    /// Whether this is a batch that only deletes, and so never waits.
+    pub(crate) is_deletion: bool,
     /// The oldest revision that the later batches of an undo need.
     pub(crate) reverts: Option<u64>,
 }
 
 impl Write {
-    /// Describes an encoded command, or returns `None` if it needs no space.
+    /// Describes an encoded command, or returns `None` if it does not concern the policy.
     pub(crate) fn of(encoded: &Bytes) -> Option<Write> {
         let (_, command) = command::decode(encoded).ok()?;
-        command.needs_space().then(|| Write {
-            principal: command.caller.map(|caller| caller.name).unwrap_or_default(),
-            bytes: encoded.len() as u64,
-            is_bulk: matches!(command.operation, Some(Operation::Bulk(_))),
-            reverts: command.provenance.and_then(|provenance| provenance.reverts),
-        })
+        let is_deletion = !command.needs_space();
+        let is_bulk = matches!(command.operation, Some(Operation::Bulk(_)));
+        let reverts = command.provenance.and_then(|provenance| provenance.reverts);
+        if is_deletion && !is_bulk && reverts.is_none() {
+            return None;
+        }
+
+        let principal = command.caller.map(|caller| caller.name).unwrap_or_default();
+        Some(Write { principal, bytes: encoded.len() as u64, is_bulk, is_deletion, reverts })
     }
 }
 
@@ -99,6 +104,8 @@ pub(crate) struct SpacePolicy {
     /// The size of the changes since the last measurement.
     grown_bytes: u64,
     demand: Demand,
+    /// Whether a bulk write has arrived since the last measurement.
+    has_bulk_write: bool,
     undos: Undos,
     /// Present while heavy writers must wait.
     throttle: Option<Throttle>,
@@ -119,7 +126,11 @@ impl SpacePolicy {
         self.note_returned(now_ms, expected_bytes.saturating_sub(measured.store_bytes));
         self.measured = measured;
         self.demand.start_interval();
+        self.has_bulk_write = false;
         self.undos.expire(now_ms);
+        if self.throttle.as_ref().is_some_and(|throttle| throttle.has_lasted_too_long(now_ms)) {
+            self.undos.stop_sparing();
+        }
 
         let Some(limit_bytes) = measured.limit_bytes else {
             self.throttle = None;
@@ -173,6 +184,12 @@ impl SpacePolicy {
     /// Records the demand of a write, and returns `false` if its principal must wait.
     pub(crate) fn admits(&mut self, now_ms: u64, write: &Write) -> bool {
         let is_undo = self.undos.note_attempt(now_ms, write);
+        if write.is_deletion {
+            self.undos.note_admitted(write);
+            return true;
+        }
+
+        self.has_bulk_write |= write.is_bulk;
         let is_exempt = is_undo && !self.is_at_limit();
         let is_admitted =
             is_exempt || self.throttle.as_mut().is_none_or(|throttle| throttle.admits(now_ms, write));
@@ -272,7 +289,9 @@ impl SpacePolicy {
 
     fn must_throttle(&self, now_ms: u64, limit_bytes: u64) -> bool {
         // The space that an undo pins cannot return, so heavy writers leave it the last third of the store.
-        let crowds_an_undo = self.held(now_ms).is_some_and(|held| {
+        // An inherited undo has probably finished, so nobody waits for it while there is room.
+        let held = self.held(now_ms).filter(|_| self.undos.is_any_confirmed());
+        let crowds_an_undo = held.is_some_and(|held| {
             let droppable_bytes = self.history.reclaimable_bytes(held.saturating_sub(1));
             self.used_bytes(now_ms).saturating_sub(droppable_bytes) >= limit_bytes / 3 * 2
         });
@@ -293,7 +312,10 @@ impl SpacePolicy {
     /// Returns how much history to drop, so that the reserve is free again.
     fn shortage_bytes(&self, now_ms: u64) -> u64 {
         let Some(limit_bytes) = self.nearby_limit_bytes() else { return 0 };
-        let log_bytes = self.demand.expected_bytes().min(self.measured.log_step_bytes);
+
+        // A bulk write gets no reserve, but the log takes its next step all the same.
+        let logged_bytes = if self.has_bulk_write { u64::MAX } else { self.demand.expected_bytes() };
+        let log_bytes = logged_bytes.min(self.measured.log_step_bytes);
         let used_bytes = self.used_bytes(now_ms) + log_bytes;
 
         // Writes that have never filled the store may still end in time, so the first drop comes late.
@@ -309,12 +331,13 @@ impl SpacePolicy {
         used_bytes + reserve_bytes + step_bytes - limit_bytes
     }
 
-    /// Returns the middle of the history if writes are still rejected. The history may be larger than its
-    /// estimate: releases before 0.6 did not count deletions.
+    /// Returns the middle of the history if writes are still rejected, unless it is known to be too small to help.
     fn last_resort(&self, now_ms: u64) -> Option<u64> {
         let HistorySize { compacted, revision, .. } = self.history;
         let is_due = self.last_resort_ms.is_some_and(|due_ms| now_ms >= due_ms);
-        let may_help = self.measured.limit_bytes.is_some() && revision > compacted;
+        let excess_bytes = self.measured.store_bytes.saturating_sub(self.measured.limit_bytes?);
+        let may_help = revision > compacted
+            && (!self.history.is_complete() || self.history.reclaimable_bytes(u64::MAX) > excess_bytes);
         (is_due && may_help).then(|| compacted + (revision - compacted).div_ceil(2))
     }
 

@@ -44,7 +44,7 @@ impl Model {
 
     fn bulk(&mut self, bytes: u64, reverts: Option<u64>) -> bool {
         self.hints.held = self.hints.held.or(reverts);
-        self.write(Write { principal: "bulk".into(), bytes, is_bulk: true, reverts })
+        self.write(Write { principal: "bulk".into(), bytes, is_bulk: true, reverts, ..Write::default() })
     }
 
     fn write(&mut self, write: Write) -> bool {
@@ -225,6 +225,69 @@ fn a_finished_undo_delays_nobody_and_an_abandoned_one_only_briefly() {
 
     let waited_ms = undoing().run(60_000, |model| model.put("heavy", PERCENT));
     assert!((1..ABANDONED_MS).contains(&waited_ms), "{waited_ms}");
+}
+
+/// Returns an encoded batch that deletes a key, as the policy sees it.
+fn deleting_batch(reverts: Option<u64>) -> Write {
+    let change = command::BulkChange { key: "key".into(), revision: 1, ..Default::default() };
+    let batch = command::Command {
+        caller: Some(command::Caller { name: "bulk".into(), ..Default::default() }),
+        provenance: Some(command::Provenance { reverts, ..Default::default() }),
+        ..command::Command::of(Operation::Bulk(command::Bulk { changes: vec![change], unchanged: None }))
+    };
+    Write::of(&command::encode(&batch)).expect("the batch may belong to an undo")
+}
+
+#[test]
+fn batches_that_only_delete_continue_and_finish_an_undo() {
+    let mut model = undoing();
+    model.run(40_000, |model| {
+        assert!(model.policy.admits(model.now_ms, &deleting_batch(Some(2))));
+        model.put("heavy", PERCENT)
+    });
+    assert!(model.compacted() < 2);
+
+    model.policy.admits(model.now_ms, &deleting_batch(None));
+    model.idle(1_000);
+    assert_eq!(model.run(30_000, |model| model.put("heavy", PERCENT / 2)), 0);
+}
+
+#[test]
+fn a_writer_waits_for_a_slow_undo_only_once() {
+    let mut model = Model::new(70, 1_000);
+    let mut waited_ms = 0;
+    model.run(200_000, |model| {
+        if model.compacted() == 0 {
+            model.bulk(1, Some(1));
+        }
+        waited_ms += if model.put("heavy", PERCENT / 4) { 0 } else { STEP_MS };
+        true
+    });
+    assert!((HEAVY_WAIT_MS..HEAVY_WAIT_MS + 5_000).contains(&waited_ms), "{waited_ms}");
+}
+
+#[test]
+fn an_inherited_hold_delays_nobody_while_there_is_room() {
+    let mut model = Model::new(65, 1_000);
+    model.put("a", 5 * PERCENT);
+    model.policy.start_leading(0, Some(1));
+    assert_eq!(model.run(14_000, |model| model.put("heavy", PERCENT / 4)), 0);
+}
+
+#[test]
+fn a_bulk_write_makes_room_for_the_next_step_of_the_log() {
+    for (log_step_bytes, compacts) in [(0, false), (20 * PERCENT, true)] {
+        let mut model = Model::new(40, 0);
+        model.put("a", 45 * PERCENT);
+        model.idle(120_000);
+
+        let store_bytes = model.kept_bytes();
+        let measured =
+            Measurement { store_bytes, limit_bytes: Some(LIMIT), log_step_bytes, ..Default::default() };
+        model.policy.measure(model.now_ms, measured);
+        model.bulk(PERCENT, None);
+        assert_eq!(model.compacted() > 0, compacts);
+    }
 }
 
 #[test]

@@ -65,8 +65,11 @@ impl Throttle {
     /// Returns whether the shortage must end at any cost: light writers will soon have to wait too, or a heavy
     /// one has waited for long.
     pub(super) fn is_overdue(&self, now_ms: u64) -> bool {
-        self.written_bytes > self.allowance_bytes * ALLOWANCES / 2
-            || self.first_rejection_ms.is_some_and(|since_ms| now_ms >= since_ms + HEAVY_WAIT_MS)
+        self.written_bytes > self.allowance_bytes * ALLOWANCES / 2 || self.has_lasted_too_long(now_ms)
+    }
+
+    pub(super) fn has_lasted_too_long(&self, now_ms: u64) -> bool {
+        self.first_rejection_ms.is_some_and(|since_ms| now_ms >= since_ms + HEAVY_WAIT_MS)
     }
 
     pub(super) fn heavy_writers(&self) -> impl Iterator<Item = &str> {

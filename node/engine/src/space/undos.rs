@@ -16,13 +16,15 @@ pub(super) struct Undos(BTreeMap<Option<String>, Undo>);
 struct Undo {
     oldest_revision: u64,
     attempt_ms: u64,
+    /// Whether its history is still protected. Writers wait for an undo only once.
+    is_spared: bool,
 }
 
 impl Undos {
     /// Presumes that the undo behind the store's hold is still running.
     pub(super) fn inherited(now_ms: u64, held: Option<u64>) -> Undos {
-        let undo = held.map(|oldest_revision| (None, Undo { oldest_revision, attempt_ms: now_ms }));
-        Undos(undo.into_iter().collect())
+        let undo = held.map(|oldest_revision| Undo { oldest_revision, attempt_ms: now_ms, is_spared: true });
+        Undos(undo.into_iter().map(|undo| (None, undo)).collect())
     }
 
     /// Returns whether a write is a batch of an undo, and keeps that undo alive.
@@ -32,9 +34,11 @@ impl Undos {
         }
 
         let principal = Some(write.principal.clone());
-        let known = self.0.get(&principal).map(|undo| undo.oldest_revision);
-        let Some(oldest_revision) = known.into_iter().chain(write.reverts).min() else { return false };
-        self.0.insert(principal, Undo { oldest_revision, attempt_ms: now_ms });
+        let known = self.0.get(&principal);
+        let is_spared = known.is_none_or(|undo| undo.is_spared);
+        let revisions = known.map(|undo| undo.oldest_revision).into_iter().chain(write.reverts);
+        let Some(oldest_revision) = revisions.min() else { return false };
+        self.0.insert(principal, Undo { oldest_revision, attempt_ms: now_ms, is_spared });
         true
     }
 
@@ -49,7 +53,20 @@ impl Undos {
         self.0.retain(|_, undo| now_ms < undo.attempt_ms + ABANDONED_MS);
     }
 
+    /// Withdraws the protection of the running undos, for as long as they run.
+    pub(super) fn stop_sparing(&mut self) {
+        for undo in self.0.values_mut() {
+            undo.is_spared = false;
+        }
+    }
+
+    /// Returns whether this leader has seen a batch of a protected undo.
+    pub(super) fn is_any_confirmed(&self) -> bool {
+        self.0.iter().any(|(principal, undo)| principal.is_some() && undo.is_spared)
+    }
+
+    /// Returns the oldest revision that a protected undo needs.
     pub(super) fn oldest_revision(&self) -> Option<u64> {
-        self.0.values().map(|undo| undo.oldest_revision).min()
+        self.0.values().filter(|undo| undo.is_spared).map(|undo| undo.oldest_revision).min()
     }
 }

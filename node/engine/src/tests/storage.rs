@@ -34,6 +34,10 @@ fn writes(node: &mut Node, command: Bytes) {
 
 /// Delivers a peer's report of whether it is low on disk space.
 fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
+    reports(node, id, is_low_on_disk, 0);
+}
+
+fn reports(node: &mut Node, id: u64, is_low_on_disk: bool, free_bytes: u64) {
     let peer_address = format!("node-{}:3300", id - 1);
     node.says(
         id,
@@ -42,7 +46,7 @@ fn says(node: &mut Node, id: u64, is_low_on_disk: bool) {
             etcd_address: Default::default(),
             build: BUILD.clone(),
             is_low_on_disk,
-            free_bytes: 0,
+            free_bytes,
             state: None,
             report: SelfReport::default(),
         },
@@ -232,6 +236,41 @@ fn rejected_writes_halve_a_history_of_unknown_size_once_a_minute() {
         }
         assert_eq!(appended(&node), compacts, "at {} ms", node.now_ms);
         node.all_respond(&[2]);
+    }
+}
+
+#[test]
+fn a_history_that_is_known_to_be_too_small_is_not_halved() {
+    for (excess_bytes, compacts) in [(10, true), (100, false)] {
+        let mut node = leading();
+        let period =
+            Period { last_revision: 100, reclaimable_bytes: 50, is_complete: true, ..Period::default() };
+        node.hints.feature_level = FEATURE_LEVEL;
+        node.hints.history =
+            HistorySize { revision: 100, periods: [period].into(), ..HistorySize::default() };
+        node.give(Event::Applied { index: node.engine.raft().last_index(), hints: node.hints.clone() });
+
+        for _ in 0..2 {
+            node.give(Event::Space(Space { store_bytes: QUOTA + excess_bytes, ..ROOM }));
+            node.now_ms += 10_000;
+        }
+        writes(&mut node, put());
+        assert_eq!(appended(&node), compacts);
+    }
+}
+
+#[test]
+fn the_small_disks_of_a_quorum_limit_the_store() {
+    let half_full = Space { store_bytes: QUOTA / 2, ..ROOM };
+    for (other_free_bytes, is_throttled) in [(HEADROOM + 200, true), (ROOM.free_bytes, false)] {
+        let mut node = leading_with_history(20);
+        node.give(Event::Space(half_full));
+        reports(&mut node, 2, false, HEADROOM + 200);
+        reports(&mut node, 3, false, other_free_bytes);
+        node.give(Event::Space(half_full));
+
+        let heavy = crate::space::Write { bytes: QUOTA / 4, ..Default::default() };
+        assert_eq!(!node.engine.space_policy.admits(node.now_ms, &heavy), is_throttled);
     }
 }
 

@@ -165,6 +165,9 @@ impl FlushJob {
         let reclaimable_bytes = earlier.iter().map(|period| period.reclaimable_bytes).sum();
         let mut live_bytes = stored_bytes.saturating_sub(reclaimable_bytes);
 
+        // The oldest releases recorded no periods, so the first one may include their history.
+        let is_complete = !earlier.is_empty() || self.durable.position.revision <= position.compacted;
+
         let revisions = history.chunk_by(|one, next| one.revision() == next.revision()).map(|changes| {
             let reclaimable = changes.iter().map(|change| match change {
                 HistoryChange::Key { replaced_bytes, .. } => *replaced_bytes,
@@ -175,6 +178,7 @@ impl FlushJob {
                 end_ms: position.time_ms,
                 bytes: changes.iter().map(HistoryChange::bytes).sum(),
                 reclaimable_bytes: reclaimable.sum(),
+                is_complete,
             };
             live_bytes = (live_bytes + period.bytes).saturating_sub(period.reclaimable_bytes);
             period

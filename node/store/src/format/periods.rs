@@ -23,6 +23,9 @@ pub struct Period {
     /// The size of the values that the period has overwritten or deleted. Compacting the period frees them.
     #[prost(uint64, tag = "4")]
     pub reclaimable_bytes: u64,
+    /// Whether that size covers all of the period. Releases before 0.6 did not count deletions.
+    #[prost(bool, tag = "5")]
+    pub is_complete: bool,
 }
 
 impl Period {
@@ -34,6 +37,7 @@ impl Period {
         Period {
             bytes: self.bytes + newer.bytes,
             reclaimable_bytes: self.reclaimable_bytes + newer.reclaimable_bytes,
+            is_complete: self.is_complete && newer.is_complete,
             ..newer
         }
     }
@@ -58,6 +62,13 @@ impl HistorySize {
     /// Returns the space that a compaction up to `revision` frees.
     pub fn reclaimable_bytes(&self, revision: u64) -> u64 {
         self.reclaimable_periods(revision).map(|period| period.reclaimable_bytes).sum()
+    }
+
+    /// Returns whether [`HistorySize::reclaimable_bytes`] covers all of the flushed history.
+    pub fn is_complete(&self) -> bool {
+        let mut readable =
+            self.periods.iter().filter(|period| period.last_revision > self.compacted).peekable();
+        readable.peek().is_some() && readable.all(|period| period.is_complete)
     }
 
     /// Returns the lowest revision whose compaction frees `bytes`, or as much as is possible up to `limit`.
