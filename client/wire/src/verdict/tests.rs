@@ -423,5 +423,6 @@ fn the_advice_for_a_container_names_the_affected_member() {
     cluster.members[2].peer_address = "kv-2:3300".into();
     let platform = Platform { place: &Place::Machines, container_engine: Some("podman") };
     let (_, findings) = assess_quorum(&cluster, &[], &Diagnostics::default(), platform);
-    assert_eq!(findings[0].steps[2].run, "podman restart $(podman ps --latest --filter name=kv-2 --quiet)");
+    assert_eq!(findings[0].steps[0].run, "podman ps --all --filter name=kv-2");
+    assert_eq!(findings[0].steps[2].run, "podman restart CONTAINER");
 }
