@@ -689,6 +689,15 @@ fn a_former_address_is_not_dialled() {
     assert_eq!(node.peers, [(NodeId(2), "fixed:3300".to_owned())]);
 }
 
+#[test]
+fn a_relocated_leader_dials_a_node_that_joins() {
+    let config =
+        EngineConfig { start_kind: StartKind::Relocated, peer_address: "moved:3300".into(), ..config() };
+    let mut node = Node::starting(3, config).takes_over(3);
+    node.ask(1, add(4, 3));
+    assert_eq!(node.peers, [(NodeId(4), "new-4:3300".to_owned())]);
+}
+
 /// A member that can send messages but cannot receive any cannot be part of a quorum.
 #[test]
 fn unreachable_member_does_not_count_for_a_safe_removal() {
