@@ -234,7 +234,7 @@ impl<T: Tickets> Engine<T> {
         let outcome = match request.clone() {
             _ if changes && self.raft.is_changing_membership() => Decision::Rejected(AdminResult::Busy),
             AdminRequest::AddMember { id, slot, peer_address, client_address } => {
-                // A node that asks this cluster to add it is not part of the original of a copy.
+                // An address in a join request belongs to this cluster, even if this cluster is a copy.
                 self.confirm_address(&peer_address);
                 self.add_member(id, slot, peer_address, client_address)
             }

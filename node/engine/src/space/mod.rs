@@ -289,7 +289,7 @@ impl SpacePolicy {
 
     fn must_throttle(&self, now_ms: u64, limit_bytes: u64) -> bool {
         // The space that an undo pins cannot return, so heavy writers leave it the last third of the store.
-        // An inherited undo has probably finished, so nobody waits for it while there is room.
+        // An inherited undo has probably finished, so it throttles no writer below the limit.
         let held = self.held(now_ms).filter(|_| self.undos.is_any_confirmed());
         let crowds_an_undo = held.is_some_and(|held| {
             let droppable_bytes = self.history.reclaimable_bytes(held.saturating_sub(1));
