@@ -26,11 +26,29 @@ async fn finding(cluster: &Cluster, node: usize, code: &str, command: &str) -> O
     .await
 }
 
+/// Returns whether a finding reports a slow disk. On a busy machine, that is true whatever the test does.
+pub(crate) fn is_slow_disk(finding: &Finding) -> bool {
+    finding.code == "BalsaFsyncSlow"
+}
+
+/// Waits until a node's verdict is good, or warns of nothing but a [slow disk](is_slow_disk).
 pub(crate) async fn wait_until_healthy(cluster: &Cluster, node: usize) -> Outcome<()> {
-    eventually("a healthy status", WAIT_TIMEOUT, async || {
-        Ok(outlook(cluster, node).await.filter(|outlook| outlook.verdict.tone == Tone::Good).map(drop))
+    let is_healthy = |outlook: &Outlook| {
+        let problems: Vec<_> = outlook.findings.iter().filter(|finding| !finding.is_note()).collect();
+        match outlook.verdict.tone {
+            Tone::Good => true,
+            Tone::Warning => !problems.is_empty() && problems.into_iter().all(is_slow_disk),
+            _ => false,
+        }
+    };
+
+    let mut last = None;
+    let healthy = eventually("a healthy status", WAIT_TIMEOUT, async || {
+        last = outlook(cluster, node).await;
+        Ok(last.as_ref().is_some_and(is_healthy).then_some(()))
     })
-    .await
+    .await;
+    cluster.explain(healthy.context(format!("leave the state {last:#?}")))
 }
 
 /// Returns a shell that runs a suggested command, with its placeholders filled in, against a node.

@@ -1,6 +1,6 @@
 //! Tests of disks that go back in time, of diverged members, and of nodes that are not who their settings say.
 
-use crate::advice::{outlook, shell, wait_until_healthy};
+use crate::advice::{is_slow_disk, outlook, shell, wait_until_healthy};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
 use balsa_harness::failure::Outcome;
 use balsa_harness::http::Request;
@@ -364,7 +364,9 @@ async fn diverged_data_is_reported_although_another_node_has_taken_its_slot() ->
     for node in [0, 1, 3] {
         let found = finding(&cluster, node, "a former member").await?;
         assert!(found.sentence.contains(&cluster.argument(2, "--peer-listen")?), "{found:?}");
-        assert_eq!(outlook(&cluster, node).await.unwrap().findings.len(), 1);
+        let mut findings = outlook(&cluster, node).await.unwrap().findings;
+        findings.retain(|finding| !is_slow_disk(finding));
+        assert_eq!(findings.len(), 1, "{findings:#?}");
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Tests of read errors, passing and lasting. Afterwards, the member must behave like any other.
 
-use balsa_harness::cluster::{Cluster, Disks, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
+use crate::advice::wait_until_healthy;
+use balsa_harness::cluster::{Cluster, Disks, OWN_ADDRESS, WAIT_TIMEOUT};
 use balsa_harness::damage::SHORT_LOG;
 use balsa_harness::failure::{Context, Outcome};
 use balsa_harness::gateway::range;
 use balsa_harness::http::{Request, StreamingResponse};
 use balsa_wire::kv::Item;
-use balsa_wire::verdict::{Outlook, Tone};
 use serde_json::json;
 
 const DAMAGED: &str = "balsa_store_damaged";
@@ -25,11 +25,7 @@ async fn start(size: usize, scrub_interval_ms: &str) -> Outcome<Cluster> {
 /// Checks that a node is reported as healthy, serves reads, watches and backups, and does a leader's work.
 async fn behaves_like_any_other(cluster: &mut Cluster, node: usize) -> Outcome<()> {
     cluster.wait_until_all_are_ready().await?;
-    eventually("a healthy status", WAIT_TIMEOUT, async || {
-        let outlook: Outlook = cluster.request_ok(node, Request::get("/v1/cluster")).await?.json()?;
-        Ok((outlook.verdict.tone == Tone::Good).then_some(()))
-    })
-    .await?;
+    wait_until_healthy(cluster, node).await?;
     assert_eq!(cluster.metric(node, DAMAGED).await?, 0);
     assert_eq!(cluster.etcd(node, "maintenance/alarm", &json!({})).await?["alarms"], json!(null));
     assert_eq!(cluster.etcd(node, "kv/range", &range("k")).await?["count"], "3");
