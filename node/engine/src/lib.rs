@@ -484,7 +484,8 @@ impl<T: Tickets> Engine<T> {
     fn catch_up_with(&mut self, index: Index) {
         let term = self.raft.term();
         if !self.is_caught_up() && self.catch_up_to.is_none_or(|(of, _)| of != term) {
-            self.catch_up_to = Some((term, index));
+            // A new leader may announce 0, but a node without the first entry does not even know the members.
+            self.catch_up_to = Some((term, index.max(Index(1))));
             self.status_changed = true;
         }
     }

@@ -253,6 +253,18 @@ fn a_rejected_write_is_retried_at_the_next_tick_or_with_the_next_leader() {
 }
 
 #[test]
+fn a_node_that_has_applied_nothing_is_not_caught_up() {
+    let mut engine = follower();
+    let append = |commit| Body::Append { prev_index: Index(1), prev_term: TERM, entries: Vec::new(), commit };
+    says(&mut engine, 10, append(Index(0)));
+    assert!(!engine.status().caught_up);
+
+    says(&mut engine, 20, append(Index(1)));
+    engine.handle(20, Event::Applied { index: Index(1), hints: LeaderHints::default() });
+    assert!(engine.status().caught_up);
+}
+
+#[test]
 fn lagging_node_is_neither_caught_up_nor_fresh() {
     let mut engine = follower();
     heartbeat(&mut engine, 10);
