@@ -102,12 +102,14 @@ fn add() -> Operation {
     });
     let operation =
         Operation::new("POST", Route::Members, "Cluster", "addMember", "Add a member as a learner");
-    change(operation.description("A node that is started with `--join` sends this request automatically."))
-        .body("AddMember", true, &[("newcomer", newcomer)])
-        .with_links(json!({
+    let description = "A node that is started with `--join` sends this request automatically. While the cluster's \
+        data is relocated, the response also has `former_addresses`: the peer addresses that the node must not dial.";
+    change(operation.description(description)).body("AddMember", true, &[("newcomer", newcomer)]).with_links(
+        json!({
             "promote": { "operationId": "promoteMember", "parameters": { "id": "$request.body#/id" } },
             "remove": { "operationId": "removeMember", "parameters": { "id": "$request.body#/id" } },
-        }))
+        }),
+    )
 }
 
 fn promote() -> Operation {
