@@ -13,6 +13,7 @@ use crate::service::Service;
 use attempt::Attempt;
 use balsa_backup::{Ancestry, Capacity, Catalog, Destination, Error, Keys, Location, Schedule, notes};
 use balsa_engine::status::{MemberStatus, Phase, Status};
+use balsa_log::DiskDir;
 use report::Reporter;
 use std::convert::Infallible;
 use std::io;
@@ -34,11 +35,12 @@ const STARTUP_POLL: Duration = Duration::from_millis(100);
 pub(crate) fn start(
     config: &Config,
     location: &Location,
+    dir: DiskDir,
     service: Arc<Service>,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
     let (running, stop) = mpsc::channel();
     let scheduler = Scheduler {
-        reporter: Reporter::new(config, location, Arc::clone(&service)),
+        reporter: Reporter::new(config, location, dir, Arc::clone(&service)),
         config: config.clone(),
         location: location.clone(),
         service,

@@ -407,7 +407,7 @@ async fn start(
         ));
     }
     if let Some(location) = &config.backup_to {
-        let scheduler = scheduled_backups::start(config, location, listeners.service.clone());
+        let scheduler = scheduled_backups::start(config, location, folder.clone(), listeners.service.clone());
         background.spawn(scheduler.map_err(ServeError::rejected)?);
     }
     if let Some(api) = settings.kubernetes.clone() {

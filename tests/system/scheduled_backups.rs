@@ -6,6 +6,7 @@ use balsa_harness::failure::{Context, Outcome};
 use balsa_harness::http::{Request, send};
 use balsa_harness::keys::KeyFiles;
 use balsa_wire::base64::encode;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
@@ -342,4 +343,36 @@ async fn backups_outlast_the_leader_and_a_missing_key_and_are_never_plaintext() 
     let recovered =
         async || Ok(status(&cluster, survivor).await?["backups"]["error"].is_null().then_some(()));
     eventually("the error to clear", WAIT_TIMEOUT, recovered).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_does_not_hide_overdue_backups() -> Outcome<()> {
+    for has_backup in [false, true] {
+        let backups = Backups::new()?;
+        let destination = backups.path("backups");
+        if !has_backup {
+            fs::write(&destination, "not a directory").unwrap();
+        }
+        let arguments = ["--backup-to", destination.to_str().unwrap(), "--backup-interval-ms", "1s"];
+        let mut cluster = Cluster::start(1, &arguments).await?;
+        if has_backup {
+            wait_for_text(&cluster, 0, "/backups/newest/name", ".backup").await?;
+            // Frozen, so that the node cannot create the directory again in between.
+            cluster.process(0).signal(Signal::STOP)?;
+            fs::rename(&destination, backups.path("away")).unwrap();
+            fs::write(&destination, "not a directory").unwrap();
+            cluster.process(0).signal(Signal::CONT)?;
+        }
+        wait_for_text(&cluster, 0, "/verdict/title", "backups are overdue").await?;
+        let before = status(&cluster, 0).await?["backups"].clone();
+
+        cluster.kill(0)?;
+        cluster.restart(0)?;
+        wait_for_text(&cluster, 0, "/backups/destination", "backups").await?;
+
+        let after = status(&cluster, 0).await?["backups"].clone();
+        assert_eq!(after["newest"], before["newest"]);
+        assert!(after["age_ms"].as_u64() >= before["age_ms"].as_u64(), "{before} became {after}");
+    }
+    Ok(())
 }

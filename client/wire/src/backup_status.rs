@@ -21,7 +21,7 @@ pub struct BackupStatus {
     /// The newest verified backup that the node has seen in the destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newest: Option<NewestBackup>,
-    /// The age of the newest verified backup or, without one, the time since the node started, in milliseconds.
+    /// The age of the newest verified backup or, without one, the time since backups were configured, in milliseconds.
     pub age_ms: u64,
     /// The reason why the node's last attempt to list the destination or to take a backup failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

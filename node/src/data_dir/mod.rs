@@ -2,6 +2,7 @@
 //! the cluster key, and the markers of unfinished repairs.
 
 pub(crate) mod addresses;
+pub(crate) mod backup_state;
 pub mod cluster_key;
 pub(crate) mod compat;
 pub mod identity;

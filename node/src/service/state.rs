@@ -60,8 +60,8 @@ impl Default for Console {
 #[derive(Debug)]
 pub(crate) struct BackupReport {
     pub(crate) status: BackupStatus,
-    /// The time at which the scheduler started, as Unix time in milliseconds.
-    pub(crate) started_ms: u64,
+    /// The time at which the node first ran with this destination, as Unix time in milliseconds.
+    pub(crate) configured_ms: u64,
 }
 
 impl BackupReport {
@@ -69,7 +69,7 @@ impl BackupReport {
     pub(crate) fn at(&self, now_ms: u64) -> BackupStatus {
         let mut status = self.status.clone();
         status.age_ms =
-            now_ms.saturating_sub(status.newest.as_ref().map_or(self.started_ms, |newest| newest.time_ms));
+            now_ms.saturating_sub(status.newest.as_ref().map_or(self.configured_ms, |newest| newest.time_ms));
         status
     }
 }
