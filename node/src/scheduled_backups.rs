@@ -10,6 +10,7 @@ mod report;
 use crate::config::Config;
 use crate::recent::now_ms;
 use crate::service::Service;
+use crate::shell::Arrival;
 use attempt::Attempt;
 use balsa_backup::{Ancestry, Capacity, Catalog, Destination, Error, Keys, Location, Schedule, notes};
 use balsa_engine::status::{MemberStatus, Phase, Status};
@@ -30,20 +31,30 @@ const TURN_MAX: Duration = Duration::from_secs(5);
 /// The interval at which a starting node checks whether it has caught up.
 const STARTUP_POLL: Duration = Duration::from_millis(100);
 
+/// The parts of the node that the scheduler uses.
+pub(crate) struct NodeContext {
+    /// The cluster's ID.
+    pub(crate) cluster: u64,
+    /// The data directory.
+    pub(crate) dir: DiskDir,
+    pub(crate) service: Arc<Service>,
+    /// The engine's queue of events.
+    pub(crate) inputs: tokio::sync::mpsc::Sender<Arrival>,
+}
+
 /// Starts the thread, and returns a future that never resolves. Dropping the future stops the thread. Nothing waits for
 /// the thread, because it may be blocked on the destination.
 pub(crate) fn start(
     config: &Config,
     location: &Location,
-    dir: DiskDir,
-    service: Arc<Service>,
+    node: NodeContext,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
     let (running, stop) = mpsc::channel();
     let scheduler = Scheduler {
-        reporter: Reporter::new(config, location, dir, Arc::clone(&service)),
+        service: Arc::clone(&node.service),
+        reporter: Reporter::new(config, location, node),
         config: config.clone(),
         location: location.clone(),
-        service,
         runtime: tokio::runtime::Handle::current(),
         stop,
         due_since: None,

@@ -407,7 +407,13 @@ async fn start(
         ));
     }
     if let Some(location) = &config.backup_to {
-        let scheduler = scheduled_backups::start(config, location, folder.clone(), listeners.service.clone());
+        let node = scheduled_backups::NodeContext {
+            cluster: member.cluster.0,
+            dir: folder.clone(),
+            service: listeners.service.clone(),
+            inputs: listeners.inputs.clone(),
+        };
+        let scheduler = scheduled_backups::start(config, location, node);
         background.spawn(scheduler.map_err(ServeError::rejected)?);
     }
     if let Some(api) = settings.kubernetes.clone() {

@@ -356,12 +356,7 @@ async fn a_restart_does_not_hide_overdue_backups() -> Outcome<()> {
         let arguments = ["--backup-to", destination.to_str().unwrap(), "--backup-interval-ms", "1s"];
         let mut cluster = Cluster::start(1, &arguments).await?;
         if has_backup {
-            wait_for_text(&cluster, 0, "/backups/newest/name", ".backup").await?;
-            // Frozen, so that the node cannot create the directory again in between.
-            cluster.process(0).signal(Signal::STOP)?;
-            fs::rename(&destination, backups.path("away")).unwrap();
-            fs::write(&destination, "not a directory").unwrap();
-            cluster.process(0).signal(Signal::CONT)?;
+            break_destination_after_a_backup(&mut cluster, &backups).await?;
         }
         wait_for_text(&cluster, 0, "/verdict/title", "backups are overdue").await?;
         let before = status(&cluster, 0).await?["backups"].clone();
@@ -375,4 +370,33 @@ async fn a_restart_does_not_hide_overdue_backups() -> Outcome<()> {
         assert!(after["age_ms"].as_u64() >= before["age_ms"].as_u64(), "{before} became {after}");
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_seen_no_backup_learns_their_age_from_its_peers() -> Outcome<()> {
+    let backups = Backups::new()?;
+    let destination = backups.path("backups");
+    let arguments = ["--backup-to", destination.to_str().unwrap(), "--backup-interval-ms", "1s"];
+    let mut cluster = Cluster::start(1, &arguments).await?;
+    break_destination_after_a_backup(&mut cluster, &backups).await?;
+
+    let newcomer = cluster.join(0)?;
+    let has_finding = async || {
+        let status = status(&cluster, newcomer).await?;
+        Ok(status["findings"].to_string().contains("The newest backup is").then_some(status))
+    };
+    let status = cluster.explain(eventually("the age of the backup", WAIT_TIMEOUT, has_finding).await)?;
+    assert_eq!(status["backups"]["newest"], Value::Null);
+    Ok(())
+}
+
+/// Replaces the destination of a cluster of one node with a file.
+async fn break_destination_after_a_backup(cluster: &mut Cluster, backups: &Backups) -> Outcome<()> {
+    wait_for_text(cluster, 0, "/backups/newest/name", ".backup").await?;
+
+    // The node is frozen, so that it cannot create the directory again in between.
+    cluster.process(0).signal(Signal::STOP)?;
+    fs::rename(backups.path("backups"), backups.path("away")).unwrap();
+    fs::write(backups.path("backups"), "not a directory").unwrap();
+    cluster.process(0).signal(Signal::CONT)
 }

@@ -155,6 +155,8 @@ pub enum Event<T: Tickets> {
     SetAsideHistory(CommitHistory),
     /// The driver has found a problem with these details, or `None` if the problem is over.
     Notice(NoticeKind, Option<String>),
+    /// The scheduler of backups has polled their destination.
+    Backups(crate::status::BackupTimes),
     /// The driver has measured disk usage.
     Space(Space),
     /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or still be

@@ -9,6 +9,7 @@
 
 use super::Engine;
 use super::event::Tickets;
+use super::status::BackupTimes;
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,6 +31,7 @@ const GRACE_MS: u64 = 5_000;
 #[derive(Debug, Default)]
 pub(super) struct Health {
     syncs: SyncTimes,
+    backups: Option<BackupTimes>,
     /// The health report that this node last sent to its peers.
     own: SelfReport,
     /// The latest health report from each other member or connected node.
@@ -102,6 +104,11 @@ impl Health {
         }
     }
 
+    /// Records this node's knowledge of scheduled backups, for its next health report.
+    pub(super) fn note_backups(&mut self, times: BackupTimes) {
+        self.backups = Some(times);
+    }
+
     /// Returns this node's own health report.
     pub(super) fn own_report(&self) -> &SelfReport {
         &self.own
@@ -146,7 +153,7 @@ impl<T: Tickets> Engine<T> {
             None | Some(Impairment::DiskSlow) if repair_index.is_some() => Some(Impairment::Behind),
             fault => fault,
         };
-        let report = SelfReport { disk, disconnected, repair_index };
+        let report = SelfReport { disk, disconnected, repair_index, backups: self.health.backups };
         if report != self.health.own {
             self.health.own = report;
             self.introduce_to_all();

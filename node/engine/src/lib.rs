@@ -345,6 +345,7 @@ impl<T: Tickets> Engine<T> {
             }
             Event::Space(space) => self.handle_space(space),
             Event::DiskProbed { took_ms } => self.health.disk_probed(self.now_ms, took_ms),
+            Event::Backups(times) => self.health.note_backups(times),
             Event::Stop => self.handle_stop(),
         }
     }
@@ -772,6 +773,11 @@ impl<T: Tickets> Engine<T> {
             space: self.space_status(),
             members: self.directory.members.iter().map(|member| self.member_status(member)).collect(),
             former_addresses: self.address_filter.former().clone(),
+            peer_backups: self
+                .other_members()
+                .into_iter()
+                .filter_map(|id| self.report_of(id)?.backups)
+                .collect(),
             leader_changes: self.leader_changes,
             notices: self.notices(),
             has_set_aside_a_fork: self.integrity.has_set_aside_a_fork,

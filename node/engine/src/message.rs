@@ -250,6 +250,7 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
             disk: impairment_to_wire(report.disk),
             disconnected: report.disconnected.iter().map(|id| id.0).collect(),
             repair_index: report.repair_index.map(|index| index.0),
+            backups: report.backups,
             state: state.clone(),
         }),
         PeerMessage::Standing { members, time } => wire::Kind::Standing(wire::Standing {
@@ -339,6 +340,7 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
                 disk: impairment_from_wire(m.disk),
                 disconnected: m.disconnected.into_iter().map(NodeId).collect(),
                 repair_index: m.repair_index.map(Index),
+                backups: m.backups,
             },
             state: m.state,
         },

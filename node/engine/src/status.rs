@@ -151,6 +151,8 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// The recorded peer addresses that this node does not dial, because they may lead to the original of a copy.
     pub former_addresses: std::collections::BTreeSet<String>,
+    /// The other connected members' knowledge of scheduled backups.
+    pub peer_backups: Vec<BackupTimes>,
     /// The number of leader changes that this node has seen since startup.
     pub leader_changes: u64,
     /// The notices of this node and the other members, each with the slot of the node that has raised it.
@@ -204,6 +206,7 @@ impl Default for Status {
             space: None,
             members: Vec::new(),
             former_addresses: Default::default(),
+            peer_backups: Vec::new(),
             leader_changes: 0,
             notices: Vec::new(),
             is_store_outdated: false,
@@ -261,4 +264,18 @@ pub struct SelfReport {
     /// Set if the node's store is damaged: the lowest index of a snapshot that repairs it. Older builds neither send nor read
     /// this field.
     pub repair_index: Option<Index>,
+    /// Set if the node takes scheduled backups. Builds before 0.6.0 neither send nor read this field.
+    pub backups: Option<BackupTimes>,
+}
+
+/// A node's knowledge of scheduled backups, as Unix times in milliseconds. Members share it, so that they agree
+/// on whether backups are overdue even while the destination is unreadable.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct BackupTimes {
+    /// The time since which the node has expected backups.
+    #[prost(uint64, tag = "1")]
+    pub configured_ms: u64,
+    /// The time of the newest backup that the node has seen.
+    #[prost(uint64, optional, tag = "2")]
+    pub newest_ms: Option<u64>,
 }

@@ -47,14 +47,14 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let standing = context.service.recent.load().standing(&status, recent::now_ms());
     let diagnostics = diagnostics(&status);
     let topology = context.service.locations.of(&status);
-    let backups = context.service.scheduled_backups.load().as_ref().map(|report| report.at(recent::now_ms()));
+    let backup_report = context.service.scheduled_backups.load_full();
 
     let place = &context.service.place;
     let platform = Platform { place, container_engine: crate::container::engine() };
     let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
     balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
     findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
-    findings.extend(backups.as_ref().and_then(BackupStatus::finding));
+    findings.extend(backup_report.as_ref().and_then(|it| it.finding(&status.peer_backups, recent::now_ms())));
     findings.extend(context.pressure_findings(&view));
     let verdict = verdict::conclude(quorum, &mut findings);
 
@@ -80,7 +80,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         outlook,
         diagnostics,
         topology,
-        backups,
+        backups: backup_report.map(|report| report.at(recent::now_ms())),
     })
     .into_response())
 }

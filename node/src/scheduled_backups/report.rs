@@ -1,23 +1,29 @@
 //! Publishing the state of scheduled backups to the status, the metrics and the log.
 
+use super::NodeContext;
 use crate::config::Config;
 use crate::data_dir::backup_state::BackupState;
 use crate::recent::now_ms;
 use crate::service::{BackupReport, Service};
+use crate::shell::Arrival;
 use balsa_backup::{Backup, Error, ErrorKind, Location};
+use balsa_engine::Event;
+use balsa_engine::status::BackupTimes;
 use balsa_log::DiskDir;
 use balsa_wire::backup_status::{BackupStatus, NewestBackup};
 use std::sync::Arc;
+use tokio::sync::mpsc;
 
 /// The state of scheduled backups. Every change is published at once.
 pub(super) struct Reporter {
     service: Arc<Service>,
     status: BackupStatus,
-    /// The time from which the age counts while there is no backup, as Unix time in milliseconds.
-    configured_ms: u64,
+    /// The engine's queue, through which the other members learn the age of the backups.
+    inputs: mpsc::Sender<Arrival>,
     dir: DiskDir,
-    /// The state that is on disk, if any.
-    saved: Option<BackupState>,
+    /// The part of the state that survives a restart.
+    state: BackupState,
+    is_saved: bool,
     /// The reason why the destination cannot be listed or must not be used.
     destination_error: Option<Error>,
     /// The start time and the error of this node's last attempt, until there is a newer backup.
@@ -25,21 +31,23 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
-    pub(super) fn new(config: &Config, location: &Location, dir: DiskDir, service: Arc<Service>) -> Reporter {
+    pub(super) fn new(config: &Config, location: &Location, node: NodeContext) -> Reporter {
+        let NodeContext { cluster, dir, service, inputs } = node;
+        let state = BackupState::load(&dir, cluster, &location.to_string(), now_ms());
+
         let mut status = BackupStatus::default();
         status.destination = location.to_string();
         status.interval_ms = config.backup_interval_ms;
         status.encrypted = config.backup_key.is_some();
-
-        let saved = BackupState::load(&dir, &status.destination);
-        status.newest = saved.as_ref().and_then(|saved| saved.newest.clone());
+        status.newest = state.newest.clone();
 
         let mut reporter = Reporter {
             service,
             status,
-            configured_ms: saved.as_ref().map_or_else(now_ms, |saved| saved.configured_ms),
+            inputs,
             dir,
-            saved,
+            state,
+            is_saved: false,
             destination_error: None,
             failed_attempt: None,
         };
@@ -86,27 +94,34 @@ impl Reporter {
         self.status.error = message;
 
         self.save();
+        self.tell_peers();
         self.update_metrics();
 
-        let report = BackupReport { status: self.status.clone(), configured_ms: self.configured_ms };
+        let report = BackupReport { status: self.status.clone(), configured_ms: self.state.configured_ms };
         self.service.scheduled_backups.store(Some(Arc::new(report)));
     }
 
     /// Writes the state to disk if it has changed. After a failure, the next poll tries again.
     fn save(&mut self) {
-        let state = BackupState {
-            destination: self.status.destination.clone(),
-            configured_ms: self.configured_ms,
-            newest: self.status.newest.clone(),
-        };
-        if self.saved.as_ref() == Some(&state) {
+        if self.is_saved && self.state.newest == self.status.newest {
             return;
         }
 
-        match state.save(&self.dir) {
-            Ok(()) => self.saved = Some(state),
-            Err(error) => tracing::debug!(%error, "cannot record the state of scheduled backups"),
+        self.state.newest = self.status.newest.clone();
+        let saved = self.state.save(&self.dir);
+        self.is_saved = saved.is_ok();
+        if let Err(error) = saved {
+            tracing::debug!(%error, "cannot record the state of scheduled backups");
         }
+    }
+
+    /// Passes the age of the backups to the engine. If its queue is full, the next poll tries again.
+    fn tell_peers(&self) {
+        let times = BackupTimes {
+            configured_ms: self.state.configured_ms,
+            newest_ms: self.state.newest.as_ref().map(|newest| newest.time_ms),
+        };
+        let _ = self.inputs.try_send(Arrival::Event(Event::Backups(times)));
     }
 
     fn update_metrics(&self) {

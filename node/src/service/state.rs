@@ -24,10 +24,12 @@ use crate::topology::Locations;
 use crate::watch::Hub;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use balsa_engine::limit::Limit;
+use balsa_engine::status::BackupTimes;
 use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::usage::{Load, NodeTraffic};
+use balsa_wire::verdict::Finding;
 use balsa_wire::verdict::Place;
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
@@ -57,7 +59,7 @@ impl Default for Console {
 }
 
 /// The state of scheduled backups, as the scheduler last published it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BackupReport {
     pub(crate) status: BackupStatus,
     /// The time at which the node first ran with this destination, as Unix time in milliseconds.
@@ -71,6 +73,19 @@ impl BackupReport {
         status.age_ms =
             now_ms.saturating_sub(status.newest.as_ref().map_or(self.configured_ms, |newest| newest.time_ms));
         status
+    }
+
+    /// Returns the health finding about backups, given what the other members know of them.
+    pub(crate) fn finding(&self, peers: &[BackupTimes], now_ms: u64) -> Option<Finding> {
+        let mut merged = self.clone();
+        for peer in peers {
+            merged.configured_ms = merged.configured_ms.min(peer.configured_ms);
+            if let Some(time_ms) = peer.newest_ms {
+                let newest = merged.status.newest.get_or_insert_default();
+                newest.time_ms = newest.time_ms.max(time_ms);
+            }
+        }
+        merged.at(now_ms).finding()
     }
 }
 

@@ -88,6 +88,7 @@ fn others() -> Vec<PeerMessage> {
             state: None,
             report: SelfReport {
                 repair_index: Some(Index(9)),
+                backups: Some(crate::status::BackupTimes { configured_ms: 1, newest_ms: Some(2) }),
                 disk: Some(Impairment::DiskFull),
                 disconnected: [NodeId(3)].into(),
             },

@@ -56,6 +56,8 @@ pub(crate) struct Introduce {
     pub repair_index: Option<u64>,
     #[prost(message, optional, boxed, tag = "10")]
     pub state: Option<Box<StateReport>>,
+    #[prost(message, optional, tag = "11")]
+    pub backups: Option<crate::status::BackupTimes>,
 }
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Standing {
