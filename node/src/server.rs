@@ -319,7 +319,6 @@ async fn start(
         is_new_cluster: booted.raft.term() == Term(1) && booted.raft.term_at(Index(1)) == Some(Term(1)),
         tick: config.tick(),
         runtime: tokio::runtime::Handle::current(),
-        client_runtimes: listeners.client_threads.runtimes(),
         snapshots: config.snapshots(incarnation),
         flushes: Arc::new(move || {
             let (folder, at) = (flushed.clone(), SystemTime::now() - applied_age());

@@ -77,7 +77,8 @@ pub(super) struct Listeners {
     _certificates: JoinSet<()>,
     /// The metric samples and notable events of the last minutes.
     pub(super) recent: Recent,
-    pub(super) client_threads: ClientThreads,
+    /// The client threads exit when this is dropped.
+    _client_threads: ClientThreads,
     /// The thread that runs the engine and the peer listener. It must be the last field, because dropping it cancels
     /// all its tasks.
     pub(super) event_loop: EventLoop,
@@ -201,7 +202,7 @@ impl Listeners {
             key,
             service_accounts,
             recent,
-            client_threads,
+            _client_threads: client_threads,
             event_loop,
         };
         let queues = Queues { requests: waiting_requests, inputs: waiting_inputs, control: waiting_control };

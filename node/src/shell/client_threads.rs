@@ -6,7 +6,10 @@
 
 use super::{ClientTask, ClientTasks, EventLoop, Fatal};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::runtime::Handle;
+use std::time::Duration;
+
+/// The interval at which a client thread returns its free memory to the kernel.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The client threads, which exit when this is dropped.
 pub struct ClientThreads(Vec<EventLoop>);
@@ -14,8 +17,13 @@ pub struct ClientThreads(Vec<EventLoop>);
 impl ClientThreads {
     /// Starts `count` threads.
     pub fn start(count: usize, fatal: &Fatal) -> std::io::Result<ClientThreads> {
-        let loops = (0..count).map(|_| EventLoop::start("balsa-client", fatal.clone()));
-        loops.collect::<Result<_, _>>().map(ClientThreads)
+        let mut threads = Vec::new();
+        for _ in 0..count {
+            let thread = EventLoop::start("balsa-client", fatal.clone())?;
+            thread.handle().spawn(release_memory());
+            threads.push(thread);
+        }
+        Ok(ClientThreads(threads))
     }
 
     /// Returns a function that spawns a task on the calling client thread, or else on each one in turn. Without
@@ -32,10 +40,13 @@ impl ClientThreads {
             threads.iter().find(|thread| thread.is_current()).unwrap_or_else(next).spawn(task);
         }
     }
+}
 
-    /// Returns the runtime of each thread.
-    pub fn runtimes(&self) -> Vec<Handle> {
-        self.0.iter().map(|thread| thread.handle().clone()).collect()
+/// Keeps releasing the memory that large responses leave in this thread's heap. No other thread can do that.
+async fn release_memory() {
+    loop {
+        tokio::time::sleep(RELEASE_INTERVAL).await;
+        balsa_sys::release_memory();
     }
 }
 

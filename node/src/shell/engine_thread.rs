@@ -71,8 +71,6 @@ pub struct Wiring {
     pub tick: Duration,
     /// The runtime for the tasks that send snapshots.
     pub runtime: tokio::runtime::Handle,
-    /// The runtimes of the client threads.
-    pub client_runtimes: Vec<tokio::runtime::Handle>,
     /// The rate limit and timeout for sending snapshots.
     pub snapshots: StreamSettings,
     /// Called when a store flush starts.
@@ -393,9 +391,6 @@ impl Driver {
             Effect::ReleaseMemory => {
                 // Only a thread itself can release its part of the heap.
                 balsa_sys::release_memory();
-                for runtime in &self.wiring.client_runtimes {
-                    runtime.spawn(async { balsa_sys::release_memory() });
-                }
                 self.apply_lane.send(ApplyJob::ReleaseMemory);
             }
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
