@@ -216,6 +216,8 @@ impl Writer {
             let _ = std::thread::Builder::new().name("balsa-free".into()).spawn(move || {
                 balsa_sys::lower_thread_priority();
                 drop(overlay);
+                // Otherwise mimalloc keeps these pages for a second, while the next overlay takes new ones.
+                balsa_sys::release_memory();
             });
         }
         self.backups.begin_durable(self.store.store());
