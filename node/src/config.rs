@@ -273,7 +273,7 @@ settings! {
         overlay_bytes: usize = 16 << 20, "BALSA_OVERLAY_BYTES", "BYTES";
         /// Size of each segment file of the Raft log, in bytes [default: 16777216]
         log_segment_bytes: u64 = 16 << 20, "BALSA_LOG_SEGMENT_BYTES", "BYTES";
-        /// Amount of Raft log to keep after the store has flushed it, in bytes, so that lagging members can catch up
+        /// Amount of flushed Raft log to keep while some member lacks it, in bytes, so that the member can catch up
         /// without a snapshot [default: 33554432]
         log_margin_bytes: u64 = 32 << 20, "BALSA_LOG_MARGIN_BYTES", "BYTES";
         /// Maximum amount of Raft log that the leader keeps in memory for reachable members that still need it,

@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::event::{Effect, Tickets};
-use balsa_raft::{Entry, Index};
+use balsa_raft::Entry;
 
 /// The interval over which the load is measured, in ms.
 const INTERVAL_MS: u64 = 10_000;
@@ -62,15 +62,7 @@ impl<T: Tickets> Engine<T> {
             return self.effects.push(Effect::Flush);
         }
         load.unreleased_bytes = 0;
-        // A complete log can rebuild a damaged store, so it stays until it outgrows its margin.
-        if self.raft.first_index() > Index(1) && !self.is_damaged() {
-            let held = self.directory.members.iter().map(|member| self.member_status(member).match_index);
-            if let Some(held_by_all) = held.min().flatten()
-                && self.release_log(held_by_all.min(self.durable).min(self.raft.applied_index()))
-            {
-                self.drop_archive();
-            }
-        }
+        self.release_replicated_log(self.durable);
         self.effects.push(Effect::ReleaseMemory);
     }
 }

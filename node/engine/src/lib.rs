@@ -125,7 +125,7 @@ pub struct EngineConfig {
     pub forwarded_ttl_ms: u64,
     /// The number of ticks between checks for requests whose deadline has passed.
     pub deadline_ticks: u64,
-    /// The log size below which no old entries are dropped, in bytes, so that lagging followers can catch up without a
+    /// The log size below which entries that some member lacks are kept, in bytes, so that it can catch up without a
     /// snapshot.
     pub log_margin_bytes: usize,
     /// The log size up to which a leader retains entries that live followers still need, in bytes.
@@ -211,7 +211,9 @@ pub struct Engine<T: Tickets> {
     archived: archive::Archived,
     /// The log index up to which the store is durable, and at which its snapshots are taken.
     durable: Index,
-    /// The log index of the store's second-newest flush. Log entries up to this index may be dropped.
+    /// The log index of the store's newest flush since this node started.
+    last_flush: Index,
+    /// The log index of the store's second-newest flush. Under load, only log entries up to this index are dropped.
     flushed_before: Index,
     /// The log index of the pending proposal to compact the store's history. At most one is pending.
     compacting: Option<Index>,
@@ -282,6 +284,7 @@ impl<T: Tickets> Engine<T> {
             snapshots_out: OutgoingSnapshots::default(),
             archived: archive::Archived::default(),
             durable: applied,
+            last_flush: Index::ZERO,
             flushed_before: Index::ZERO,
             compacting: None,
             leader_changes: 0,
@@ -399,6 +402,7 @@ impl<T: Tickets> Engine<T> {
             self.maybe_promote();
             self.maybe_raise_level();
             self.maybe_transfer_for_disk_space();
+            self.release_replicated_log(self.flushed_before);
             self.maybe_release_memory();
             // Republish the node's status, because its log indexes and replication lag change constantly.
             self.status_changed = true;
@@ -536,6 +540,8 @@ impl<T: Tickets> Engine<T> {
     /// and happens only if the log exceeds the size kept for slow followers. When disk space is low, neither delay
     /// applies. Entries that live followers still need are retained.
     fn handle_flushed(&mut self, index: Index) {
+        self.flushed_before = std::mem::replace(&mut self.last_flush, index);
+
         let is_low = self.is_low_on_disk(self.config.id);
         if is_low || self.log_bytes() > self.config.log_margin_bytes {
             let flushed = if is_low { index } else { self.flushed_before };
@@ -546,8 +552,26 @@ impl<T: Tickets> Engine<T> {
                 self.drop_archive();
             }
         }
-        self.flushed_before = index;
         self.durable = self.durable.max(index);
+    }
+
+    /// Drops the entries up to a flush once every member has them. The margin is only for members that lag.
+    fn release_replicated_log(&mut self, flush: Index) {
+        let flushed = flush.min(self.durable).min(self.raft.applied_index());
+        if flushed < self.raft.first_index() || self.is_damaged() {
+            return;
+        }
+
+        // A complete log can rebuild a damaged store, so it stays until it outgrows the margin.
+        let is_complete = self.raft.first_index() == Index(1);
+        if is_complete && self.log_bytes() <= self.config.log_margin_bytes {
+            return;
+        }
+
+        let has_entries = |member| self.member_status(member).match_index.is_some_and(|held| held >= flushed);
+        if self.directory.members.iter().all(has_entries) && self.release_log(flushed) {
+            self.drop_archive();
+        }
     }
 
     /// Drops the log's entries up to `to` from memory and from the disk. Returns whether there were any.

@@ -122,6 +122,40 @@ fn a_log_within_its_margin_is_kept_whole() {
     assert_eq!(first, next);
 }
 
+/// The log is in memory, and its margin helps only members that lag.
+#[test]
+fn entries_that_all_members_have_are_released_within_the_margin() {
+    fn first_after_flush(leading: &mut Leading, holders: &[NodeId], index: Index) -> Index {
+        for holder in holders {
+            leading.accepts(*holder, index);
+        }
+        leading.flush();
+        leading.tick();
+        leading.engine.raft().first_index()
+    }
+
+    let mut leading = Leading::new();
+    leading.engine.config.log_margin_bytes = 2_000;
+    let within_margin = leading.write(2);
+    let first = first_after_flush(&mut leading, &[OTHER, LEADER], within_margin);
+    assert_eq!(first, Index(1), "a complete log is kept");
+
+    let beyond_margin = leading.write(20);
+    assert_eq!(first_after_flush(&mut leading, &[OTHER, LEADER], beyond_margin), beyond_margin.next());
+
+    let flushed = leading.write(2);
+    let first = first_after_flush(&mut leading, &[OTHER], flushed);
+    assert_eq!(first, beyond_margin.next(), "one member lacks the entries");
+
+    let newest = leading.write(2);
+    for member in [OTHER, LEADER] {
+        leading.accepts(member, newest);
+    }
+    leading.give(Event::Flushed(newest));
+    leading.tick();
+    assert_eq!(leading.engine.raft().first_index(), flushed.next(), "the log stays one flush behind");
+}
+
 /// Every sync uses a whole disk block, so the log's files can be much larger than its entries.
 #[test]
 fn a_log_whose_files_have_outgrown_its_margin_is_released() {
