@@ -12,6 +12,9 @@ from pathlib import Path
 
 # Instructions in the release profile on x86-64. Lower a figure after an optimization, and raise it only with a reason.
 EXPECTED = {"put": 111_500, "get": 62_800, "watch event": 10_300}
+# The same with client threads. Each request then crosses threads alone, which is the worst case.
+EXPECTED_WITH_THREADS = {"put": 124_000, "get": 62_800, "watch event": 10_300}
+CLIENT_THREADS = 2
 # Timers and waits between threads add up to 4% to a put on a busy machine.
 TOLERANCE = 1.07
 EXIT_MISSED = 3
@@ -79,13 +82,13 @@ def load(port: int, puts: int, gets: int, watchers: int, increments: int) -> Non
             send(connection, "GET", f"/v1/kv/cost/{nth % KEYS}").read()
 
 
-def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int = 0, increments: int = 0) -> int:
+def count(node: str, threads: int = 0, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int = 0, increments: int = 0) -> int:
     """Returns the instructions of a node from its start to its end."""
     with tempfile.TemporaryDirectory() as directory:
         port, peer_port = free_ports()
         counts, peers = Path(directory, "counts"), f"127.0.0.1:{peer_port}"
         command = [node, "serve", "--data", f"{directory}/data", "--listen", f"127.0.0.1:{port}"]
-        command += ["--peer-listen", peers, "--initial-peers", f"0={peers}"]
+        command += ["--peer-listen", peers, "--initial-peers", f"0={peers}", "--client-threads", str(threads)]
         if rules:
             # Creating the rules is not counted, because its cost varies by more than the puts' difference.
             with running(command), contextlib.closing(connect(port)) as connection:
@@ -96,19 +99,41 @@ def count(node: str, puts: int = 0, gets: int = 0, watchers: int = 0, rules: int
         return int(counts.read_text().rpartition("summary:")[2])
 
 
+def measure(node: str, threads: int, base: int) -> dict[str, int]:
+    """Returns the instructions for each kind of request, given those of a run without requests."""
+    put = (count(node, threads, puts=REQUESTS) - base) // REQUESTS
+    get = (count(node, threads, gets=REQUESTS) - base) // REQUESTS
+    events = count(node, threads, puts=WATCHED_PUTS, watchers=WATCHERS) - base - put * WATCHED_PUTS
+    return {"put": put, "get": get, "watch event": events // (WATCHERS * (KEYS + WATCHED_PUTS))}
+
+
+def describe(measured: dict[str, int], expected: dict[str, int]) -> str:
+    return ", ".join(f"{name} {figure:,} ({figure / expected[name]:.2f} of the expected)" for name, figure in measured.items())
+
+
+def is_within(measured: dict[str, int], expected: dict[str, int]) -> bool:
+    return all(figure <= expected[name] * TOLERANCE for name, figure in measured.items())
+
+
 def main(node: str) -> int:
     base = count(node)
-    put = (count(node, puts=REQUESTS) - base) // REQUESTS
-    get = (count(node, gets=REQUESTS) - base) // REQUESTS
-    events = count(node, puts=WATCHED_PUTS, watchers=WATCHERS) - base - put * WATCHED_PUTS
-    measured = {"put": put, "get": get, "watch event": events // (WATCHERS * (KEYS + WATCHED_PUTS))}
-    figures = ", ".join(f"{name} {figure:,} ({figure / EXPECTED[name]:.2f} of the expected)" for name, figure in measured.items())
-    passed = all(figure <= EXPECTED[name] * TOLERANCE for name, figure in measured.items())
+    measured = measure(node, 0, base)
+    with_threads = measure(node, CLIENT_THREADS, count(node, CLIENT_THREADS))
+    print(f"with {CLIENT_THREADS} client threads, instructions for each {describe(with_threads, EXPECTED_WITH_THREADS)}")
+
+    put = measured["put"]
     ratio = (count(node, puts=REQUESTS, rules=RULES) - count(node, rules=RULES)) / REQUESTS / put
     increment = (count(node, increments=REQUESTS) - base) / REQUESTS / put
-    passed = passed and ratio <= RULES_RATIO_MAX and increment <= INCREMENT_RATIO_MAX
     print(f"an increment costs {increment:.2f} puts (limit {INCREMENT_RATIO_MAX})")
+
+    passed = (
+        is_within(measured, EXPECTED)
+        and is_within(with_threads, EXPECTED_WITH_THREADS)
+        and ratio <= RULES_RATIO_MAX
+        and increment <= INCREMENT_RATIO_MAX
+    )
     with_rules = f"with {RULES:,} prefix rules, a put costs {ratio:.2f} times as much (limit {RULES_RATIO_MAX})"
+    figures = describe(measured, EXPECTED)
     print(f"cost: {'PASS' if passed else 'FAIL'} instructions for each {figures}; the limit is {TOLERANCE}; {with_rules}")
     return 0 if passed else EXIT_MISSED
 

@@ -104,6 +104,8 @@ enum Suite {
     K8sMetrics,
     /// Measures the cost of tokens and TLS, compared with a cluster without authentication.
     BenchSecure(suites::bench_secure::Arguments),
+    /// Compares nodes with and without client threads. Quick: one round.
+    BenchThreads,
     /// Measures steady renewals and failovers beside etcd, and HTTP beside Consul. Quick: one round.
     BenchEveryday,
     /// Runs one of the security tests. `tests/run security` runs all of them.
@@ -176,6 +178,7 @@ fn main() -> ExitCode {
         Suite::K8sDeploy => run(suites::k8s_deploy::run()),
         Suite::K8sInstall => run(suites::k8s_install::run(quick)),
         Suite::K8sMetrics => run(suites::k8s_metrics::run()),
+        Suite::BenchThreads => suites::bench_threads::run(quick).map(Verdict::from),
         Suite::BenchEveryday => run(suites::bench_everyday::run(quick)),
         Suite::BenchSecure(arguments) => run(suites::bench_secure::run(&arguments, quick)),
         Suite::Security(arguments) => run(suites::security::run(&arguments, quick)),
@@ -220,9 +223,15 @@ mod tests {
         let mut existing: BTreeSet<String> =
             scripts.map(|script| script.unwrap().file_name().into_string().unwrap()).collect();
         existing.extend(Args::command().get_subcommands().map(|suite| suite.get_name().to_owned()));
-        for other in
-            ["kubeconfig", "client-driver", "bench-everyday", "bench-ratio", "bench-secure", "etcd-bench"]
-        {
+        for other in [
+            "kubeconfig",
+            "client-driver",
+            "bench-everyday",
+            "bench-ratio",
+            "bench-secure",
+            "bench-threads",
+            "etcd-bench",
+        ] {
             existing.remove(other);
         }
         assert_eq!(listed.symmetric_difference(&existing).collect::<Vec<_>>(), [""; 0]);

@@ -11,6 +11,7 @@ pub(crate) mod bench_everyday;
 pub(crate) mod bench_pairs;
 pub(crate) mod bench_ratio;
 pub(crate) mod bench_secure;
+pub(crate) mod bench_threads;
 pub(crate) mod client_driver;
 pub(crate) mod config_flow;
 pub(crate) mod crash_loop;
