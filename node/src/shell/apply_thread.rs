@@ -27,9 +27,12 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
+
+/// Flushes that follow each other within this time keep their memory, instead of returning it to the kernel.
+const BURST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A callback that runs when a store flush starts. It returns the callback to run once that flush is durable.
 pub type BeginFlush = dyn Fn() -> Flushed + Send + Sync;
@@ -147,6 +150,8 @@ pub(super) struct Writer {
     /// Signaled each time the store publishes a new state.
     pub(super) published: Arc<Signal>,
     pub(super) backups: WaitingBackups,
+    /// The time at which the last flushed overlay was freed.
+    pub(super) last_freed: Option<Instant>,
 }
 
 impl Writer {
@@ -212,16 +217,26 @@ impl Writer {
             let _ = self.flushes.send((job, (self.begin_flush)()));
         }
         if let Some(overlay) = self.store.take_retired() {
-            // If no thread can be started, the overlay is dropped here.
-            let _ = std::thread::Builder::new().name("balsa-free".into()).spawn(move || {
-                balsa_sys::lower_thread_priority();
-                drop(overlay);
-                // Otherwise mimalloc keeps these pages for a second, while the next overlay takes new ones.
-                balsa_sys::release_memory();
-            });
+            self.free(overlay);
         }
         self.backups.begin_durable(self.store.store());
         self.publish_stats();
+    }
+
+    /// Drops a flushed overlay on another thread, because that takes milliseconds.
+    fn free(&mut self, overlay: impl Send + 'static) {
+        // In a burst of large values, the next overlay needs the same pages at once.
+        let is_burst = self.last_freed.is_some_and(|at| at.elapsed() < BURST_INTERVAL);
+        self.last_freed = Some(Instant::now());
+
+        // If no thread can be started, the overlay is dropped here.
+        let _ = std::thread::Builder::new().name("balsa-free".into()).spawn(move || {
+            balsa_sys::lower_thread_priority();
+            drop(overlay);
+            if !is_burst {
+                balsa_sys::release_memory();
+            }
+        });
     }
 
     fn publish_stats(&self) {

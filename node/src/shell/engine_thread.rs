@@ -160,6 +160,7 @@ pub fn start(
         metrics: wiring.metrics.clone(),
         published: wiring.published.clone(),
         backups: WaitingBackups::default(),
+        last_freed: None,
     });
     // Give the flush thread only the apply queue, not the whole `ApplyLane`. The lane's writer owns the sender of the
     // flush queue, so holding the lane would keep the flush thread from ever exiting.

@@ -74,6 +74,7 @@ fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
         metrics: metrics.clone(),
         published: Arc::default(),
         backups: WaitingBackups::default(),
+        last_freed: None,
     });
     Lane { lane, jobs: Some(jobs), flushes, events: told, metrics, engine, _runtime: runtime }
 }
