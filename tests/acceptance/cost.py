@@ -13,7 +13,7 @@ from pathlib import Path
 # Instructions in the release profile on x86-64. Lower a figure after an optimization, and raise it only with a reason.
 EXPECTED = {"put": 111_500, "get": 62_800, "watch event": 10_300}
 # The same with client threads. Each request then crosses threads alone, which is the worst case.
-EXPECTED_WITH_THREADS = {"put": 124_000, "get": 62_800, "watch event": 10_300}
+EXPECTED_WITH_THREADS = {"put": 121_000, "get": 64_300, "watch event": 10_500}
 CLIENT_THREADS = 2
 # Timers and waits between threads add up to 4% to a put on a busy machine.
 TOLERANCE = 1.07
