@@ -1,7 +1,7 @@
 //! Increments a counter with compare-and-swap, which is safe when several clients do so concurrently.
 //!
-//! Run `cargo run -p balsa-client --example counter` with a cluster at `BALSA_ENDPOINTS`. The default is the cluster
-//! that `cargo run --release -- dev` starts.
+//! Run `cargo run -p balsa-client --example counter` with a cluster at `BALSA_ENDPOINTS`. The default is the
+//! cluster that `cargo run --release -- dev` starts.
 
 use balsa_client::{Client, WriteError};
 

@@ -14,7 +14,8 @@ use reqwest::Method;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// The version of all roles at the time of a read. A cluster with members older than 0.3 has none, and checks no condition.
+/// The version of all roles at the time of a read. A cluster with members older than 0.3 has none, and checks
+/// no condition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RolesVersion(Option<String>);
 
@@ -61,7 +62,8 @@ impl Client {
         Ok((parse(&response).map_err(|cause| ReadError { cause })?, RolesVersion(tag)))
     }
 
-    /// Creates or replaces a role, or fails with `precondition_failed` if a role or a token has changed since `version` was read.
+    /// Creates or replaces a role, or fails with `precondition_failed` if a role or a token has changed since
+    /// `version` was read.
     pub async fn put_role_if(
         &self,
         name: &str,
@@ -74,7 +76,8 @@ impl Client {
         self.change_access(&request).await
     }
 
-    /// Deletes a role. The built-in roles remain: `anonymous` only loses its permissions, and `admin` only its members.
+    /// Deletes a role. The built-in roles remain: `anonymous` only loses its permissions, and `admin` only
+    /// its members.
     pub async fn delete_role(&self, name: &str) -> Result<RoleDeleted, WriteError> {
         let target = format!("/v1/roles/{}", encode_segment(name));
         self.change_access(&plain(Method::DELETE, target, Retry::Deduplicated)).await
@@ -85,16 +88,16 @@ impl Client {
         self.read("/v1/tokens".to_owned()).await
     }
 
-    /// Creates a token that authenticates the principal `name`. The token expires after `ttl`; with `None`, it is valid
-    /// until revoked.
+    /// Creates a token that authenticates the principal `name`. The token expires after `ttl`; with `None`,
+    /// it is valid until revoked.
     pub async fn new_token(&self, name: &str, ttl: Option<Duration>) -> Result<TokenMade, WriteError> {
         let ttl = ttl.map(|ttl| format_ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)));
         let body = NewToken { name: name.to_owned(), ttl };
         self.write(&with_json(Method::POST, "/v1/tokens".to_owned(), Retry::Unsafe, &body)?).await
     }
 
-    /// Revokes a token, given its ID or the whole token. Only the ID is sent. Once this returns, the token grants no
-    /// more access.
+    /// Revokes a token, given its ID or the whole token. Only the ID is sent. Once this returns, the token
+    /// grants no more access.
     pub async fn revoke_token(&self, id: &str) -> Result<TokensRevoked, WriteError> {
         let target = format!("/v1/tokens/{}", encode_segment(id_of(id).unwrap_or(id)));
         self.change_access(&plain(Method::DELETE, target, Retry::Deduplicated)).await

@@ -1,8 +1,8 @@
 //! Atomic file replacement: write to a temporary file, sync it, and rename it.
 //!
-//! A node's log may be on the same disk, and its next fsync would wait behind any queued writes. The file is therefore
-//! written in small chunks with `O_DIRECT` (open(2)), because the page cache would accumulate the data and flush it in
-//! one burst.
+//! A node's log may be on the same disk, and its next fsync would wait behind any queued writes. The file is
+//! therefore written in small chunks with `O_DIRECT` (open(2)), because the page cache would accumulate the
+//! data and flush it in one burst.
 
 use crate::file_access;
 use std::fs::{File, Metadata, Permissions};
@@ -20,12 +20,12 @@ const MEMORY_ALIGN_BYTES: usize = 4096;
 /// The maximum length of a chain of symbolic links, the same as on Linux.
 const LINKS_MAX: usize = 40;
 
-/// A file that is written as `NAME.partial` and renamed to `NAME` by [`AtomicFile::finish`]. If it is dropped earlier,
-/// the partial file is deleted and an existing `NAME` is untouched. If `NAME` is a symbolic link, the link stays and
-/// its target is replaced.
+/// A file that is written as `NAME.partial` and renamed to `NAME` by [`AtomicFile::finish`]. If it is dropped
+/// earlier, the partial file is deleted and an existing `NAME` is untouched. If `NAME` is a symbolic link,
+/// the link stays and its target is replaced.
 ///
-/// Devices and pipes, such as `/dev/null` or a shell's `>(command)`, cannot be replaced, so they are written to
-/// directly.
+/// Devices and pipes, such as `/dev/null` or a shell's `>(command)`, cannot be replaced, so they are written
+/// to directly.
 #[derive(Debug)]
 pub struct AtomicFile {
     destination: PathBuf,
@@ -34,8 +34,8 @@ pub struct AtomicFile {
     file: File,
     /// The number of bytes written to the file so far.
     written: u64,
-    /// The buffer for the next chunk to write to the file, with spare capacity so that the chunk can be aligned for
-    /// `O_DIRECT`.
+    /// The buffer for the next chunk to write to the file, with spare capacity so that the chunk can be
+    /// aligned for `O_DIRECT`.
     buffer: Vec<u8>,
     /// The number of bytes in `buffer` that wait to be written to the file.
     buffered: usize,
@@ -49,7 +49,8 @@ impl AtomicFile {
         AtomicFile::create_with_mode(destination, 0o666)
     }
 
-    /// Starts writing a file that only its owner can read. If it replaces a file, that file's permissions are kept.
+    /// Starts writing a file that only its owner can read. If it replaces a file, that file's permissions are
+    /// kept.
     pub fn create_private(destination: &Path) -> io::Result<AtomicFile> {
         AtomicFile::create_with_mode(destination, 0o600)
     }
@@ -166,8 +167,8 @@ fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
     Err(io::Error::other("too many levels of symbolic links"))
 }
 
-/// Opens, locks and truncates the temporary file. The exclusive lock keeps two processes from interleaving their
-/// writes.
+/// Opens, locks and truncates the temporary file. The exclusive lock keeps two processes from interleaving
+/// their writes.
 fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
     use rustix::fs::{FlockOperation, OFlags, flock};
     loop {
@@ -191,18 +192,19 @@ fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
         if file.metadata()?.nlink() > 1 {
             return Err(io::Error::other(format!("{} is a link to another file", path.display())));
         }
-        // Fail only if another process holds the file lock. Other errors are ignored, because some file systems do not
-        // support locks.
+        // Fail only if another process holds the file lock. Other errors are ignored, because some file
+        // systems do not support locks.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK) {
             let why = format!("another process is writing {}", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
         }
-        // Another process may have renamed the file between the open and the lock. In that case, open it again.
+        // Another process may have renamed the file between the open and the lock. In that case, open it
+        // again.
         let named = std::fs::metadata(path);
         if named.is_ok_and(|named| named.ino() == file.metadata().map_or(0, |opened| opened.ino())) {
             file.set_len(0)?;
-            // An interrupted process may have left the temporary file with wider permissions than intended. Errors from
-            // resetting them are ignored, because some file systems have no permissions.
+            // An interrupted process may have left the temporary file with wider permissions than intended.
+            // Errors from resetting them are ignored, because some file systems have no permissions.
             let _ = file.set_permissions(Permissions::from_mode(file.metadata()?.mode() & mode));
             return Ok(file);
         }
@@ -354,8 +356,8 @@ mod tests {
         finished.unwrap();
     }
 
-    /// Tests that a special file is written to directly instead of being replaced. Uses a pipe rather than a device,
-    /// because a failing test would replace the device.
+    /// Tests that a special file is written to directly instead of being replaced. Uses a pipe rather than a
+    /// device, because a failing test would replace the device.
     #[test]
     fn a_pipe_stays_and_gets_the_bytes() {
         let directory = std::env::temp_dir().join(format!("whole-file-pipe-{}", std::process::id()));

@@ -25,13 +25,14 @@ pub struct Backup {
     endpoint: String,
     reader: Reader,
     header: Header,
-    /// The bytes that were read to parse the backup's header. The first call to [`Backup::next`] returns them.
+    /// The bytes that were read to parse the backup's header. The first call to [`Backup::next`] returns
+    /// them.
     first: Option<Bytes>,
 }
 
 impl Client {
-    /// Starts a backup of the whole cluster state, at least as recent as this call. Resolves when the backup's header
-    /// has arrived. After that, failures are not retried.
+    /// Starts a backup of the whole cluster state, at least as recent as this call. Resolves when the
+    /// backup's header has arrived. After that, failures are not retried.
     pub async fn backup(&self) -> Result<Backup, ReadError> {
         let request = plain(Method::GET, "/v1/backup".to_owned(), Retry::Idempotent);
         let opened = self.transport().open(&request, self.timeout()).await;
@@ -62,7 +63,8 @@ impl Backup {
         self.reader.taken()
     }
 
-    /// Returns the backup's next chunk, verified as far as possible, or `None` once the backup is complete and valid.
+    /// Returns the backup's next chunk, verified as far as possible, or `None` once the backup is complete
+    /// and valid.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
@@ -98,7 +100,8 @@ fn foreign(endpoint: &str, what: &dyn std::fmt::Display) -> ReadError {
     ReadError { cause: Cause::Foreign { endpoint: endpoint.to_owned(), what: what.to_string() } }
 }
 
-/// Checks that a backup which is written to standard output could be restored. The error is a message for the user.
+/// Checks that a backup which is written to standard output could be restored. The error is a message for the
+/// user.
 pub fn check_stdout() -> Result<(), &'static str> {
     // A terminal also rewrites line breaks, which corrupts the output of `ssh -t HOST balsa backup - > FILE`.
     if io::stdout().is_terminal() {

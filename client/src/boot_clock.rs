@@ -1,9 +1,10 @@
-//! A monotonic clock that, unlike `Instant`, keeps running while the machine is suspended. Leases keep expiring in the
-//! cluster during a suspend, so their validity must be measured with this clock.
+//! A monotonic clock that, unlike `Instant`, keeps running while the machine is suspended. Leases keep
+//! expiring in the cluster during a suspend, so their validity must be measured with this clock.
 
 use std::time::Duration;
 
-/// How often a wait rereads the boot clock. Timers stop during a suspend, so one long sleep could wake too late.
+/// How often a wait rereads the boot clock. Timers stop during a suspend, so one long sleep could wake too
+/// late.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A point in time, measured since boot and including suspends.

@@ -1,4 +1,5 @@
-//! [`Client`], its [`Builder`], and cluster administration. Other methods are defined next to the request types that they return.
+//! [`Client`], its [`Builder`], and cluster administration. Other methods are defined next to the request
+//! types that they return.
 
 use crate::connections::Scheme;
 use crate::credentials::{DEFAULTS, Token, set_variable};
@@ -55,20 +56,22 @@ pub struct Builder {
     token_file: Option<PathBuf>,
     is_anonymous: bool,
     expected_cluster: Option<String>,
-    /// Whether the client is for another cluster than the process's own, whose ID and context's token therefore do not apply.
+    /// Whether the client is for another cluster than the process's own, whose ID and context's token
+    /// therefore do not apply.
     is_for_other_cluster: bool,
 }
 
 impl Builder {
-    /// Adds endpoints: `http://HOST:PORT`, `HOST:PORT`, or `HOST` for port 3000. One is enough; with several, the client
-    /// fails over when a node is down. The URL of a reverse proxy may have a path prefix. For `https://`, see [`Builder::ca`].
+    /// Adds endpoints: `http://HOST:PORT`, `HOST:PORT`, or `HOST` for port 3000. One is enough; with several,
+    /// the client fails over when a node is down. The URL of a reverse proxy may have a path prefix. For
+    /// `https://`, see [`Builder::ca`].
     pub fn endpoints<T: Into<String>>(mut self, endpoints: impl IntoIterator<Item = T>) -> Builder {
         self.endpoints.extend(endpoints.into_iter().map(Into::into));
         self
     }
 
-    /// Sets the bearer token that authenticates this client. The token is never sent over plain HTTP, except to a
-    /// loopback address.
+    /// Sets the bearer token that authenticates this client. The token is never sent over plain HTTP, except
+    /// to a loopback address.
     ///
     /// The default is the variable `BALSA_TOKEN`, then the file named by `BALSA_TOKEN_FILE`, then
     /// `/var/run/secrets/balsa/token` if it exists.
@@ -77,18 +80,19 @@ impl Builder {
         self
     }
 
-    /// Authenticates with the token in a file. The file is reread periodically and after a 401, so the token can be
-    /// rotated.
+    /// Authenticates with the token in a file. The file is reread periodically and after a 401, so the token
+    /// can be rotated.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Builder {
         self.token_file = Some(path.into());
         self
     }
 
-    /// Sets the CA certificates (PEM) that verify `https://` endpoints, as printed by `balsa-node ca`. Requires the
-    /// feature `tls`.
+    /// Sets the CA certificates (PEM) that verify `https://` endpoints, as printed by `balsa-node ca`.
+    /// Requires the feature `tls`.
     ///
     /// The default is the variable `BALSA_CA`, which holds a file name or the PEM text, then
-    /// `/var/run/secrets/balsa/ca.crt`, then the system's trust store. A file is reread for each new connection.
+    /// `/var/run/secrets/balsa/ca.crt`, then the system's trust store. A file is reread for each new
+    /// connection.
     pub fn ca(mut self, certificates: impl Into<Vec<u8>>) -> Builder {
         self.ca = Some(certificates.into());
         self
@@ -108,7 +112,8 @@ impl Builder {
         self
     }
 
-    /// Makes every request fail at any cluster but the one with this ID. The default is the variable `BALSA_EXPECTED_CLUSTER`.
+    /// Makes every request fail at any cluster but the one with this ID. The default is the variable
+    /// `BALSA_EXPECTED_CLUSTER`.
     pub fn expect_cluster(mut self, id: impl Into<String>) -> Builder {
         self.expected_cluster = Some(id.into());
         self
@@ -168,7 +173,8 @@ impl Builder {
         Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
     }
 
-    /// Returns the error for an invalid endpoint. If the list has a password, which a comma may have split, it names only the host.
+    /// Returns the error for an invalid endpoint. If the list has a password, which a comma may have split,
+    /// it names only the host.
     fn invalid(&self, endpoint: &str) -> BuildError {
         let host = self.endpoints.iter().rev().find_map(|other| other.rsplit_once('@'));
         BuildError::Endpoint(host.map_or_else(|| endpoint.to_owned(), |(_, host)| format!("***@{host}")))
@@ -207,7 +213,8 @@ impl Client {
         }
     }
 
-    /// Creates a client with the default settings for a comma-separated list of endpoints. It does not connect yet.
+    /// Creates a client with the default settings for a comma-separated list of endpoints. It does not
+    /// connect yet.
     pub fn connect(endpoints: &str) -> Result<Client, BuildError> {
         Client::builder().endpoints(address::endpoints(endpoints)).build()
     }
@@ -235,8 +242,8 @@ impl Client {
         parse(&response).map_err(|cause| ReadError { cause })
     }
 
-    /// Returns the state of the cluster. It comes from the leader if possible, because only the leader knows which
-    /// members lag or are unreachable, and otherwise from any node.
+    /// Returns the state of the cluster. It comes from the leader if possible, because only the leader knows
+    /// which members lag or are unreachable, and otherwise from any node.
     pub async fn status(&self) -> Result<ClusterAnswer, ReadError> {
         self.status_with_json().await.map(|told| told.state)
     }
@@ -246,8 +253,8 @@ impl Client {
         if first.state.role == Role::Leader || first.state.leader.is_none() {
             return Ok(first);
         }
-        // The first status response named the leader, so the client now prefers the leader's endpoint for a second
-        // read.
+        // The first status response named the leader, so the client now prefers the leader's endpoint for a
+        // second read.
         match self.read_status().await {
             Ok(second) if second.state.role == Role::Leader => Ok(second),
             _ => Ok(first),
@@ -282,8 +289,8 @@ impl Client {
         self.change(Method::POST, "/v1/cluster/transfer-leadership".to_owned(), &body).await
     }
 
-    /// Raises the cluster's feature level to at least `level`, and returns the level. Builds that do not support it can no
-    /// longer be members.
+    /// Raises the cluster's feature level to at least `level`, and returns the level. Builds that do not
+    /// support it can no longer be members.
     pub async fn raise_feature_level(&self, level: u32) -> Result<FeatureLevel, WriteError> {
         let target = "/v1/cluster/feature-level".to_owned();
         self.write(&with_json(Method::POST, target, Retry::Idempotent, &FeatureLevel { level })?).await
@@ -303,8 +310,8 @@ impl Client {
         self.write_within(request, self.timeout).await
     }
 
-    /// Sends a write with retries and parses the JSON response, using the given timeout instead of the client's
-    /// default.
+    /// Sends a write with retries and parses the JSON response, using the given timeout instead of the
+    /// client's default.
     pub(crate) async fn write_within<T: DeserializeOwned>(
         &self,
         request: &Request,

@@ -1,8 +1,9 @@
 //! Connection pools: one reqwest client per endpoint.
 //!
-//! A call that finds no idle connection opens one, and with TLS that costs as much as dozens of calls. When nodes stall briefly,
-//! calls pile up. If each opened a connection, the handshakes would take so long that all of them time out and start again. With
-//! TLS, calls therefore wait for a [`Permit`] to use a connection, and few handshakes run at once.
+//! A call that finds no idle connection opens one, and with TLS that costs as much as dozens of calls. When
+//! nodes stall briefly, calls pile up. If each opened a connection, the handshakes would take so long that
+//! all of them time out and start again. With TLS, calls therefore wait for a [`Permit`] to use a connection,
+//! and few handshakes run at once.
 
 use crate::connector::{ConnectTimeouts, Connector};
 #[cfg(feature = "tls")]
@@ -23,15 +24,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tower::layer::layer_fn;
 use tower::{BoxError, Service, ServiceExt, service_fn};
 
-/// The maximum number of calls per endpoint that may open a new connection at once. A pool therefore grows by at most
-/// this many connections per round trip.
+/// The maximum number of calls per endpoint that may open a new connection at once. A pool therefore grows by
+/// at most this many connections per round trip.
 const FIRST_CALLS_MAX: usize = 4;
-/// The maximum number of urgent calls (whose delay could cost a lease or a lock) per endpoint that may bypass the queue
-/// for connections at once.
+/// The maximum number of urgent calls (whose delay could cost a lease or a lock) per endpoint that may bypass
+/// the queue for connections at once.
 const URGENT_CALLS_MAX: usize = 8;
 /// The maximum number of endpoints with a connection pool. When it is reached, all pools are discarded.
 const POOLS_MAX: usize = 64;
-/// TCP keepalive. A request that waits for a lock or an event receives nothing for a long time, so only probes detect a dead host.
+/// TCP keepalive. A request that waits for a lock or an event receives nothing for a long time, so only
+/// probes detect a dead host.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
 
@@ -44,8 +46,8 @@ pub(crate) enum Scheme {
 }
 
 impl Scheme {
-    /// Returns the HTTPS scheme, trusting the given CA certificates (PEM), or by default those configured on this
-    /// machine.
+    /// Returns the HTTPS scheme, trusting the given CA certificates (PEM), or by default those configured on
+    /// this machine.
     #[cfg(feature = "tls")]
     pub(crate) fn encrypted(certificates: Option<Vec<u8>>) -> Result<Scheme, SetupError> {
         let given = |certificates| Ok(TrustRoots { certificates, file: None });
@@ -63,12 +65,13 @@ impl Scheme {
 pub(crate) struct Connections {
     pub(crate) is_encrypted: bool,
     timeouts: ConnectTimeouts,
-    /// The TLS configuration. It is set even for plain HTTP, because reqwest would otherwise load the system's root
-    /// certificates.
+    /// The TLS configuration. It is set even for plain HTTP, because reqwest would otherwise load the
+    /// system's root certificates.
     #[cfg(feature = "tls")]
     tls: rustls::ClientConfig,
     dns: Dns,
-    /// One connection pool per endpoint, so that an unresponsive endpoint does not block calls to other endpoints.
+    /// One connection pool per endpoint, so that an unresponsive endpoint does not block calls to other
+    /// endpoints.
     pools: Mutex<HashMap<String, Arc<Pool>>>,
 }
 
@@ -76,20 +79,20 @@ pub(crate) struct Connections {
 struct Pool {
     http: reqwest::Result<Client>,
     connector: Arc<Connector>,
-    /// One permit for each connection that a finished call has left idle. This is an estimate: reqwest does not expose
-    /// its pool, so a connection may have been closed or reused.
+    /// One permit for each connection that a finished call has left idle. This is an estimate: reqwest does
+    /// not expose its pool, so a connection may have been closed or reused.
     free: Semaphore,
     first_calls: Arc<Semaphore>,
     urgent_calls: Arc<Semaphore>,
 }
 
-/// Permission to use one connection. Dropping it without [`Permit::release_connection`] counts the connection as
-/// closed.
+/// Permission to use one connection. Dropping it without [`Permit::release_connection`] counts the connection
+/// as closed.
 #[derive(Default)]
 pub(crate) struct Permit {
     pool: Option<Arc<Pool>>,
-    /// A permit of the semaphore `first_calls` or `urgent_calls`, which limit calls that may open a connection. It is
-    /// held until the response headers arrive.
+    /// A permit of the semaphore `first_calls` or `urgent_calls`, which limit calls that may open a
+    /// connection. It is held until the response headers arrive.
     until_response: Option<OwnedSemaphorePermit>,
 }
 
@@ -122,7 +125,8 @@ impl Connections {
         })
     }
 
-    /// Starts building a request for `target`, an encoded path and query. An error means that the endpoint is unusable.
+    /// Starts building a request for `target`, an encoded path and query. An error means that the endpoint is
+    /// unusable.
     pub(crate) fn request(
         &self,
         endpoint: &str,
@@ -149,15 +153,16 @@ impl Connections {
         Arc::clone(&self.pool(endpoint).connector)
     }
 
-    /// Waits until a connection to `endpoint` is idle or a new one may be opened. A limited number of urgent calls
-    /// bypass the queue.
+    /// Waits until a connection to `endpoint` is idle or a new one may be opened. A limited number of urgent
+    /// calls bypass the queue.
     pub(crate) async fn permit(&self, endpoint: &str, is_urgent: bool) -> Permit {
         let pool = self.pool(endpoint);
         let first_call = tokio::select! {
             biased;
             Ok(urgent) = Arc::clone(&pool.urgent_calls).acquire_owned(), if is_urgent => {
-                // An urgent call bypasses the queue, and may reuse an idle connection that the pool already has a
-                // permit for. To avoid counting that connection twice, the call adds no permit when it finishes.
+                // An urgent call bypasses the queue, and may reuse an idle connection that the pool already
+                // has a permit for. To avoid counting that connection twice, the call adds no permit when it
+                // finishes.
                 return Permit { pool: None, until_response: Some(urgent) };
             }
             Ok(free) = pool.free.acquire() => {
@@ -186,8 +191,8 @@ impl Connections {
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
 
-    /// Builds an HTTP client that sends each request once, and only to its endpoint. Redirects, retries and proxies
-    /// would hide whether a write reached a node.
+    /// Builds an HTTP client that sends each request once, and only to its endpoint. Redirects, retries and
+    /// proxies would hide whether a write reached a node.
     fn http_client(&self, connector: Arc<Connector>) -> reqwest::Result<Client> {
         let builder = Client::builder()
             .redirect(reqwest::redirect::Policy::none())
@@ -275,7 +280,8 @@ mod tests {
         let started = std::time::Instant::now();
         let error = send().await.unwrap_err();
         assert!(error.is_connect() && started.elapsed() >= connections.timeouts.initial, "{error:?}");
-        // The retry starts with the host's second address, whose listener accepts the connection and closes it.
+        // The retry starts with the host's second address, whose listener accepts the connection and closes
+        // it.
         let error = send().await.unwrap_err();
         assert!(!error.is_connect(), "{error:?}");
     }

@@ -1,8 +1,9 @@
 //! Limits on opening connections to one endpoint, applied as a layer around reqwest's connector.
 //!
-//! The connect timeout starts short, so that a call soon moves on from an unreachable node. It doubles whenever it expires, up
-//! to a maximum, so that a distant node is reached on a retry. reqwest's own `connect_timeout` is not used, because it is fixed
-//! and is divided among the addresses of a name. Here one address may use all of it, and the retry starts with the next address.
+//! The connect timeout starts short, so that a call soon moves on from an unreachable node. It doubles
+//! whenever it expires, up to a maximum, so that a distant node is reached on a retry. reqwest's own
+//! `connect_timeout` is not used, because it is fixed and is divided among the addresses of a name. Here one
+//! address may use all of it, and the retry starts with the next address.
 
 use crate::dns::Dns;
 use parking_lot::{Mutex, MutexGuard};
@@ -37,8 +38,8 @@ pub(crate) struct Connector {
 #[derive(Debug)]
 struct Backoff {
     timeout: Duration,
-    /// The time at which the connect timeout last expired. Connection attempts that were in progress at that time count
-    /// as one failure, so that the timeout doubles only once.
+    /// The time at which the connect timeout last expired. Connection attempts that were in progress at that
+    /// time count as one failure, so that the timeout doubles only once.
     expired: Option<Instant>,
 }
 
@@ -73,14 +74,15 @@ impl Connector {
         let (started, limit) = (Instant::now(), self.timeout());
         let caller = task::try_id();
         let _permit = match &self.handshakes {
-            // Wait for a TLS handshake permit for at most half of the connect timeout, to leave time for the handshake.
+            // Wait for a TLS handshake permit for at most half of the connect timeout, to leave time for the
+            // handshake.
             Some(handshakes) => {
                 Some(timeout(limit / 2, handshakes.acquire()).await.map_err(|_| timed_out())?)
             }
             None => None,
         };
-        // If the call gets another connection first, reqwest moves this attempt to a background task. Continuing it would
-        // open a socket for every call that finished while the handshakes were slow.
+        // If the call gets another connection first, reqwest moves this attempt to a background task.
+        // Continuing it would open a socket for every call that finished while the handshakes were slow.
         if task::try_id() != caller {
             return Err("the connection is no longer needed".into());
         }

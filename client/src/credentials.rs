@@ -1,5 +1,5 @@
-//! Client credentials: the bearer token and the trusted CA certificates. They come from the builder, the environment,
-//! or a Pod's mounted secrets.
+//! Client credentials: the bearer token and the trusted CA certificates. They come from the builder, the
+//! environment, or a Pod's mounted secrets.
 
 use crate::error::SetupError;
 use crate::expected_cluster::ExpectedCluster;
@@ -62,7 +62,8 @@ impl CachedToken {
             return;
         }
         self.at = Some(Instant::now());
-        // Keep the previous token on errors: the file may be missing or empty for a moment while it is replaced.
+        // Keep the previous token on errors: the file may be missing or empty for a moment while it is
+        // replaced.
         if let Ok(token) = token_in(path)
             && self.token.as_ref() != Some(&token)
         {
@@ -80,7 +81,8 @@ impl Token {
         Token::File(path, Mutex::default())
     }
 
-    /// Finds the default token: `BALSA_TOKEN`, then `BALSA_TOKEN_FILE`, then that of `defaults`, then the token mounted in this Pod.
+    /// Finds the default token: `BALSA_TOKEN`, then `BALSA_TOKEN_FILE`, then that of `defaults`, then the
+    /// token mounted in this Pod.
     pub(crate) fn from_environment(defaults: Option<&Defaults>) -> Token {
         if let Some(token) = set_variable("BALSA_TOKEN") {
             return Token::given(&token);
@@ -120,8 +122,8 @@ impl Token {
         }
     }
 
-    /// Extends the message of a 401 error if the client withheld its token because the connection is unencrypted. The
-    /// node cannot know that a token was withheld.
+    /// Extends the message of a 401 error if the client withheld its token because the connection is
+    /// unencrypted. The node cannot know that a token was withheld.
     pub(crate) fn explain(&self, problem: &mut Problem, endpoint: &str, is_encrypted: bool) {
         if problem.status == 401 && !matches!(self, Token::None) && !is_encrypted && !is_local(endpoint) {
             problem.detail += &format!(
@@ -149,8 +151,8 @@ fn token_in(path: &Path) -> Result<String, SetupError> {
     token.map_err(|error| SetupError::TokenFile { path: path.to_owned(), error })
 }
 
-/// Loads the default CA certificates: from `BALSA_CA` (PEM text or a file name), or else from this Pod's mounted
-/// secrets or the system.
+/// Loads the default CA certificates: from `BALSA_CA` (PEM text or a file name), or else from this Pod's
+/// mounted secrets or the system.
 #[cfg(feature = "tls")]
 pub(crate) fn ca_from_environment() -> Result<TrustRoots, SetupError> {
     ca_in(set_variable("BALSA_CA").or_else(|| DEFAULTS.get()?.ca.clone()))

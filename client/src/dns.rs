@@ -1,8 +1,9 @@
 //! A caching DNS resolver, shared by all connections of a client.
 //!
-//! Name servers may be slow exactly when many connections are opened at once, such as after a failover. Concurrent
-//! lookups of a name are therefore merged, and the result is cached for a second. If a lookup is slow or fails, the
-//! last known addresses are used. A client [prefetches](Dns::prefetch) those of all its endpoints, before it needs them.
+//! Name servers may be slow exactly when many connections are opened at once, such as after a failover.
+//! Concurrent lookups of a name are therefore merged, and the result is cached for a second. If a lookup is
+//! slow or fails, the last known addresses are used. A client [prefetches](Dns::prefetch) those of all its
+//! endpoints, before it needs them.
 
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -17,8 +18,8 @@ use tokio::time::Instant;
 
 /// How long a DNS result is cached. It is short because a restarted Pod has a new address.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// The age of a DNS lookup from which the addresses of an earlier one are used instead. The wait counts against the connect
-/// timeout.
+/// The age of a DNS lookup from which the addresses of an earlier one are used instead. The wait counts
+/// against the connect timeout.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The maximum number of cached host names. When it is reached, the cache is cleared.
@@ -43,7 +44,8 @@ struct Host {
     resolved_at: Option<Instant>,
     /// The error of the host's last DNS lookup, if it failed.
     error: Option<String>,
-    /// A channel with the start time of the DNS lookup that is in progress. The lookup closes the channel when it finishes.
+    /// A channel with the start time of the DNS lookup that is in progress. The lookup closes the channel
+    /// when it finishes.
     lookup: Option<watch::Receiver<Instant>>,
 }
 
@@ -58,7 +60,8 @@ impl Dns {
     pub(crate) fn system() -> Dns {
         Dns::new(|host| {
             Box::pin(async {
-                // A runtime would wait for one of its blocking threads at shutdown, even if the result is unused.
+                // A runtime would wait for one of its blocking threads at shutdown, even if the result is
+                // unused.
                 let (sender, found) = oneshot::channel();
                 std::thread::Builder::new().spawn(move || sender.send(balsa_sys::lookup_host(&host, 0)))?;
                 found.await.map_err(io::Error::other)?
@@ -77,7 +80,8 @@ impl Dns {
             .or_insert_with(|| Host { lookup: Some(self.begin(host.to_owned())), ..Host::default() });
     }
 
-    /// Moves the first address of `host` to the end of its address list, also in the results of later DNS lookups.
+    /// Moves the first address of `host` to the end of its address list, also in the results of later DNS
+    /// lookups.
     pub(crate) fn demote_first_address(&self, host: &str) {
         if let Some(known) = self.hosts().get_mut(host)
             && let Some(&first) = known.addresses.first()
@@ -127,7 +131,8 @@ impl Dns {
         Ok(known.addresses.clone())
     }
 
-    /// Starts a DNS lookup in a separate task, so that it completes even if the connection attempt is cancelled.
+    /// Starts a DNS lookup in a separate task, so that it completes even if the connection attempt is
+    /// cancelled.
     fn begin(&self, host: String) -> watch::Receiver<Instant> {
         let (ended, lookup) = watch::channel(Instant::now());
         let dns = self.clone();

@@ -1,20 +1,20 @@
-//! Endpoint selection: a pure state machine that picks the node for the next request, from the configured endpoints and
-//! the leader hints in responses.
+//! Endpoint selection: a pure state machine that picks the node for the next request, from the configured
+//! endpoints and the leader hints in responses.
 //!
-//! It does no I/O and takes the time as an argument. It always returns an endpoint: if all have failed, the one whose
-//! backoff ends first.
+//! It does no I/O and takes the time as an argument. It always returns an endpoint: if all have failed, the
+//! one whose backoff ends first.
 //!
-//! A leader hint that matches a configured endpoint is followed at once. Any other address may be unreachable, or
-//! belong to a different server behind a port-forward. Such an address is first probed in the background, and used only
-//! once it has responded as a member of the same cluster.
+//! A leader hint that matches a configured endpoint is followed at once. Any other address may be
+//! unreachable, or belong to a different server behind a port-forward. Such an address is first probed in the
+//! background, and used only once it has responded as a member of the same cluster.
 //!
-//! Invariants: `current` is a configured endpoint; configured endpoints come first in the list and are never removed;
-//! there are at most `LEARNED_MAX` others.
+//! Invariants: `current` is a configured endpoint; configured endpoints come first in the list and are never
+//! removed; there are at most `LEARNED_MAX` others.
 
 use std::time::{Duration, Instant};
 
-/// The maximum number of endpoints learned from the leader hints in responses. Beyond this limit, the oldest learned
-/// endpoint is evicted.
+/// The maximum number of endpoints learned from the leader hints in responses. Beyond this limit, the oldest
+/// learned endpoint is evicted.
 const LEARNED_MAX: usize = 16;
 /// How long an endpoint is avoided after its first failure. The time doubles with each consecutive failure.
 const AVOID_FIRST: Duration = Duration::from_millis(200);
@@ -51,8 +51,8 @@ enum State {
 }
 
 impl Endpoints {
-    /// Creates the endpoint selection state for the `given` endpoints (at least one, each `host:port`). `start` is the
-    /// index of the first endpoint to use, modulo the number of endpoints.
+    /// Creates the endpoint selection state for the `given` endpoints (at least one, each `host:port`).
+    /// `start` is the index of the first endpoint to use, modulo the number of endpoints.
     pub fn new(given: Vec<String>, start: usize) -> Endpoints {
         assert!(!given.is_empty(), "a client without endpoints");
         let nodes: Vec<_> = given.into_iter().map(|address| Endpoint::new(address, State::Usable)).collect();
@@ -81,8 +81,8 @@ impl Endpoints {
         usable.or_else(soonest).map_or("", |node| &node.address)
     }
 
-    /// Records a response from `address` with its `leader` hint. Returns an address that the caller must probe in the
-    /// background, if any.
+    /// Records a response from `address` with its `leader` hint. Returns an address that the caller must
+    /// probe in the background, if any.
     pub fn answered(&mut self, address: &str, leader: Option<&str>, now: Instant) -> Option<String> {
         if let Some(at) = self.find(address) {
             self.nodes[at].failures = 0;

@@ -1,7 +1,7 @@
 //! The error types of the client.
 //!
-//! A write error states the write's outcome: not applied, applied, or unknown. The client never guesses: any outcome
-//! that it cannot prove is [`WriteError::Unknown`].
+//! A write error states the write's outcome: not applied, applied, or unknown. The client never guesses: any
+//! outcome that it cannot prove is [`WriteError::Unknown`].
 
 use balsa_wire::address;
 use balsa_wire::problem::{Code, Outcome, Problem};
@@ -70,8 +70,8 @@ pub enum WriteError {
     /// The write was applied, but its response could not be read.
     #[error("applied, but the answer was lost: {0}")]
     Applied(Cause),
-    /// The write may or may not have been applied; read the key to find out. This is rare, because writes are retried
-    /// until the deadline.
+    /// The write may or may not have been applied; read the key to find out. This is rare, because writes are
+    /// retried until the deadline.
     #[error("unknown whether applied: {0}")]
     Unknown(Cause),
 }
@@ -93,7 +93,8 @@ impl WriteError {
         }
     }
 
-    /// Returns the key's current revision if a precondition failed, where 0 means that the key does not exist.
+    /// Returns the key's current revision if a precondition failed, where 0 means that the key does not
+    /// exist.
     pub fn current_revision(&self) -> Option<u64> {
         self.cause().problem().and_then(|problem| problem.current_revision)
     }
@@ -130,8 +131,8 @@ pub enum BuildError {
     Http(String),
 }
 
-/// An error from loading credentials or configuring TLS. File paths in the message are masked, because users sometimes
-/// paste a secret where a path is expected.
+/// An error from loading credentials or configuring TLS. File paths in the message are masked, because users
+/// sometimes paste a secret where a path is expected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetupError {
     #[error("either all endpoints begin with https://, or none")]

@@ -13,7 +13,8 @@ pub(crate) struct ExpectedCluster {
     id: Arc<Mutex<String>>,
     /// The name of the context that expects it.
     pub(crate) context: Option<String>,
-    /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones that have.
+    /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones
+    /// that have.
     pub(crate) proven: Option<Arc<Mutex<HashSet<String>>>>,
 }
 

@@ -12,10 +12,11 @@ const SELINUX_LABEL: &str = "security.selinux";
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const GROUP_BITS: u32 = 0o070;
 
-/// Copies who may access the file at `path` to `new`, and returns what could not be copied. Apart from the writer, nobody gains
-/// access.
+/// Copies who may access the file at `path` to `new`, and returns what could not be copied. Apart from the
+/// writer, nobody gains access.
 pub(crate) fn copy(path: &Path, old: &Metadata, new: &File) -> io::Result<Vec<&'static str>> {
-    // Only root can give a file away, but any member of a group can choose that group. The results are checked below.
+    // Only root can give a file away, but any member of a group can choose that group. The results are
+    // checked below.
     let _ = fchown(new, None, Some(old.gid()));
     let _ = fchown(new, Some(old.uid()), None);
     let _ = fremovexattr(new, ACL); // the directory's default ACL

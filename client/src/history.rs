@@ -18,21 +18,21 @@ impl Client {
         History::new(self, format!("prefix={}", encode_segment(prefix)))
     }
 
-    /// Returns the revision that was current at a time, such as `14:02` (UTC), `1h ago` or `2026-03-01T14:02:00Z`. For an
-    /// integer, returns the time of that revision.
+    /// Returns the revision that was current at a time, such as `14:02` (UTC), `1h ago` or
+    /// `2026-03-01T14:02:00Z`. For an integer, returns the time of that revision.
     pub async fn revision_at(&self, when: &str) -> Result<RevisionTime, ReadError> {
         self.read(format!("/v1/revision?at={}", encode_segment(when))).await
     }
 
-    /// Reverts up to 128 of the keys that a set of revisions changed, except those that another revision wrote later. While the
-    /// response has a cursor, call this again with it. Needs nodes of 0.4 or later.
+    /// Reverts up to 128 of the keys that a set of revisions changed, except those that another revision
+    /// wrote later. While the response has a cursor, call this again with it. Needs nodes of 0.4 or later.
     pub async fn revert(&self, request: &RevertRequest) -> Result<RevertAnswer, WriteError> {
         let retry = if request.dry_run { Retry::Idempotent } else { Retry::Deduplicated };
         self.write(&with_json(Method::POST, "/v1/undo".to_owned(), retry, request)?).await
     }
 
-    /// Reverts up to 128 of the keys that one revision changed, except those that were written since. While the response has
-    /// a cursor, call this again with it. Repeating a request is safe.
+    /// Reverts up to 128 of the keys that one revision changed, except those that were written since. While
+    /// the response has a cursor, call this again with it. Repeating a request is safe.
     pub async fn undo(&self, request: &UndoRequest) -> Result<UndoAnswer, WriteError> {
         self.write(&with_json(Method::POST, "/v1/undo".to_owned(), Retry::Idempotent, request)?).await
     }
@@ -55,7 +55,8 @@ impl History {
         History { client: client.clone(), keys, since: None, only_deletes: false, until: Some(u64::MAX) }
     }
 
-    /// Lists only the changes after a revision, or from a time on. See [`Client::revision_at`] for the format.
+    /// Lists only the changes after a revision, or from a time on. See [`Client::revision_at`] for the
+    /// format.
     pub fn since(self, when: &str) -> History {
         History { since: Some(encode_segment(when)), ..self }
     }

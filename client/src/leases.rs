@@ -61,8 +61,8 @@ impl Client {
         self.read(lock_target(name)).await
     }
 
-    /// Returns whether the lock is held with this fencing token. The read is linearizable, and bypasses the client's
-    /// connection queue.
+    /// Returns whether the lock is held with this fencing token. The read is linearizable, and bypasses the
+    /// client's connection queue.
     pub(crate) async fn holds_lock(
         &self,
         name: &str,
@@ -87,7 +87,8 @@ impl Client {
         self.read(format!("/v1/locks?after={}", percent::encode_segment(after))).await
     }
 
-    /// Lists locks like [`Client::locks`], but only those with `prefix`, which needs no permission on other names.
+    /// Lists locks like [`Client::locks`], but only those with `prefix`, which needs no permission on other
+    /// names.
     pub async fn locks_with_prefix(
         &self,
         prefix: &str,
@@ -97,7 +98,8 @@ impl Client {
         self.read(format!("/v1/locks?prefix={prefix}&after={after}")).await
     }
 
-    /// Releases a lock, or leaves its queue. `token` is the fencing token that the holder or waiter was given.
+    /// Releases a lock, or leaves its queue. `token` is the fencing token that the holder or waiter was
+    /// given.
     pub async fn release_lock(&self, name: &str, token: u64) -> Result<ReleaseAnswer, WriteError> {
         let target = format!("{}?token={token}", lock_target(name));
         self.write(&plain(Method::DELETE, target, Retry::Deduplicated)).await

@@ -1,4 +1,5 @@
-//! The Rust client for Balsa, with automatic retries, leader discovery and exactly-once writes. Start with [`Client`].
+//! The Rust client for Balsa, with automatic retries, leader discovery and exactly-once writes. Start with
+//! [`Client`].
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,26 +18,29 @@
 //! ```
 //!
 //! - Every call is retried until its deadline: first immediately, then with exponential backoff and jitter.
-//! - A watch ([`Client::watch_key`], [`Client::watch_prefix`]) reconnects automatically without missing a change.
-//! - The client learns the leader from responses and contacts it directly. If the leader is unreachable, as behind a
-//!   port-forward to one node, the client keeps using the configured endpoints.
+//! - A watch ([`Client::watch_key`], [`Client::watch_prefix`]) reconnects automatically without missing a
+//!   change.
+//! - The client learns the leader from responses and contacts it directly. If the leader is unreachable, as
+//!   behind a port-forward to one node, the client keeps using the configured endpoints.
 //! - Writes carry a session sequence number or an idempotency key, so that a retry is never applied twice.
 //! - The error of a write states its outcome: not applied, applied, or unknown ([`WriteError`]).
 //!
-//! To read the source, start with the three state machines that do no I/O: `endpoints` (endpoint selection), `retry` (the
-//! retry policy) and `session` (deduplication of writes). `transport` drives them over the pools in `connections`. The public
-//! API is in `client`, `request` (single keys), `range`, `txn`, `leases`, `watch`, `mirror`, `access` and `backup`. On top of it are
-//! [`recipes`] (locks and elections), [`failover`] (the failover test), [`mod@bench`] (the benchmark) and `cli`.
+//! To read the source, start with the three state machines that do no I/O: `endpoints` (endpoint selection),
+//! `retry` (the retry policy) and `session` (deduplication of writes). `transport` drives them over the pools
+//! in `connections`. The public API is in `client`, `request` (single keys), `range`, `txn`, `leases`,
+//! `watch`, `mirror`, `access` and `backup`. On top of it are [`recipes`] (locks and elections), [`failover`]
+//! (the failover test), [`mod@bench`] (the benchmark) and `cli`.
 //!
-//! A program that only talks to a cluster needs no features: `default-features = false` leaves out the command line tool,
-//! the benchmark, the failover test and TLS. For endpoints that begin with `https://`, add the feature `tls`.
+//! A program that only talks to a cluster needs no features: `default-features = false` leaves out the
+//! command line tool, the benchmark, the failover test and TLS. For endpoints that begin with `https://`, add
+//! the feature `tls`.
 //!
 //! The crate needs a Unix system, such as Linux or macOS.
 //!
 //! Apart from a [`Mirror`], the client has no cache: every value comes from a node.
 
-// The state machine modules do no I/O and are not part of the API. They are public so that the simulator and other
-// tests run the same logic as the real client.
+// The state machine modules do no I/O and are not part of the API. They are public so that the simulator and
+// other tests run the same logic as the real client.
 #[doc(hidden)]
 pub mod endpoints;
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 //! Mirrors: local copies of the keys with a prefix, which a background task keeps current.
 //!
-//! The task reads the keys, and then applies a watch's events one whole revision at a time. If the watch cannot continue, after
-//! a compaction or a restore, it reads the keys again.
+//! The task reads the keys, and then applies a watch's events one whole revision at a time. If the watch
+//! cannot continue, after a compaction or a restore, it reads the keys again.
 
 use crate::boot_clock::BootInstant;
 use crate::client::Client;
@@ -23,8 +23,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout of the request that confirms a mirror. Changes wait meanwhile.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A copy of some keys that follows their changes. During an outage, it keeps its last state. Clones share one background task,
-/// which ends with the last of them.
+/// A copy of some keys that follows their changes. During an outage, it keeps its last state. Clones share
+/// one background task, which ends with the last of them.
 ///
 /// ```no_run
 /// # async fn example(client: balsa_client::Client) -> Result<(), balsa_client::ReadError> {
@@ -83,7 +83,8 @@ impl Mirror {
         }
     }
 
-    /// Returns the time since the cluster last confirmed that the mirror was current. A healthy cluster does so every 5 s.
+    /// Returns the time since the cluster last confirmed that the mirror was current. A healthy cluster does
+    /// so every 5 s.
     pub fn staleness(&self) -> Duration {
         self.state.borrow().confirmed_at.elapsed()
     }
@@ -152,7 +153,8 @@ impl Source {
         let mut target = None;
         loop {
             match watch.next().await {
-                // This proves nothing about the present, because it may have waited in a buffer. The response to a request does.
+                // This proves nothing about the present, because it may have waited in a buffer. The response
+                // to a request does.
                 Ok(WatchEvent::Progress { revision }) if target.is_none() => {
                     let asked_at = BootInstant::now();
                     target = self.last_change(revision, watch.cluster()).await.zip(Some(asked_at));

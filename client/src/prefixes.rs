@@ -43,7 +43,8 @@ impl Client {
         self.write(&request).await
     }
 
-    /// Compacts like [`Client::compact`], and also discards the history that the rule of `prefix` has kept before `revision`.
+    /// Compacts like [`Client::compact`], and also discards the history that the rule of `prefix` has kept
+    /// before `revision`.
     pub async fn compact_including(&self, prefix: &str, revision: u64) -> Result<CompactAnswer, WriteError> {
         let target = format!("/v1/compact?prefix={}", encode_segment(prefix));
         self.write(&with_json(Method::POST, target, Retry::Deduplicated, &CompactRequest { revision })?).await

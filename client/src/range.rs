@@ -18,9 +18,11 @@ impl Client {
         Range { client: self.clone(), query: Vec::new(), cursor: None, is_over: false, cluster: None }
     }
 
-    /// Deletes all keys that start with `prefix`, in batches. An empty prefix is rejected; use [`Client::clear`] instead.
+    /// Deletes all keys that start with `prefix`, in batches. An empty prefix is rejected; use
+    /// [`Client::clear`] instead.
     pub fn delete_prefix(&self, prefix: impl Into<String>) -> DeleteRange {
-        // An empty prefix is left out of the query, so that the node rejects the request instead of deleting every key.
+        // An empty prefix is left out of the query, so that the node rejects the request instead of deleting
+        // every key.
         let prefix = prefix.into();
         let query = if prefix.is_empty() { Vec::new() } else { vec![("prefix", prefix)] };
         DeleteRange { client: self.clone(), query }
@@ -32,8 +34,8 @@ impl Client {
     }
 }
 
-/// A paginated range read. All pages come from the same revision. `.await` returns all items, and [`Range::page`]
-/// returns one page.
+/// A paginated range read. All pages come from the same revision. `.await` returns all items, and
+/// [`Range::page`] returns one page.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Range {
@@ -86,7 +88,8 @@ impl Range {
         self.with("revision", revision.to_string())
     }
 
-    /// Reads the contacted node's local state without a quorum. This is faster, but values may be out of date.
+    /// Reads the contacted node's local state without a quorum. This is faster, but values may be out of
+    /// date.
     pub fn stale(self) -> Range {
         self.with("consistency", "stale")
     }
@@ -102,8 +105,8 @@ impl Range {
         Ok(Some(response))
     }
 
-    /// Fetches the next page of a directory-style listing, in which keys are grouped into folders that end with
-    /// `delimiter`. Returns `None` after the last page.
+    /// Fetches the next page of a directory-style listing, in which keys are grouped into folders that end
+    /// with `delimiter`. Returns `None` after the last page.
     pub async fn level(&mut self, delimiter: &str) -> Result<Option<LevelAnswer>, ReadError> {
         if self.is_over {
             return Ok(None);
@@ -164,8 +167,8 @@ impl IntoFuture for Range {
 
 /// A request to delete a range of keys. `.await` sends it.
 ///
-/// Each batch of 1,000 keys is a write with its own timeout and retries. If the deletion stops after some batches, the error
-/// is [`WriteError::Unknown`].
+/// Each batch of 1,000 keys is a write with its own timeout and retries. If the deletion stops after some
+/// batches, the error is [`WriteError::Unknown`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct DeleteRange {
@@ -190,8 +193,8 @@ impl DeleteRange {
         }
     }
 
-    /// Deletes the batch at the cursor of `total`, and adds the result to `total`, which has no cursor after the last batch.
-    /// The outcome of an error concerns only this batch.
+    /// Deletes the batch at the cursor of `total`, and adds the result to `total`, which has no cursor after
+    /// the last batch. The outcome of an error concerns only this batch.
     pub(crate) async fn next_batch(&self, total: &mut RangeDeletion) -> Result<(), WriteError> {
         let mut query = self.query.clone();
         query.push(("one_batch", "true".to_owned()));

@@ -17,8 +17,8 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 impl Client {
-    /// Adds `by` to the integer in a key, exactly once. A missing key counts as 0, and the key keeps its lease. This raises the cluster
-    /// to feature level 7.
+    /// Adds `by` to the integer in a key, exactly once. A missing key counts as 0, and the key keeps its
+    /// lease. This raises the cluster to feature level 7.
     pub async fn increment(&self, key: &str, by: i64) -> Result<IncrementAnswer, WriteError> {
         let target = key_target("increment", key, &[&format!("by={by}")]).map_err(WriteError::NotApplied)?;
         self.write(&plain(Method::POST, target, Retry::Deduplicated)).await
@@ -66,8 +66,8 @@ impl Client {
 
     /// Sets a key to raw bytes with a content type such as `text/plain`.
     pub fn put_raw(&self, key: impl Into<String>, content_type: &str, bytes: impl Into<Bytes>) -> Put {
-        // Reject `application/json` for raw values: with that content type, the node expects the body to have the form
-        // `{"value": ...}`.
+        // Reject `application/json` for raw values: with that content type, the node expects the body to have
+        // the form `{"value": ...}`.
         let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
         let body = if is_json {
             Err(Cause::Invalid("use `put` for a JSON value".to_owned()))
@@ -110,13 +110,15 @@ pub struct Get {
 }
 
 impl Get {
-    /// Reads the contacted node's local state without a quorum. This is faster, but the value may be out of date.
+    /// Reads the contacted node's local state without a quorum. This is faster, but the value may be out of
+    /// date.
     pub fn stale(mut self) -> Get {
         self.stale = true;
         self
     }
 
-    /// Reads the key as it was at `revision`. If the store has not reached that revision yet, the read waits for it.
+    /// Reads the key as it was at `revision`. If the store has not reached that revision yet, the read waits
+    /// for it.
     pub fn at_revision(mut self, revision: u64) -> Get {
         self.revision = Some(revision);
         self
@@ -252,8 +254,8 @@ impl Put {
         self
     }
 
-    /// Attaches the key to a lease ([`crate::recipes::KeptLease::lease`]), so that it is deleted when the lease expires
-    /// or is revoked.
+    /// Attaches the key to a lease ([`crate::recipes::KeptLease::lease`]), so that it is deleted when the
+    /// lease expires or is revoked.
     pub fn lease(mut self, lease: u64) -> Put {
         self.change.expiry = Some(Expiry::Lease(lease));
         self
@@ -271,8 +273,8 @@ impl Put {
         self
     }
 
-    /// Writes only while a lock is held, and fails with `Code::LockLost` otherwise. Cannot be combined with [`Put::ttl`] or
-    /// [`Put::keep_lease`].
+    /// Writes only while a lock is held, and fails with `Code::LockLost` otherwise. Cannot be combined with
+    /// [`Put::ttl`] or [`Put::keep_lease`].
     pub fn fence(mut self, fence: impl Into<Fence>) -> Put {
         self.change.fence = Some(fence.into());
         self

@@ -1,20 +1,21 @@
-//! The retry policy: a pure state machine that maps the result of each attempt to the next step, and finally to the
-//! request's outcome.
+//! The retry policy: a pure state machine that maps the result of each attempt to the next step, and finally
+//! to the request's outcome.
 //!
-//! Invariant: once one attempt has an unknown outcome, only a response that was recorded when the write was applied (a
-//! success or a failed precondition) settles the outcome. Any other rejection only proves that the later attempt was
-//! not applied.
+//! Invariant: once one attempt has an unknown outcome, only a response that was recorded when the write was
+//! applied (a success or a failed precondition) settles the outcome. Any other rejection only proves that the
+//! later attempt was not applied.
 
 use crate::error::Cause;
 use balsa_wire::problem::{Code, Outcome, Problem};
 use std::time::Duration;
 
-/// The backoff before the second retry. It doubles for each further retry, and half of each wait is random jitter.
+/// The backoff before the second retry. It doubles for each further retry, and half of each wait is random
+/// jitter.
 const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// The maximum backoff before a retry.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long the client relies on an idempotency key. This leaves a margin, because the cluster forgets the key after 10
-/// minutes.
+/// How long the client relies on an idempotency key. This leaves a margin, because the cluster forgets the
+/// key after 10 minutes.
 pub const KEY_MEMORY: Duration = Duration::from_millis(balsa_wire::header::IDEMPOTENCY_KEY_MS);
 
 /// The result of one attempt to send a request.
@@ -53,7 +54,8 @@ pub enum Step {
         /// The fault to record for the endpoint of the failed attempt.
         endpoint: EndpointFault,
     },
-    /// The session has expired, and the write was certainly not applied in it. Send the write again in a new session.
+    /// The session has expired, and the write was certainly not applied in it. Send the write again in a new
+    /// session.
     NewSession,
     /// Stop retrying, and return an error to the caller.
     Fail {
@@ -78,8 +80,8 @@ pub enum EndpointFault {
 pub struct RetryState {
     /// Whether the request is safe to send twice: it is idempotent, or the cluster deduplicates it.
     repeatable: bool,
-    /// The number of endpoints that the call may still try, as long as every response has come from a server that is
-    /// not a Balsa node. After any other kind of result, the number is unlimited.
+    /// The number of endpoints that the call may still try, as long as every response has come from a server
+    /// that is not a Balsa node. After any other kind of result, the number is unlimited.
     other_endpoints: usize,
     /// An error code that ends the call without a retry.
     gives_up_at: Option<Code>,
@@ -90,8 +92,8 @@ pub struct RetryState {
 }
 
 impl RetryState {
-    /// Creates the state for a call with `endpoints` configured endpoints. `repeatable` says whether the request is
-    /// safe to send twice.
+    /// Creates the state for a call with `endpoints` configured endpoints. `repeatable` says whether the
+    /// request is safe to send twice.
     pub fn new(repeatable: bool, endpoints: usize) -> RetryState {
         RetryState {
             repeatable,
@@ -123,7 +125,8 @@ impl RetryState {
             Attempt::Queued(cause) => self.retry(cause, EndpointFault::Declined, random),
             Attempt::Broken(cause) => self.retry_in_doubt(cause, EndpointFault::Failed, random),
             Attempt::Foreign { status, cause } if status >= 500 => {
-                // A 5xx response that is not from a Balsa node probably comes from a proxy that cannot reach its node.
+                // A 5xx response that is not from a Balsa node probably comes from a proxy that cannot reach
+                // its node.
                 self.retry_in_doubt(cause, EndpointFault::Declined, random)
             }
             Attempt::Foreign { status, cause: cause @ Cause::Invalid(_) } => {
@@ -156,7 +159,8 @@ impl RetryState {
         self.outcome != Outcome::NotApplied
     }
 
-    /// Returns whether at least one attempt of the request has failed, and every attempt was certainly not applied.
+    /// Returns whether at least one attempt of the request has failed, and every attempt was certainly not
+    /// applied.
     pub fn is_sure_after_retries(&self) -> bool {
         self.retries > 0 && self.outcome == Outcome::NotApplied
     }
@@ -165,8 +169,8 @@ impl RetryState {
         let (code, status, outcome) = (problem.code, problem.status, problem.outcome);
         let cause = Cause::Problem(problem);
         match code {
-            // The cluster records a failed precondition as the write's final response, so the result holds for all
-            // attempts of the write.
+            // The cluster records a failed precondition as the write's final response, so the result holds
+            // for all attempts of the write.
             Code::PreconditionFailed => Step::Fail { outcome: Outcome::NotApplied, cause },
             _ if self.gives_up_at == Some(code) => self.fail(cause),
             Code::SessionExpired if self.outcome == Outcome::NotApplied => Step::NewSession,
@@ -201,8 +205,8 @@ impl RetryState {
         if !self.repeatable && self.outcome != Outcome::NotApplied {
             return self.fail(cause);
         }
-        // Prefer a node's report that the cluster has no quorum over the timeout of a later attempt, which the deadline
-        // may have cut short at a healthy node.
+        // Prefer a node's report that the cluster has no quorum over the timeout of a later attempt, which
+        // the deadline may have cut short at a healthy node.
         let names_root_cause =
             matches!(self.last.code(), Some(Code::NoLeader | Code::NotConfirmed | Code::OutcomeUnknown));
         if !names_root_cause || !matches!(cause, Cause::NoAnswer { .. }) {

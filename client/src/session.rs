@@ -1,9 +1,9 @@
 //! Client sessions for exactly-once writes (Raft thesis 6.3): assigns sequence numbers, and tracks which are
 //! unfinished.
 //!
-//! A sequence number is never used for two requests, and the lowest unfinished number never passes one that may still
-//! be sent. A number is finished once the caller has the write's final outcome, even `Unknown`. From then on, the
-//! cluster rejects any copy of the write that is still in flight.
+//! A sequence number is never used for two requests, and the lowest unfinished number never passes one that
+//! may still be sent. A number is finished once the caller has the write's final outcome, even `Unknown`.
+//! From then on, the cluster rejects any copy of the write that is still in flight.
 //!
 //! Dropping a [`Ticket`] finishes its number, so cancellation is safe.
 
@@ -15,7 +15,8 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Session {
     number: u64,
-    // A blocking `Mutex` suffices for the window of sequence numbers, because the lock is never held across an `.await`.
+    // A blocking `Mutex` suffices for the window of sequence numbers, because the lock is never held across
+    // an `.await`.
     window: Mutex<Window>,
 }
 
@@ -50,15 +51,16 @@ impl Session {
         Ticket { session: Arc::clone(self), sequence }
     }
 
-    // Ignoring mutex poisoning is safe, because no update of the window of sequence numbers can panic halfway.
+    // Ignoring mutex poisoning is safe, because no update of the window of sequence numbers can panic
+    // halfway.
     fn with<T>(&self, change: impl FnOnce(&mut Window) -> T) -> T {
         change(&mut self.window.lock())
     }
 }
 
 impl Ticket {
-    /// Returns the `Balsa-Session` header for a write's next attempt: the session ID, the write's sequence number, and
-    /// the lowest unfinished sequence number.
+    /// Returns the `Balsa-Session` header for a write's next attempt: the session ID, the write's sequence
+    /// number, and the lowest unfinished sequence number.
     pub fn header(&self) -> String {
         let lowest = self.session.with(|window| window.unfinished.first().copied());
         let lowest = lowest.unwrap_or(self.sequence);

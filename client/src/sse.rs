@@ -1,5 +1,5 @@
-//! An incremental parser for server-sent events (WHATWG HTML standard, section 9.2). The input may be split at any
-//! byte.
+//! An incremental parser for server-sent events (WHATWG HTML standard, section 9.2). The input may be split
+//! at any byte.
 
 /// A server-sent event.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -1,8 +1,8 @@
-//! The retry loop: sends one call over HTTP as often as needed, following the decisions of `endpoints`, `retry` and
-//! `session`.
+//! The retry loop: sends one call over HTTP as often as needed, following the decisions of `endpoints`,
+//! `retry` and `session`.
 //!
-//! This module classifies each attempt: success or error response, never connected or connection lost. It knows nothing
-//! about keys or the rules of the store.
+//! This module classifies each attempt: success or error response, never connected or connection lost. It
+//! knows nothing about keys or the rules of the store.
 
 mod admin;
 mod cluster_check;
@@ -30,24 +30,25 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
-/// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further, so that a
-/// failure to connect (nothing was sent) can be distinguished from a missing response.
+/// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further,
+/// so that a failure to connect (nothing was sent) can be distinguished from a missing response.
 const CONNECT_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
 /// The longest URL that the `http` crate accepts.
 const URL_BYTES_MAX: usize = 65_534;
-/// The timeout sent to the node is shorter than the client's attempt timeout by this margin, so that the node's error
-/// response arrives in time.
+/// The timeout sent to the node is shorter than the client's attempt timeout by this margin, so that the
+/// node's error response arrives in time.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
-/// The bounds of the timeout for one attempt. An attempt is shorter than the whole call, so that a hung node leaves
-/// time to try another.
+/// The bounds of the timeout for one attempt. An attempt is shorter than the whole call, so that a hung node
+/// leaves time to try another.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// The assumed minimum upload rate, used to extend the attempt timeout for large requests. Response bodies need no such
-/// allowance, because their timeout restarts with each chunk.
+/// The assumed minimum upload rate, used to extend the attempt timeout for large requests. Response bodies
+/// need no such allowance, because their timeout restarts with each chunk.
 const UPLOAD_BYTES_PER_SECOND: usize = 512 << 10;
 /// The timeout for probing an address that was learned from a leader hint.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit on ordinary calls in flight. Each needs a socket, and a burst must leave some for renewals and streams.
+/// The limit on ordinary calls in flight. Each needs a socket, and a burst must leave some for renewals and
+/// streams.
 const CALLS_MAX: usize = 256;
 
 /// An HTTP request that is sent unchanged on every attempt.
@@ -59,12 +60,14 @@ pub(crate) struct Request {
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
     pub(crate) retry: Retry,
-    /// How long the node may hold the request, as when it waits for a lock. This time is added to the attempt timeout.
+    /// How long the node may hold the request, as when it waits for a lock. This time is added to the attempt
+    /// timeout.
     pub(crate) server_wait: Duration,
-    /// Whether the request may stay unfinished for a long time, and must therefore use the separate deduplication
-    /// session `Transport::waiting_session`.
+    /// Whether the request may stay unfinished for a long time, and must therefore use the separate
+    /// deduplication session `Transport::waiting_session`.
     pub(crate) is_long_running: bool,
-    /// Whether the request bypasses the connection queue and is hedged, because a delay could cost a lease or a lock.
+    /// Whether the request bypasses the connection queue and is hedged, because a delay could cost a lease or
+    /// a lock.
     pub(crate) is_urgent: bool,
 }
 
@@ -103,8 +106,8 @@ pub(crate) struct Transport {
     endpoints: Mutex<Endpoints>,
     exactly_once: ExactlyOnce,
     session: OpenSession,
-    /// A separate deduplication session for long-running requests, such as lock waits. While a request is unfinished,
-    /// the cluster must retain the responses to all later requests in the same session.
+    /// A separate deduplication session for long-running requests, such as lock waits. While a request is
+    /// unfinished, the cluster must retain the responses to all later requests in the same session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
     pub(crate) expected_cluster: Option<ExpectedCluster>,
@@ -112,8 +115,8 @@ pub(crate) struct Transport {
     pub(crate) reached_cluster: OnceLock<String>,
 }
 
-/// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that concurrent
-/// writes open only one session.
+/// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that
+/// concurrent writes open only one session.
 type OpenSession = tokio::sync::Mutex<Option<Arc<Session>>>;
 
 /// The state that is kept between the retries of a request.
@@ -177,7 +180,8 @@ impl Transport {
         self.resume(&mut progress, request, deadline).await
     }
 
-    /// Creates a request's retry state for [`Transport::resume`], opening a client session if the request needs one.
+    /// Creates a request's retry state for [`Transport::resume`], opening a client session if the request
+    /// needs one.
     pub(crate) async fn prepare(
         self: &Arc<Self>,
         request: &Request,
@@ -187,8 +191,8 @@ impl Transport {
         Ok(CallState { retry_state: self.retry_state(request.retry != Retry::Unsafe), write_id })
     }
 
-    /// Sends a request, retrying until it has a final result or the deadline passes. After a deadline, it can be called
-    /// again with the same state to continue.
+    /// Sends a request, retrying until it has a final result or the deadline passes. After a deadline, it can
+    /// be called again with the same state to continue.
     pub(crate) async fn resume(
         self: &Arc<Self>,
         CallState { retry_state, write_id }: &mut CallState,
@@ -196,17 +200,17 @@ impl Transport {
         deadline: Instant,
     ) -> Result<BufferedResponse, CallFailure> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        // If the call's overall timeout is short, shorten each attempt too, so that the call can still try several
-        // nodes.
+        // If the call's overall timeout is short, shorten each attempt too, so that the call can still try
+        // several nodes.
         let attempt_timeout = self.attempt_timeout.min(attempt_timeout(timeout));
         loop {
             let endpoint = self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned());
             let left = deadline.saturating_duration_since(Instant::now());
-            // Skip a last attempt that has no time to connect: it could turn a write's outcome from "not applied" into
-            // "unknown".
+            // Skip a last attempt that has no time to connect: it could turn a write's outcome from "not
+            // applied" into "unknown".
             let would_doubt = request.retry != Retry::Idempotent && retry_state.is_sure_after_retries();
-            // If the write may have been applied and the cluster has forgotten its idempotency key, a retry might apply
-            // it twice.
+            // If the write may have been applied and the cluster has forgotten its idempotency key, a retry
+            // might apply it twice.
             let is_forgotten = matches!(write_id, WriteId::Key(_, until) if retry_state.is_in_doubt() && until.left().is_zero());
             if left.is_zero() || is_forgotten || (would_doubt && left <= self.connect_timeout(&endpoint)) {
                 return Err(retry_state.at_deadline());
@@ -241,8 +245,8 @@ impl Transport {
         }
     }
 
-    /// Opens a streaming response to a read-only request, retrying until the headers arrive or `timeout` expires.
-    /// Returns the response, whose body the caller reads, and the endpoint that sent it.
+    /// Opens a streaming response to a read-only request, retrying until the headers arrive or `timeout`
+    /// expires. Returns the response, whose body the caller reads, and the endpoint that sent it.
     pub(crate) async fn open(
         self: &Arc<Self>,
         request: &Request,
@@ -312,8 +316,8 @@ impl Transport {
 
     /// Builds the HTTP request for this endpoint, with the caller's credentials.
     fn build_request(&self, endpoint: &str, request: &Request) -> Result<RequestBuilder, Attempt> {
-        // URL parsers resolve `.` and `..` path segments even if they are percent-encoded, so the request would reach
-        // another resource.
+        // URL parsers resolve `.` and `..` path segments even if they are percent-encoded, so the request
+        // would reach another resource.
         let path = request.target.split('?').next().unwrap_or_default();
         if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
             return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
@@ -340,8 +344,9 @@ impl Transport {
         endpoint: &str,
         sent: &Request,
     ) -> Result<Response, Attempt> {
-        // Validate the request before sending it. Once reqwest's `execute` has run, an error with `is_builder()` does
-        // not prove that nothing was sent, because a redirect can also cause such an error.
+        // Validate the request before sending it. Once reqwest's `execute` has run, an error with
+        // `is_builder()` does not prove that nothing was sent, because a redirect can also cause such an
+        // error.
         let (client, request) = builder.build_split();
         let request =
             request.map_err(|error| invalid(format!("the request cannot be sent: {}", describe(&error))))?;
@@ -370,7 +375,8 @@ impl Transport {
         }
     }
 
-    /// Reads an error response, and classifies it as a node's problem document or as a response of another server.
+    /// Reads an error response, and classifies it as a node's problem document or as a response of another
+    /// server.
     async fn read_error(
         &self,
         endpoint: &str,
@@ -401,8 +407,8 @@ impl Transport {
         }
     }
 
-    /// Makes one attempt to send a request. `limit` bounds the wait for the response headers and for each chunk of the
-    /// body, and `left` bounds the whole attempt.
+    /// Makes one attempt to send a request. `limit` bounds the wait for the response headers and for each
+    /// chunk of the body, and `left` bounds the whole attempt.
     async fn attempt(
         self: &Arc<Self>,
         endpoint: &str,
@@ -459,11 +465,11 @@ impl Transport {
         ended
     }
 
-    /// Waits for a connection permit. The wait is at most half of the time that remains after reserving a write's
-    /// connect timeout.
+    /// Waits for a connection permit. The wait is at most half of the time that remains after reserving a
+    /// write's connect timeout.
     ///
-    /// Requests that wait at the node need no permit, because they would hold it for too long. Neither does plain HTTP,
-    /// whose connections are cheap.
+    /// Requests that wait at the node need no permit, because they would hold it for too long. Neither does
+    /// plain HTTP, whose connections are cheap.
     async fn permit(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Permit> {
         if !request.server_wait.is_zero() || !self.connections.is_encrypted {
             return Some(Permit::default());
@@ -480,8 +486,8 @@ impl Transport {
         self.with_endpoints(|endpoints| endpoints.given_addresses().map(str::to_owned).collect())
     }
 
-    /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses, tries each
-    /// until one connects.
+    /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses,
+    /// tries each until one connects.
     #[cfg(feature = "failover")]
     pub(crate) async fn send_once(
         self: &Arc<Self>,
@@ -584,7 +590,8 @@ impl Transport {
         let request = plain(Method::POST, "/v1/sessions".to_owned(), Retry::Idempotent);
         let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
         let mut progress = CallState { retry_state, write_id: WriteId::None };
-        // If opening the session fails, the write that needs it was never sent, so its outcome is "not applied".
+        // If opening the session fails, the write that needs it was never sent, so its outcome is "not
+        // applied".
         let responded = Box::pin(self.resume(&mut progress, &request, deadline)).await;
         let response = responded.map_err(|(_, cause)| (Outcome::NotApplied, cause))?;
         let opened: SessionAnswer = parse(&response).map_err(|cause| (Outcome::NotApplied, cause))?;
@@ -636,7 +643,8 @@ fn upload_time(request: &Request) -> Duration {
     Duration::from_secs_f64(request.body.len() as f64 / UPLOAD_BYTES_PER_SECOND as f64)
 }
 
-/// Reads a whole response body. Fails at the deadline `end`, or if no data arrives for the duration `silence`.
+/// Reads a whole response body. Fails at the deadline `end`, or if no data arrives for the duration
+/// `silence`.
 async fn read_body(
     mut response: Response,
     endpoint: &str,
@@ -704,8 +712,8 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 /// Returns 32 random bits from the operating system.
 pub(crate) fn random() -> u32 {
-    // A failure to get random bits is fatal: a fixed fallback would do for retry jitter, but idempotency keys must be
-    // unique.
+    // A failure to get random bits is fatal: a fixed fallback would do for retry jitter, but idempotency keys
+    // must be unique.
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
 }
 
@@ -715,8 +723,8 @@ pub enum ExactlyOnce {
     /// Writes carry sequence numbers in a session, which the first write opens. Best for long-lived clients.
     #[default]
     Session,
-    /// Each write carries a random idempotency key. This saves the round trip that opens a session, so it is best for a
-    /// single write.
+    /// Each write carries a random idempotency key. This saves the round trip that opens a session, so it is
+    /// best for a single write.
     IdempotencyKey,
 }
 

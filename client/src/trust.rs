@@ -25,7 +25,8 @@ pub(crate) struct TrustRoots {
 }
 
 impl TrustRoots {
-    /// Loads the system's trust store, or the one that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, and `CURL_CA_BUNDLE`.
+    /// Loads the system's trust store, or the one that `SSL_CERT_FILE` and `SSL_CERT_DIR` name, and
+    /// `CURL_CA_BUNDLE`.
     pub(crate) fn of_system() -> Result<TrustRoots, SetupError> {
         let pem = |der: &[u8]| {
             format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", base64::encode(der))
@@ -42,7 +43,8 @@ impl TrustRoots {
     }
 }
 
-/// Builds the TLS configuration. If `trusted` is `None`, as for plain HTTP, the configuration trusts no certificate.
+/// Builds the TLS configuration. If `trusted` is `None`, as for plain HTTP, the configuration trusts no
+/// certificate.
 pub(crate) fn tls_config(trusted: Option<&TrustRoots>) -> Result<ClientConfig, SetupError> {
     let provider = Arc::new(ring::default_provider());
     let config =
@@ -92,7 +94,8 @@ impl ReloadingVerifier {
             .filter(|file| file.is_file())
             .and_then(|file| fs::read(file).ok())
             .filter(|read| *read != known.0);
-        // Keep the previous certificates if the file is invalid: it may be incomplete while it is being replaced.
+        // Keep the previous certificates if the file is invalid: it may be incomplete while it is being
+        // replaced.
         if let Some(read) = read
             && let Ok(verifier) = verifier(&read, &self.provider)
         {
@@ -109,12 +112,13 @@ impl ReloadingVerifier {
     }
 }
 
-/// Returns whether verification failed only because the certificate has no known issuer, or is a CA certificate.
+/// Returns whether verification failed only because the certificate has no known issuer, or is a CA
+/// certificate.
 fn is_about_issuer(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
-        // rustls has no error variant for a CA certificate that is used as a server certificate, so match the text of
-        // webpki's error.
+        // rustls has no error variant for a CA certificate that is used as a server certificate, so match the
+        // text of webpki's error.
         Error::InvalidCertificate(CertificateError::Other(other)) => other.to_string() == "CaUsedAsEndEntity",
         _ => false,
     }
@@ -131,8 +135,8 @@ impl ServerCertVerifier for ReloadingVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.now().verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             // Like Go and OpenSSL, accept a server certificate that is itself in the trust store, such as the
-            // self-signed one of `openssl req -x509`. webpki reports an unknown issuer or a misused CA certificate only
-            // after it has checked the validity period.
+            // self-signed one of `openssl req -x509`. webpki reports an unknown issuer or a misused CA
+            // certificate only after it has checked the validity period.
             Err(error) if is_about_issuer(&error) && self.contains(end_entity) => {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
                 Ok(ServerCertVerified::assertion())

@@ -9,8 +9,9 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use std::future::IntoFuture;
 
-/// A transaction: if all conditions hold, the operations after [`Txn::then`] are run, else those after [`Txn::otherwise`].
-/// `.await` sends it. If it has conditions and its response is lost, the error is [`WriteError::Unknown`].
+/// A transaction: if all conditions hold, the operations after [`Txn::then`] are run, else those after
+/// [`Txn::otherwise`]. `.await` sends it. If it has conditions and its response is lost, the error is
+/// [`WriteError::Unknown`].
 ///
 /// ```no_run
 /// # async fn example(client: &balsa_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -25,7 +26,8 @@ pub struct Txn {
     client: Client,
     request: TxnRequest,
     otherwise: bool,
-    /// A serialization error from building the transaction. If set, the error is returned and no request is sent.
+    /// A serialization error from building the transaction. If set, the error is returned and no request is
+    /// sent.
     invalid: Option<String>,
 }
 
@@ -48,13 +50,14 @@ impl Txn {
         self
     }
 
-    /// Adds the condition that the key was last modified at `revision`. Revision 0 means that the key does not exist.
+    /// Adds the condition that the key was last modified at `revision`. Revision 0 means that the key does
+    /// not exist.
     pub fn if_revision(self, key: impl Into<String>, revision: u64) -> Txn {
         self.condition(Condition { key: Some(key.into()), revision: Some(revision), ..Condition::default() })
     }
 
-    /// Adds the condition that the key has this version (its number of writes since creation). Version 0 means that the
-    /// key does not exist.
+    /// Adds the condition that the key has this version (its number of writes since creation). Version 0
+    /// means that the key does not exist.
     pub fn if_version(self, key: impl Into<String>, version: u64) -> Txn {
         self.condition(Condition { key: Some(key.into()), version: Some(version), ..Condition::default() })
     }
@@ -80,8 +83,8 @@ impl Txn {
         self.condition(Condition { lock: Some(name.into()), token: Some(token), ..Condition::default() })
     }
 
-    /// Adds the following operations to the transaction's success branch, which runs if all conditions hold. This
-    /// branch is the default.
+    /// Adds the following operations to the transaction's success branch, which runs if all conditions hold.
+    /// This branch is the default.
     pub fn then(mut self) -> Txn {
         self.otherwise = false;
         self
@@ -93,7 +96,8 @@ impl Txn {
         self
     }
 
-    /// Adds an operation in the format of the HTTP API to the transaction's current branch (`then` or `otherwise`).
+    /// Adds an operation in the format of the HTTP API to the transaction's current branch (`then` or
+    /// `otherwise`).
     pub fn op(mut self, op: Op) -> Txn {
         let branch = if self.otherwise { &mut self.request.otherwise } else { &mut self.request.then };
         branch.push(op);

@@ -9,8 +9,8 @@ use std::time::Duration;
 const SCAN_TIME_MAX: Duration = Duration::from_secs(600);
 
 impl Client {
-    /// Measures the space that the folders under `prefix` take. The node scans their keys and history, which may take up to
-    /// ten minutes beyond the client's timeout.
+    /// Measures the space that the folders under `prefix` take. The node scans their keys and history, which
+    /// may take up to ten minutes beyond the client's timeout.
     pub async fn usage(&self, prefix: &str) -> Result<UsageAnswer, ReadError> {
         // An unavailable cluster fails this small read within the usual timeout.
         self.range().prefix(prefix).keys_only().limit(1).page().await?;

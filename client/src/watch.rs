@@ -1,8 +1,8 @@
 //! Watches: streams of changes that survive reconnections.
 //!
-//! When a connection breaks, the watch resumes on any node after the last revision that it received completely. If it
-//! has already delivered some events of the next revision, it skips that many. This works because all nodes send the
-//! events of a revision in the same order.
+//! When a connection breaks, the watch resumes on any node after the last revision that it received
+//! completely. If it has already delivered some events of the next revision, it skips that many. This works
+//! because all nodes send the events of a revision in the same order.
 
 use crate::client::Client;
 use crate::error::Cause;
@@ -18,7 +18,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// A watch connection that is silent for this long is considered dead, because nodes send progress events more often.
+/// A watch connection that is silent for this long is considered dead, because nodes send progress events
+/// more often.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The maximum backoff between consecutive watch connections that deliver no new events.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -42,8 +43,8 @@ pub enum WatchEvent {
         /// The deleted value, if [`Watch::prev`] is set.
         prev: Option<Item>,
     },
-    /// A progress notification: all changes up to a revision have been delivered. A watch starts with this event, and
-    /// repeats it periodically while nothing changes.
+    /// A progress notification: all changes up to a revision have been delivered. A watch starts with this
+    /// event, and repeats it periodically while nothing changes.
     Progress {
         /// The revision up to which the watch has delivered all changes.
         revision: u64,
@@ -63,15 +64,15 @@ impl WatchEvent {
 /// The reason why a watch has stopped.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum WatchError {
-    /// The changes that the watch would deliver next were compacted. Read the current values, then watch from the
-    /// revision after that read.
+    /// The changes that the watch would deliver next were compacted. Read the current values, then watch from
+    /// the revision after that read.
     #[error("the next changes were compacted; the oldest that can be watched is revision {}", .oldest_revision + 1)]
     Compacted {
         /// The oldest readable revision.
         oldest_revision: u64,
     },
-    /// The endpoints now belong to another cluster, with revisions of its own. Read the current values and start a new
-    /// watch.
+    /// The endpoints now belong to another cluster, with revisions of its own. Read the current values and
+    /// start a new watch.
     #[error(
         "the endpoints now belong to another cluster ({0}); read the current values and start a new watch"
     )]
@@ -90,7 +91,8 @@ pub struct Watch {
     query: Vec<String>,
     prev: bool,
     from: Option<u64>,
-    /// The connection attempt in progress, if any. It runs as a task so that it survives the cancellation of `next`.
+    /// The connection attempt in progress, if any. It runs as a task so that it survives the cancellation of
+    /// `next`.
     opening: JoinSet<Result<(Response, String), Cause>>,
     connection: Option<Connection>,
     ready: VecDeque<WatchEvent>,
@@ -102,7 +104,8 @@ pub struct Watch {
     last: Option<u64>,
     /// The number of events already delivered from the partly received revision that follows `last`.
     delivered: usize,
-    /// The number of consecutive watch connections that delivered no new event, which determines the reconnect backoff.
+    /// The number of consecutive watch connections that delivered no new event, which determines the
+    /// reconnect backoff.
     idle_connections: u32,
 }
 
@@ -111,7 +114,8 @@ struct Connection {
     response: Response,
     endpoint: String,
     parser: Parser,
-    /// The number of watch events to skip on this connection, because an earlier connection already delivered them.
+    /// The number of watch events to skip on this connection, because an earlier connection already delivered
+    /// them.
     duplicates: usize,
     has_progress: bool,
     /// The time at which the watch's connection last received data.
@@ -163,13 +167,15 @@ impl Watch {
         }
     }
 
-    /// Starts the watch with the changes of `revision` instead of the next change. The revision may be in the future.
+    /// Starts the watch with the changes of `revision` instead of the next change. The revision may be in the
+    /// future.
     pub fn from(mut self, revision: u64) -> Watch {
         self.from = Some(revision);
         self
     }
 
-    /// Ends the watch after the changes of `revision`. The last event is a [`WatchEvent::Progress`] for that revision.
+    /// Ends the watch after the changes of `revision`. The last event is a [`WatchEvent::Progress`] for that
+    /// revision.
     pub fn until(mut self, revision: u64) -> Watch {
         self.query.push(format!("until={revision}"));
         self
@@ -210,7 +216,8 @@ impl Watch {
         self.cluster.as_deref()
     }
 
-    /// Waits for the next event. This method is cancel-safe, and can be called again after [`WatchError::Failed`].
+    /// Waits for the next event. This method is cancel-safe, and can be called again after
+    /// [`WatchError::Failed`].
     pub async fn next(&mut self) -> Result<WatchEvent, WatchError> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -316,8 +323,8 @@ impl Watch {
             _ => return Ok(()), // ignore unknown event types, which newer nodes may send
         };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
-        // A watch connection's first progress event only reports its starting revision, so it does not reset the
-        // reconnect backoff.
+        // A watch connection's first progress event only reports its starting revision, so it does not reset
+        // the reconnect backoff.
         if is_change || std::mem::replace(&mut connection.has_progress, true) {
             self.idle_connections = 0;
         }

@@ -1,8 +1,8 @@
 //! The `backup` command, which saves a consistent snapshot of the cluster to a local file.
 //!
-//! The backup is streamed from a Pod through the API server and verified as it arrives. The file is created atomically,
-//! so it never holds a partial backup. The file name `-` means standard output. Progress is shown only on a
-//! terminal, so a successful run from cron that writes a file prints nothing to standard error.
+//! The backup is streamed from a Pod through the API server and verified as it arrives. The file is created
+//! atomically, so it never holds a partial backup. The file name `-` means standard output. Progress is shown
+//! only on a terminal, so a successful run from cron that writes a file prints nothing to standard error.
 
 use crate::context::Context;
 use crate::observed::{Observed, is_healthy_voter};
@@ -19,8 +19,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The number of backup bytes to receive between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
 
-/// Chooses the member to take the backup from, and returns its slot (Pod ordinal). Prefers a healthy follower, to keep
-/// the load off the leader's disk, and falls back to the leader.
+/// Chooses the member to take the backup from, and returns its slot (Pod ordinal). Prefers a healthy
+/// follower, to keep the load off the leader's disk, and falls back to the leader.
 pub fn plan(observed: &Observed) -> Outcome<u32> {
     if observed.set.is_none() {
         return Err(Failure("there is no such StatefulSet".into()));

@@ -11,7 +11,8 @@ const VOLUMES: [&str; 3] = [DESTINATION_VOLUME, "backup-key", "backup-ca"];
 /// An installation's access to backup destinations.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BackupSettings {
-    /// Whether the template provides S3 credentials or a workload identity. Their Secret may be missing nevertheless.
+    /// Whether the template provides S3 credentials or a workload identity. Their Secret may be missing
+    /// nevertheless.
     pub has_credentials: bool,
     /// The name of the Secret that the S3 credentials come from.
     pub secret: Option<String>,

@@ -23,8 +23,8 @@ pub struct Args {
     /// Namespace of the installation. Defaults to the namespace of the kubeconfig context
     #[arg(long, short, global = true)]
     pub namespace: Option<String>,
-    /// Name of the StatefulSet [default: balsa]. If no StatefulSet has the default name, the only Balsa installation in
-    /// the namespace is used
+    /// Name of the StatefulSet [default: balsa]. If no StatefulSet has the default name, the only Balsa
+    /// installation in the namespace is used
     #[arg(long, global = true, value_parser = parse_name)]
     pub name: Option<String>,
     /// Client port of the nodes
@@ -45,7 +45,8 @@ pub enum Command {
     Render(render::Args),
     /// Run the operator, which manages BalsaCluster resources. The chart balsa-operator starts this command
     Operator(operator::Args),
-    /// Show members, replication lag, versions, volumes, backups and problems. Exits with code 1 if a problem is critical
+    /// Show members, replication lag, versions, volumes, backups and problems. Exits with code 1 if a problem
+    /// is critical
     Status {
         /// Print the report as JSON
         #[arg(long)]
@@ -56,7 +57,8 @@ pub enum Command {
         /// New number of replicas
         replicas: u32,
     },
-    /// Replace a member after a volume or host failure. Deletes its volume, but only if the others are a healthy majority
+    /// Replace a member after a volume or host failure. Deletes its volume, but only if the others are a
+    /// healthy majority
     Replace {
         /// Slot of the member, which is its Pod's ordinal. The Pod's name works too
         slot: String,
@@ -64,7 +66,8 @@ pub enum Command {
         #[arg(long = "move")]
         is_moved: bool,
     },
-    /// Delete the failed Pods that block a rolling update. The chart runs this if an upgrade finds no ready Pod
+    /// Delete the failed Pods that block a rolling update. The chart runs this if an upgrade finds no ready
+    /// Pod
     #[command(hide = true)]
     RestartFailed,
     /// Roll out a new node image one Pod at a time, moving leadership away from each Pod first
@@ -89,8 +92,9 @@ pub enum Command {
         /// Use the normal grace period for every Pod deletion
         #[arg(long, conflicts_with = "force")]
         graceful: bool,
-        /// Add a last round that kills the leader's process, so that it cannot hand over. This needs permission to exec in
-        /// the Pods, and shareProcessNamespace; the chart's value failoverTest.crash sets both
+        /// Add a last round that kills the leader's process, so that it cannot hand over. This needs
+        /// permission to exec in the Pods, and shareProcessNamespace; the chart's value failoverTest.crash
+        /// sets both
         #[arg(long)]
         crash: bool,
         /// Number of writes per second during the test. Reads are sent at the same rate
@@ -102,7 +106,8 @@ pub enum Command {
         /// File to write the backup to, or `-` for standard output
         file: PathBuf,
     },
-    /// Create a new cluster from a backup or an etcd snapshot. The installation must be scaled to zero and its volumes must be empty
+    /// Create a new cluster from a backup or an etcd snapshot. The installation must be scaled to zero and
+    /// its volumes must be empty
     Restore {
         /// The source of the restore.
         #[command(flatten)]
@@ -122,12 +127,12 @@ pub enum Command {
         /// Number of replicas to start after the recovery. Defaults to the current number
         #[arg(long)]
         replicas: Option<u32>,
-        /// Comma-separated slots (Pod ordinals) whose volumes are lost or damaged. The recovery continues without their
-        /// data
+        /// Comma-separated slots (Pod ordinals) whose volumes are lost or damaged. The recovery continues
+        /// without their data
         #[arg(long, value_delimiter = ',', value_name = "SLOTS")]
         give_up: Vec<u32>,
-        /// The volumes were restored from snapshots, or have lost writes. Create a new cluster even if they form a quorum, so
-        /// that no revision or fencing token is issued twice
+        /// The volumes were restored from snapshots, or have lost writes. Create a new cluster even if they
+        /// form a quorum, so that no revision or fencing token is issued twice
         #[arg(long)]
         rolled_back: bool,
     },

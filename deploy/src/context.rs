@@ -1,5 +1,5 @@
-//! Kubernetes API access: reads an installation into an [`Observed`] snapshot, and applies changes to its objects.
-//! Requests to the Balsa nodes are in `node_call.rs`.
+//! Kubernetes API access: reads an installation into an [`Observed`] snapshot, and applies changes to its
+//! objects. Requests to the Balsa nodes are in `node_call.rs`.
 
 use crate::backup_settings::BackupSettings;
 use crate::objects::{CONTAINER, NO_PRUNING, roles};
@@ -18,8 +18,8 @@ use std::fmt::Display;
 use std::net::ToSocketAddrs as _;
 use std::time::{Duration, Instant};
 
-/// The timeout for an API server request, including retries. A request that times out may still take effect, so callers
-/// that retry must tolerate duplicates.
+/// The timeout for an API server request, including retries. A request that times out may still take effect,
+/// so callers that retry must tolerate duplicates.
 const API_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay before the first retry of an API server request. The delay doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
@@ -29,7 +29,8 @@ pub const DEFAULT_NAME: &str = "balsa";
 const INITIAL_SIZE: &str = "balsa.kv/initial-size";
 /// The StatefulSet annotation that makes the operator leave an installation alone.
 const PAUSED: &str = "balsa.kv/paused";
-/// The StatefulSet annotation that lists the members which are being replaced. An ID has no effect once its member is removed.
+/// The StatefulSet annotation that lists the members which are being replaced. An ID has no effect once its
+/// member is removed.
 pub(crate) const REPLACING: &str = "balsa.kv/replacing";
 
 /// A Kubernetes client together with the namespace and name of the installation to manage.
@@ -53,7 +54,8 @@ pub(crate) fn failed(action: &str, error: &dyn Display) -> Failure {
 }
 
 impl Context {
-    /// Creates a client from the kubeconfig, optionally for a named `context`. Inside a Pod, uses the service account.
+    /// Creates a client from the kubeconfig, optionally for a named `context`. Inside a Pod, uses the service
+    /// account.
     pub async fn connect(
         context: Option<String>,
         namespace: Option<String>,
@@ -77,10 +79,11 @@ impl Context {
 
     /// Creates a client from an explicit Kubernetes configuration.
     pub fn new(mut config: Config, namespace: String, name: String, port: u16) -> Outcome<Context> {
-        // Disable the `kube` crate's own retries, which would repeat non-idempotent requests too, and hide their
-        // errors.
+        // Disable the `kube` crate's own retries, which would repeat non-idempotent requests too, and hide
+        // their errors.
         config.default_retry = false;
-        // The crate resolves names through the C library alone, which may not know `*.localhost` in a static binary.
+        // The crate resolves names through the C library alone, which may not know `*.localhost` in a static
+        // binary.
         let url = config.cluster_url.clone();
         if let Some(host) =
             url.host().filter(|host| balsa_sys::is_local_name(host) && (*host, 0).to_socket_addrs().is_err())
@@ -94,12 +97,12 @@ impl Context {
         Ok(Context { client, namespace, name, port, token: None, api_timeout: API_TIMEOUT })
     }
 
-    /// Finds the StatefulSet to manage: if none has the configured name, switches to the only Balsa installation in the
-    /// namespace. Fails if there are several installations.
+    /// Finds the StatefulSet to manage: if none has the configured name, switches to the only Balsa
+    /// installation in the namespace. Fails if there are several installations.
     pub async fn discover(self) -> Outcome<Context> {
         let (sets, all) = (self.sets(), ListParams::default());
-        // Try the configured StatefulSet name first, so that the default name works without permission to list
-        // StatefulSets.
+        // Try the configured StatefulSet name first, so that the default name works without permission to
+        // list StatefulSets.
         if self.send_idempotent("read the StatefulSet", || sets.get_opt(&self.name)).await?.is_some() {
             return Ok(self);
         }
@@ -142,7 +145,8 @@ impl Context {
         self.api()
     }
 
-    /// Sends an idempotent request to the API server, and retries it on status 429, 503 or 504 until the timeout.
+    /// Sends an idempotent request to the API server, and retries it on status 429, 503 or 504 until the
+    /// timeout.
     pub(crate) async fn send_idempotent<T, F: Future<Output = kube::Result<T>>>(
         &self,
         action: &str,
@@ -151,8 +155,8 @@ impl Context {
         self.retry(action, |code| [429, 503, 504].contains(&code), request).await
     }
 
-    /// Sends a non-idempotent request to the API server. Retries only on status 429 or 503, which mean that the request
-    /// was not executed.
+    /// Sends a non-idempotent request to the API server. Retries only on status 429 or 503, which mean that
+    /// the request was not executed.
     pub(crate) async fn send_at_most_once<T, F: Future<Output = kube::Result<T>>>(
         &self,
         action: &str,
@@ -190,8 +194,8 @@ impl Context {
         }
     }
 
-    /// Creates a Kubernetes object. A conflict on a retry counts as success, because the first attempt may have created
-    /// the object although its response was lost.
+    /// Creates a Kubernetes object. A conflict on a retry counts as success, because the first attempt may
+    /// have created the object although its response was lost.
     pub(crate) async fn create<K>(&self, action: &str, objects: &Api<K>, object: &K) -> Outcome<()>
     where
         K: Clone + std::fmt::Debug + serde::Serialize + serde::de::DeserializeOwned,
@@ -265,7 +269,8 @@ impl Context {
         Ok(observed)
     }
 
-    /// Returns the name of the ConfigMap that holds the bootstrap mark (the record of which cluster was bootstrapped).
+    /// Returns the name of the ConfigMap that holds the bootstrap mark (the record of which cluster was
+    /// bootstrapped).
     pub fn mark_name(&self) -> String {
         format!("{}-founding", self.name)
     }
@@ -312,8 +317,8 @@ impl Context {
         })
     }
 
-    /// Converts a PersistentVolumeClaim to a `Claim` if its name matches one of the StatefulSet's claim templates.
-    /// Other claims are ignored, because a user may keep a copy of a volume under a similar name.
+    /// Converts a PersistentVolumeClaim to a `Claim` if its name matches one of the StatefulSet's claim
+    /// templates. Other claims are ignored, because a user may keep a copy of a volume under a similar name.
     fn read_claim(&self, set: &StatefulSet, claim: &PersistentVolumeClaim) -> Option<Claim> {
         let name = claim.metadata.name.as_deref()?;
         let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
@@ -338,7 +343,8 @@ impl Context {
         })
     }
 
-    /// Sets the replica count of the StatefulSet, and of its `BalsaCluster` if there is one. Ends a pause of the operator.
+    /// Sets the replica count of the StatefulSet, and of its `BalsaCluster` if there is one. Ends a pause of
+    /// the operator.
     pub async fn set_replicas(&self, replicas: u32) -> Outcome<()> {
         let set = read_set(&self.set().await?);
         let mut patch = json!({"spec": {"replicas": replicas}});
@@ -351,8 +357,9 @@ impl Context {
         self.patch_set("scale the StatefulSet", patch).await
     }
 
-    /// Sets the replica count for offline maintenance, and pauses the operator until [`set_replicas`](Self::set_replicas).
-    /// The pause is not recorded in the `BalsaCluster`, where a GitOps tool could revert it.
+    /// Sets the replica count for offline maintenance, and pauses the operator until
+    /// [`set_replicas`](Self::set_replicas). The pause is not recorded in the `BalsaCluster`, where a GitOps
+    /// tool could revert it.
     pub async fn hold_replicas(&self, replicas: u32) -> Outcome<()> {
         let mut patch = json!({"spec": {"replicas": replicas}});
         if read_set(&self.set().await?).is_managed {
@@ -388,7 +395,8 @@ impl Context {
         self.send_idempotent("set the image", || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
     }
 
-    /// Records the members that are being replaced. Returns `false` if the StatefulSet has changed since `set` was read.
+    /// Records the members that are being replaced. Returns `false` if the StatefulSet has changed since
+    /// `set` was read.
     pub(crate) async fn mark_replacing(&self, set: &StatefulSet, ids: &[&str]) -> Outcome<bool> {
         let metadata =
             json!({"resourceVersion": set.resource_version(), "annotations": {REPLACING: ids.join(",")}});
@@ -407,8 +415,8 @@ impl Context {
         self.send_idempotent(action, || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
     }
 
-    /// Reads the bootstrap mark (the record of which cluster was bootstrapped) from its ConfigMap. Returns an empty
-    /// mark if the ConfigMap does not exist.
+    /// Reads the bootstrap mark (the record of which cluster was bootstrapped) from its ConfigMap. Returns an
+    /// empty mark if the ConfigMap does not exist.
     pub async fn mark(&self) -> Outcome<BootstrapMark> {
         let (marks, name) = (self.marks(), self.mark_name());
         let mark = self.send_idempotent("read the bootstrap mark", || marks.get_opt(&name)).await?;
@@ -419,21 +427,21 @@ impl Context {
         Ok(BootstrapMark { cluster, given_up: given_up.collect(), successor })
     }
 
-    /// Records `cluster` as the installation's current cluster in the bootstrap ConfigMap, and clears the ID of the
-    /// cluster that a recovery was about to create.
+    /// Records `cluster` as the installation's current cluster in the bootstrap ConfigMap, and clears the ID
+    /// of the cluster that a recovery was about to create.
     pub async fn set_mark(&self, cluster: &str) -> Outcome<()> {
         self.write_mark(json!({"cluster": cluster, "heir": null})).await
     }
 
-    /// Records the abandoned clusters in the bootstrap ConfigMap, so that nodes refuse to start on their volumes,
-    /// together with the `successor` cluster that is about to be created. Both values go into one patch, because either
-    /// alone would mislead a later recovery.
+    /// Records the abandoned clusters in the bootstrap ConfigMap, so that nodes refuse to start on their
+    /// volumes, together with the `successor` cluster that is about to be created. Both values go into one
+    /// patch, because either alone would mislead a later recovery.
     pub async fn give_up(&self, given_up: &[String], successor: Option<&str>) -> Outcome<()> {
         self.write_mark(json!({"given_up": given_up.join(","), "heir": successor})).await
     }
 
-    /// Records in the bootstrap ConfigMap whether the restored data requires a cluster key, regardless of the node's
-    /// settings. If so, the restored member generates a key when none exists.
+    /// Records in the bootstrap ConfigMap whether the restored data requires a cluster key, regardless of the
+    /// node's settings. If so, the restored member generates a key when none exists.
     pub async fn set_needs_key(&self, needs_key: bool) -> Outcome<()> {
         self.write_mark(json!({"needs_key": needs_key.then_some("true")})).await
     }
@@ -454,8 +462,8 @@ impl Context {
         self.api()
     }
 
-    /// Creates the PersistentVolumeClaim for the Pod with this ordinal from the StatefulSet's template, unless the
-    /// claim exists. Returns the claim's name.
+    /// Creates the PersistentVolumeClaim for the Pod with this ordinal from the StatefulSet's template,
+    /// unless the claim exists. Returns the claim's name.
     pub async fn ensure_claim(&self, ordinal: u32) -> Outcome<String> {
         let set = self.set().await?;
         let templates = set.spec.and_then(|spec| spec.volume_claim_templates).unwrap_or_default();
@@ -477,11 +485,13 @@ impl Context {
     pub async fn delete_pod(&self, ordinal: u32, by_force: bool) -> Outcome<()> {
         let grace = DeleteParams { grace_period_seconds: by_force.then_some(0), ..DeleteParams::default() };
         let (pods, pod) = (self.pods(), self.pod_name(ordinal));
-        // Deleting a Pod is not idempotent: a retry could delete the replacement Pod, which has the same name.
+        // Deleting a Pod is not idempotent: a retry could delete the replacement Pod, which has the same
+        // name.
         self.send_at_most_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(|_| ())
     }
 
-    /// Deletes the object with this name and UID. Succeeds if it is already gone, or was replaced by another of its name.
+    /// Deletes the object with this name and UID. Succeeds if it is already gone, or was replaced by another
+    /// of its name.
     pub(crate) async fn delete_exactly<K>(&self, name: &str, uid: &str, grace_s: Option<u32>) -> Outcome<()>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
@@ -500,8 +510,8 @@ impl Context {
     }
 }
 
-/// Returns patch parameters that name this tool as the field manager, so that Kubernetes can name it in conflicts with
-/// other tools.
+/// Returns patch parameters that name this tool as the field manager, so that Kubernetes can name it in
+/// conflicts with other tools.
 fn patch_params() -> PatchParams {
     PatchParams { field_manager: Some("balsa-deploy".to_owned()), ..PatchParams::default() }
 }
@@ -563,8 +573,8 @@ fn number_in(set: &StatefulSet, annotation: &str) -> Option<u32> {
     set.metadata.annotations.as_ref()?.get(annotation)?.parse().ok()
 }
 
-/// Returns the reason why a Pod is not running, if any. If the container has exited, the reason includes its error
-/// message.
+/// Returns the reason why a Pod is not running, if any. If the container has exited, the reason includes its
+/// error message.
 pub(crate) fn problem(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let container = status.container_statuses.iter().flatten().find(|container| container.name == CONTAINER);
@@ -595,8 +605,8 @@ pub(crate) fn problem(pod: &core::Pod) -> Option<String> {
     is_starting.then(|| "Pending".to_owned())
 }
 
-/// Formats a container's exit reason, exit code and error. The error comes from the termination message, which the
-/// chart configures to be the tail of the log.
+/// Formats a container's exit reason, exit code and error. The error comes from the termination message,
+/// which the chart configures to be the tail of the log.
 fn describe_exit(exit: &core::ContainerStateTerminated) -> String {
     let reason = exit.reason.as_deref().unwrap_or("Error");
     let summary = format!("({reason}, exit code {})", exit.exit_code);
@@ -606,8 +616,8 @@ fn describe_exit(exit: &core::ContainerStateTerminated) -> String {
     }
 }
 
-/// Extracts the fatal error from the tail of a node's log: a panic, an argument error, or the error that `main`
-/// printed.
+/// Extracts the fatal error from the tail of a node's log: a panic, an argument error, or the error that
+/// `main` printed.
 fn fatal_error(log: &str) -> Option<String> {
     let lines: Vec<&str> = log.lines().collect();
     if let Some(at) = lines.iter().position(|line| line.starts_with("thread ") && line.contains("panicked")) {

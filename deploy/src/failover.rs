@@ -1,12 +1,14 @@
-//! The `failover-test` command, which runs the client crate's failover test and injects faults by deleting the leader's
-//! Pod. A leader usually hands over before its Pod stops, so an optional last round kills its process instead.
+//! The `failover-test` command, which runs the client crate's failover test and injects faults by deleting
+//! the leader's Pod. A leader usually hands over before its Pod stops, so an optional last round kills its
+//! process instead.
 //!
-//! At most one Pod is down at a time, because the test waits until all members are healthy before it starts and after
-//! each deletion. It connects directly to the nodes, so it must run inside the Kubernetes cluster. It deletes its keys
-//! afterwards.
+//! At most one Pod is down at a time, because the test waits until all members are healthy before it starts
+//! and after each deletion. It connects directly to the nodes, so it must run inside the Kubernetes cluster.
+//! It deletes its keys afterwards.
 //!
-//! The test also works with a service account that is only allowed to delete Pods, as older charts create. In that case
-//! `--endpoints` is required, and the test detects a replaced Pod by querying the node instead of Kubernetes.
+//! The test also works with a service account that is only allowed to delete Pods, as older charts create. In
+//! that case `--endpoints` is required, and the test detects a replaced Pod by querying the node instead of
+//! Kubernetes.
 
 mod crash;
 
@@ -40,8 +42,8 @@ pub struct Options {
 }
 
 /// Selects the Pod deletions that skip the grace period. Kubernetes removes a force-deleted Pod from the API
-/// immediately, but the kubelet still gives the process a moment to stop, which may be enough for a leadership
-/// transfer.
+/// immediately, but the kubelet still gives the process a moment to stop, which may be enough for a
+/// leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Forced {
     /// Every Pod deletion uses the normal grace period.
@@ -59,8 +61,8 @@ impl Forced {
     }
 }
 
-/// Runs the failover test and prints its results. Fails if a write was lost or applied twice, if a request failed, or
-/// if the cluster does not recover.
+/// Runs the failover test and prints its results. Fails if a write was lost or applied twice, if a request
+/// failed, or if the cluster does not recover.
 pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
     let mut progress = Progress::start();
     wait("the cluster to be ready", options.timeout, &mut progress, || check_stateful_set(context)).await?;
@@ -193,7 +195,8 @@ impl PodStriker<'_> {
         println!(
             "crash: {pod}, killed with SIGKILL; the leader could not hand over; restarted and ready after {seconds:.1} s"
         );
-        // Kubernetes doubles its delay before each further restart of a container, which later tests would have to wait for.
+        // Kubernetes doubles its delay before each further restart of a container, which later tests would
+        // have to wait for.
         if crash.restarts > 0 {
             let deletion = self.delete_pod(leader, false).await?;
             self.wait_until_replaced(leader, &deletion).await?;
@@ -211,7 +214,8 @@ impl PodStriker<'_> {
     }
 }
 
-/// Repeats `check` until it succeeds. Each error from `check` describes the current state, and is printed as progress.
+/// Repeats `check` until it succeeds. Each error from `check` describes the current state, and is printed as
+/// progress.
 async fn wait<F: Future<Output = Outcome<()>>>(
     what: &str,
     timeout: Duration,
@@ -250,7 +254,8 @@ async fn check_stateful_set(context: &Context) -> Outcome<()> {
     set.as_ref().map_or(Ok(()), check_rollout)
 }
 
-/// Checks that Kubernetes is not about to stop a Pod itself, and that every Pod has been ready for `minReadySeconds`.
+/// Checks that Kubernetes is not about to stop a Pod itself, and that every Pod has been ready for
+/// `minReadySeconds`.
 fn check_rollout(set: &StatefulSet) -> Outcome<()> {
     let replicas = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
     let status = set.status.clone().unwrap_or_default();
@@ -296,8 +301,8 @@ async fn find_endpoints(context: &Context) -> Outcome<Vec<String>> {
     Ok(endpoints_of(observed.members(), security))
 }
 
-/// Returns the members' client URLs. Uses `https` if authentication is enabled, because the client never sends a token
-/// over plain HTTP.
+/// Returns the members' client URLs. Uses `https` if authentication is enabled, because the client never
+/// sends a token over plain HTTP.
 fn endpoints_of(members: &[Member], security: Option<Security>) -> Vec<String> {
     let is_open = security.is_none_or(|security| security.anonymous == Anonymous::Everything);
     let scheme = if is_open { "http" } else { "https" };

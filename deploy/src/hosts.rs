@@ -1,4 +1,5 @@
-//! The Kubernetes nodes that the members run on. Reading them needs a cluster-wide permission, so everything here is optional.
+//! The Kubernetes nodes that the members run on. Reading them needs a cluster-wide permission, so everything
+//! here is optional.
 
 use crate::context::Context;
 use crate::observed::Observed;
@@ -15,7 +16,8 @@ const SAMPLE: u32 = 16;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Context {
-    /// Adds the facts about hosts to `observed`, as far as they can be read. `tolerations` are those of the Pod template.
+    /// Adds the facts about hosts to `observed`, as far as they can be read. `tolerations` are those of the
+    /// Pod template.
     pub(crate) async fn observe_hosts(&self, observed: &mut Observed, tolerations: &[Toleration]) {
         let api: Api<Node> = Api::all(self.client.clone());
         let names: BTreeSet<&str> = observed.pods.iter().filter_map(|pod| observed.host_of(pod)).collect();

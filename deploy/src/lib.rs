@@ -1,18 +1,18 @@
 //! Operator-style tooling for a Balsa cluster on Kubernetes, installed as `balsa-deploy` or `kubectl balsa`.
 //!
-//! The tool covers the operations that a StatefulSet cannot perform safely by itself. An *installation* is one Balsa
-//! StatefulSet with its Pods and volumes. A member's *slot* is the ordinal of its Pod.
+//! The tool covers the operations that a StatefulSet cannot perform safely by itself. An *installation* is
+//! one Balsa StatefulSet with its Pods and volumes. A member's *slot* is the ordinal of its Pod.
 //!
-//! Each command consists of a pure planning function and a thin executor, and the [`operator`] uses
-//! the same functions. [`observed`] is a snapshot of an installation, the plans ([`status`], [`scale`],
-//! [`upgrade`], [`backup`], [`recover`], [`restore`]) are computed from that snapshot, and all Kubernetes requests go
+//! Each command consists of a pure planning function and a thin executor, and the [`operator`] uses the same
+//! functions. [`observed`] is a snapshot of an installation, the plans ([`status`], [`scale`], [`upgrade`],
+//! [`backup`], [`recover`], [`restore`]) are computed from that snapshot, and all Kubernetes requests go
 //! through [`context`].
 //!
-//! Modules in reading order: [`observed`], [`status`], [`scale`], [`upgrade`], [`backup`], [`recover`], [`restore`],
-//! [`failover`], [`resource`], [`operator`], [`render`], [`context`], [`progress`], [`cli`].
+//! Modules in reading order: [`observed`], [`status`], [`scale`], [`upgrade`], [`backup`], [`recover`],
+//! [`restore`], [`failover`], [`resource`], [`operator`], [`render`], [`context`], [`progress`], [`cli`].
 //!
-//! This crate never changes Raft membership, because the nodes reconcile it with their StatefulSet themselves. It
-//! never continues after a failed step, and only [`replace`] deletes a volume.
+//! This crate never changes Raft membership, because the nodes reconcile it with their StatefulSet
+//! themselves. It never continues after a failed step, and only [`replace`] deletes a volume.
 
 pub mod backup_settings;
 pub mod observed;

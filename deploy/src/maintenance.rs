@@ -1,7 +1,8 @@
-//! Maintenance Pods, which run an offline `balsa-node` command such as `recover` or `restore` on the volume of a
-//! stopped node.
+//! Maintenance Pods, which run an offline `balsa-node` command such as `recover` or `restore` on the volume
+//! of a stopped node.
 //!
-//! Only a Pod that reads a backup destination gets the installation's S3 credentials, backup key and backup volume.
+//! Only a Pod that reads a backup destination gets the installation's S3 credentials, backup key and backup
+//! volume.
 
 use crate::backup_settings;
 use crate::context::Context;
@@ -18,21 +19,23 @@ use std::io::{Read, Seek};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
-/// The file that the maintenance command writes its report to. Kubernetes exposes the file as the Pod's termination
-/// message.
+/// The file that the maintenance command writes its report to. Kubernetes exposes the file as the Pod's
+/// termination message.
 const REPORT: &str = "/dev/termination-log";
 /// The chunk size for streaming a file to the maintenance Pod's standard input.
 const SEND_BYTES: usize = 64 << 10;
-/// How long to wait for the maintenance Pod to exit and report its own error after a write to its standard input has
-/// failed.
+/// How long to wait for the maintenance Pod to exit and report its own error after a write to its standard
+/// input has failed.
 const SEND_FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the API server may be unreachable while this tool waits for a maintenance command that has no timeout.
+/// How long the API server may be unreachable while this tool waits for a maintenance command that has no
+/// timeout.
 const API_OUTAGE_MAX: Duration = Duration::from_secs(300);
 /// The interval between two polls of the maintenance Pod's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The number of bytes to upload to the maintenance Pod between two progress messages.
 const PROGRESS_BYTES: u64 = 256 << 20;
-/// Labels and annotations that disable sidecar injection by service meshes. A sidecar would outlive the command.
+/// Labels and annotations that disable sidecar injection by service meshes. A sidecar would outlive the
+/// command.
 pub(crate) const NO_SIDECAR: [(&str, &str); 4] = [
     ("sidecar.istio.io/inject", "false"),
     ("linkerd.io/inject", "disabled"),
@@ -61,8 +64,8 @@ pub(crate) enum Input<'a> {
 }
 
 impl<'a> MaintenancePod<'a> {
-    /// Prepares a maintenance Pod for the volume claim `claim`. The Pod's name does not end in an ordinal, so it cannot
-    /// collide with a Pod of the StatefulSet.
+    /// Prepares a maintenance Pod for the volume claim `claim`. The Pod's name does not end in an ordinal, so
+    /// it cannot collide with a Pod of the StatefulSet.
     pub(crate) fn new(context: &'a Context, ordinal: u32, claim: &'a str) -> MaintenancePod<'a> {
         let name = format!("{}-{ordinal}-recover", context.name);
         MaintenancePod { context, name, ordinal, claim: Some(claim) }
@@ -73,8 +76,8 @@ impl<'a> MaintenancePod<'a> {
         MaintenancePod { context, name: format!("{}-verify", context.name), ordinal: 0, claim: None }
     }
 
-    /// Runs a `balsa-node` command in the maintenance Pod to completion, and returns its report. The Pod is deleted
-    /// afterwards, even if the command failed.
+    /// Runs a `balsa-node` command in the maintenance Pod to completion, and returns its report. The Pod is
+    /// deleted afterwards, even if the command failed.
     pub(crate) async fn run(&self, arguments: &[&str], timeout: Duration) -> Outcome<String> {
         self.start(arguments, timeout, None).await?;
         let ended = self.wait_for_end(timeout).await;
@@ -82,8 +85,8 @@ impl<'a> MaintenancePod<'a> {
         outcome(&ended?)
     }
 
-    /// Runs a `balsa-node` command that reads a backup from `input`, and returns its report. Once the Pod has started,
-    /// the command may take any time. The Pod is deleted afterwards.
+    /// Runs a `balsa-node` command that reads a backup from `input`, and returns its report. Once the Pod has
+    /// started, the command may take any time. The Pod is deleted afterwards.
     pub(crate) async fn run_on(
         &self,
         arguments: &[&str],
@@ -97,8 +100,8 @@ impl<'a> MaintenancePod<'a> {
         outcome(&ended?)
     }
 
-    /// Streams any upload to the maintenance Pod and waits for the Pod's command to exit. If the command exits before it
-    /// has read all input, its report gives the reason.
+    /// Streams any upload to the maintenance Pod and waits for the Pod's command to exit. If the command
+    /// exits before it has read all input, its report gives the reason.
     async fn run_to_end(&self, input: Input<'_>, timeout: Duration, progress: &mut Progress) -> Outcome<Pod> {
         let running = |phase: &str| matches!(phase, "Running" | "Succeeded" | "Failed");
         self.wait_until(Some(timeout), "start", running).await?;
@@ -111,8 +114,8 @@ impl<'a> MaintenancePod<'a> {
         };
         match sent {
             Ok(_attached) => {
-                // Wait without a timeout, because the maintenance Pod's command still has to read and process the
-                // buffered input.
+                // Wait without a timeout, because the maintenance Pod's command still has to read and process
+                // the buffered input.
                 progress.say("upload complete");
                 self.wait_until(None, "finish", has_ended).await
             }
@@ -138,8 +141,8 @@ impl<'a> MaintenancePod<'a> {
         let pods = self.context.pods();
         let made = self.context.create(&format!("create Pod {}", self.name), &pods, &pod).await;
         if made.is_err() {
-            // The maintenance Pod may have been created although the create request failed, and nothing else would
-            // delete the Pod.
+            // The maintenance Pod may have been created although the create request failed, and nothing else
+            // would delete the Pod.
             let _ = self.remove(timeout).await;
         }
         made
@@ -208,8 +211,8 @@ impl<'a> MaintenancePod<'a> {
         let (started, pods) = (Instant::now(), self.context.pods());
         let mut last_response = started;
         loop {
-            // Tolerate API server errors until the timeout, because the maintenance Pod keeps running during an API
-            // server outage.
+            // Tolerate API server errors until the timeout, because the maintenance Pod keeps running during
+            // an API server outage.
             let pod = match self.send_idempotent("read", || pods.get_opt(&self.name)).await {
                 Ok(Some(pod)) => pod,
                 Ok(None) => return Err(Failure(format!("Pod {} was deleted by another client", self.name))),
@@ -264,14 +267,15 @@ impl<'a> MaintenancePod<'a> {
     }
 }
 
-/// Returns the state of the maintenance Pod's container that runs the `balsa-node` command, ignoring any sidecars.
+/// Returns the state of the maintenance Pod's container that runs the `balsa-node` command, ignoring any
+/// sidecars.
 fn own_state(pod: &Pod) -> Option<&ContainerState> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     containers.iter().find(|container| container.name == CONTAINER)?.state.as_ref()
 }
 
-/// Returns the maintenance Pod's phase, ignoring sidecars. An injected sidecar would keep the Pod `Running` after the
-/// `balsa-node` command has exited.
+/// Returns the maintenance Pod's phase, ignoring sidecars. An injected sidecar would keep the Pod `Running`
+/// after the `balsa-node` command has exited.
 pub(crate) fn phase(pod: &Pod) -> &str {
     match own_state(pod).and_then(|state| state.terminated.as_ref()) {
         Some(exit) if exit.exit_code == 0 => "Succeeded",
@@ -284,8 +288,8 @@ fn has_ended(phase: &str) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
 
-/// Returns the command's report or error from the Pod's termination message. The message is part of the Pod object, so
-/// it is available even when the Pod's log is not.
+/// Returns the command's report or error from the Pod's termination message. The message is part of the Pod
+/// object, so it is available even when the Pod's log is not.
 fn outcome(pod: &Pod) -> Outcome<String> {
     let status = pod.status.as_ref();
     let Some(ended) = own_state(pod).and_then(|state| state.terminated.as_ref()) else {
@@ -305,9 +309,9 @@ fn outcome(pod: &Pod) -> Outcome<String> {
     }
 }
 
-/// Builds a maintenance Pod from the StatefulSet's Pod template, with the same image, user and security context but a
-/// different command. Environment variables that a member's Pod derives from its name and labels are replaced with
-/// literal values.
+/// Builds a maintenance Pod from the StatefulSet's Pod template, with the same image, user and security
+/// context but a different command. Environment variables that a member's Pod derives from its name and
+/// labels are replaced with literal values.
 fn build_pod(
     name: &str,
     claim: Option<&str>,
@@ -451,8 +455,8 @@ mod tests {
         assert!(evicted.contains("low on memory"), "{evicted}");
     }
 
-    /// Starts a fake API server. The callback computes each response about Pods from the request's sequence number and
-    /// method.
+    /// Starts a fake API server. The callback computes each response about Pods from the request's sequence
+    /// number and method.
     async fn serve(
         pod_response: impl Fn(usize, &Method) -> (StatusCode, String) + Clone + Send + Sync + 'static,
     ) -> (Context, Arc<AtomicUsize>) {
@@ -490,7 +494,8 @@ mod tests {
 
     #[tokio::test]
     async fn tolerates_transient_api_server_errors() {
-        // The fake API server's responses, in order: no Pod yet, Pod created, server error, Pod finished, Pod deleted.
+        // The fake API server's responses, in order: no Pod yet, Pod created, server error, Pod finished, Pod
+        // deleted.
         let (context, requests) = serve(|nth, _| match nth {
             1 | 3 => done(),
             2 => error_response(StatusCode::INTERNAL_SERVER_ERROR),
@@ -536,8 +541,8 @@ mod tests {
             MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
         assert_eq!(output, Ok("all done".to_owned()));
 
-        // A conflict on the first attempt to create the maintenance Pod means that another client created it, which is
-        // an error.
+        // A conflict on the first attempt to create the maintenance Pod means that another client created it,
+        // which is an error.
         let (context, _) = serve(|_, method| match *method {
             Method::POST => error_response(StatusCode::CONFLICT),
             _ => error_response(StatusCode::NOT_FOUND),

@@ -1,9 +1,9 @@
 //! HTTP requests to the nodes, tunnelled through the API server so that they work wherever `kubectl` does.
 //!
-//! Requests use a port-forward if possible. They authenticate with the token in `BALSA_TOKEN` or `BALSA_TOKEN_FILE`, or
-//! rely on the node's `local_access` setting, which treats loopback clients as administrators. If Kubernetes denies the
-//! port-forward, requests fall back to the API server's Pod proxy. The proxy does not forward tokens, so it only works
-//! when authentication is disabled.
+//! Requests use a port-forward if possible. They authenticate with the token in `BALSA_TOKEN` or
+//! `BALSA_TOKEN_FILE`, or rely on the node's `local_access` setting, which treats loopback clients as
+//! administrators. If Kubernetes denies the port-forward, requests fall back to the API server's Pod proxy.
+//! The proxy does not forward tokens, so it only works when authentication is disabled.
 
 use crate::context::{Context, failed};
 use crate::{Failure, Outcome};
@@ -157,8 +157,8 @@ impl Context {
         Err(Failure(format!("{} responded with {status}: {}", stream.pod, String::from_utf8_lossy(&output))))
     }
 
-    /// Sends an HTTP request to the node in `pod` through a Kubernetes port-forward. Returns `None` if Kubernetes does
-    /// not open the port-forward.
+    /// Sends an HTTP request to the node in `pod` through a Kubernetes port-forward. Returns `None` if
+    /// Kubernetes does not open the port-forward.
     async fn forwarded(
         &self,
         pod: &str,
@@ -190,8 +190,8 @@ impl Context {
     }
 }
 
-/// Reads the access token from `BALSA_TOKEN` or `BALSA_TOKEN_FILE`, as the `balsa` CLI does. The file is read again for
-/// each request, because the token may be rotated.
+/// Reads the access token from `BALSA_TOKEN` or `BALSA_TOKEN_FILE`, as the `balsa` CLI does. The file is read
+/// again for each request, because the token may be rotated.
 fn token(variable: impl Fn(&str) -> Option<String>) -> Outcome<Option<String>> {
     let has_text = |text: &String| !text.trim().is_empty();
     let (place, found) = match ["BALSA_TOKEN", "BALSA_TOKEN_FILE"].map(|name| variable(name).filter(has_text))

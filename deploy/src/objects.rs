@@ -1,7 +1,8 @@
-//! The Kubernetes objects of an installation, built from a [`ClusterSpec`] for the operator and the `render` command.
+//! The Kubernetes objects of an installation, built from a [`ClusterSpec`] for the operator and the `render`
+//! command.
 //!
-//! They equal the chart's objects, which a unit test and `tests/run k8s-operator` check. The chart's templates give the reasons
-//! for the individual fields.
+//! They equal the chart's objects, which a unit test and `tests/run k8s-operator` check. The chart's
+//! templates give the reasons for the individual fields.
 
 pub(crate) mod compare;
 mod failover;
@@ -56,7 +57,8 @@ pub(crate) struct Installation<'a> {
 }
 
 impl Installation<'_> {
-    /// Returns the empty objects that the nodes fill: the bootstrap mark, the CA certificate and the cluster key.
+    /// Returns the empty objects that the nodes fill: the bootstrap mark, the CA certificate and the cluster
+    /// key.
     pub(crate) fn node_state(&self) -> Vec<DynamicObject> {
         let config_map =
             |suffix| erase(&ConfigMap { metadata: self.metadata(suffix), ..ConfigMap::default() });
@@ -265,7 +267,8 @@ pub(crate) fn erase(object: &impl Serialize) -> DynamicObject {
     typed(json!(object))
 }
 
-/// Parses a field that the CRD's schema leaves open. Unknown keys are an error, because serde would drop them silently.
+/// Parses a field that the CRD's schema leaves open. Unknown keys are an error, because serde would drop them
+/// silently.
 fn parse<K: Serialize + DeserializeOwned>(field: &str, value: &Value) -> Outcome<K> {
     let parsed: K =
         serde_json::from_value(value.clone()).map_err(|error| Failure(format!("{field}: {error}")))?;

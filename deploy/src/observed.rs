@@ -1,4 +1,5 @@
-//! A snapshot of an installation as plain data, combining the Kubernetes objects with each node's view of the cluster.
+//! A snapshot of an installation as plain data, combining the Kubernetes objects with each node's view of the
+//! cluster.
 
 use crate::backup_settings::BackupSettings;
 use balsa_wire::access::RoleState;
@@ -22,9 +23,11 @@ pub struct Observed {
     pub pods: Vec<Pod>,
     /// The StatefulSet's volume claims, sorted by ordinal. Includes claims that no Pod currently uses.
     pub claims: Vec<Claim>,
-    /// The ID of the cluster that was bootstrapped in this installation, according to the bootstrap ConfigMap.
+    /// The ID of the cluster that was bootstrapped in this installation, according to the bootstrap
+    /// ConfigMap.
     pub mark: Option<String>,
-    /// The other StatefulSets whose Pods have this installation's labels, and so receive requests through its Services.
+    /// The other StatefulSets whose Pods have this installation's labels, and so receive requests through its
+    /// Services.
     pub same_selector: BTreeSet<String>,
     /// The cluster's RBAC roles, or `None` if they were not requested or could not be read.
     pub roles: Option<Vec<RoleState>>,
@@ -32,17 +35,17 @@ pub struct Observed {
     pub unused_domains: Vec<Domain>,
 }
 
-/// The bootstrap mark: a record in the installation's ConfigMap of the cluster that belongs to it. It stops nodes with
-/// empty volumes from bootstrapping a second cluster.
+/// The bootstrap mark: a record in the installation's ConfigMap of the cluster that belongs to it. It stops
+/// nodes with empty volumes from bootstrapping a second cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BootstrapMark {
     /// The ID of the installation's current cluster.
     pub cluster: Option<String>,
-    /// The IDs of clusters that a recovery or restore abandoned, oldest first. The nodes of those clusters must never
-    /// start again.
+    /// The IDs of clusters that a recovery or restore abandoned, oldest first. The nodes of those clusters
+    /// must never start again.
     pub given_up: Vec<String>,
-    /// The ID of the cluster that a recovery was about to create (the ConfigMap key `heir`). If the recovery was
-    /// interrupted, this cluster may exist on a volume that has not been inspected since.
+    /// The ID of the cluster that a recovery was about to create (the ConfigMap key `heir`). If the recovery
+    /// was interrupted, this cluster may exist on a volume that has not been inspected since.
     pub successor: Option<String>,
 }
 
@@ -78,8 +81,8 @@ pub struct Set {
     pub image: String,
     /// The revision of the latest Pod template (`status.updateRevision`).
     pub revision: String,
-    /// The Pod template revision of the last completed rollout. Pods with an ordinal below the rolling update partition
-    /// stay at this revision.
+    /// The Pod template revision of the last completed rollout. Pods with an ordinal below the rolling update
+    /// partition stay at this revision.
     pub current_revision: String,
     /// The rolling update partition. Pods with a lower ordinal are not updated.
     pub partition: u32,
@@ -93,7 +96,8 @@ pub struct Set {
     pub initial_size: Option<u32>,
     /// Whether the retention policy deletes a Pod's volume when the StatefulSet is scaled down.
     pub deletes_volumes: bool,
-    /// The RBAC roles that the StatefulSet declares. The chart declares `anonymous` to require authentication.
+    /// The RBAC roles that the StatefulSet declares. The chart declares `anonymous` to require
+    /// authentication.
     pub declared_roles: BTreeSet<String>,
     /// The reason why the nodes reject the annotation with the roles.
     pub roles_error: Option<String>,
@@ -200,8 +204,8 @@ pub struct Claim {
 }
 
 impl Observed {
-    /// Returns the installation's namespace and name, which are used to build the commands that health findings
-    /// suggest.
+    /// Returns the installation's namespace and name, which are used to build the commands that health
+    /// findings suggest.
     pub fn place(&self) -> Place {
         Place::Kubernetes { namespace: self.namespace.clone(), stateful_set: self.name.clone() }
     }
@@ -211,8 +215,8 @@ impl Observed {
         plugin_command(&self.namespace, &self.name, arguments)
     }
 
-    /// Returns the leader's view of the cluster. If several nodes claim to lead, the highest term wins, because a
-    /// deposed leader may not have noticed yet.
+    /// Returns the leader's view of the cluster. If several nodes claim to lead, the highest term wins,
+    /// because a deposed leader may not have noticed yet.
     pub fn leader(&self) -> Option<&ClusterAnswer> {
         let view = self.pods.iter().filter_map(|pod| pod.view.as_ref());
         view.filter(|view| view.role == Role::Leader && view.leader.is_some()).max_by_key(|view| view.term)
@@ -244,7 +248,8 @@ impl Observed {
         self.claims.iter().find(|claim| claim.ordinal == ordinal)
     }
 
-    /// Returns the member list from the leader or, if there is no leader, from the node with the most recent log.
+    /// Returns the member list from the leader or, if there is no leader, from the node with the most recent
+    /// log.
     pub fn members(&self) -> &[Member] {
         let view = self.pods.iter().filter_map(|pod| pod.view.as_ref());
         let best = self.leader().or_else(|| view.max_by_key(|view| (view.term, view.last_index)));
@@ -256,14 +261,14 @@ impl Observed {
         self.pods.iter().find(|pod| pod.ordinal == ordinal)
     }
 
-    /// Returns whether the cluster is fully healthy at `size` members: it has a leader, its members occupy exactly the
-    /// slots `0..size`, all are caught-up voters, and every Pod is ready.
+    /// Returns whether the cluster is fully healthy at `size` members: it has a leader, its members occupy
+    /// exactly the slots `0..size`, all are caught-up voters, and every Pod is ready.
     pub fn is_healthy(&self, size: u32) -> bool {
         self.is_healthy_except(size, None)
     }
 
-    /// Returns whether the cluster is fully healthy at `size` members, ignoring the health of the Pod and the member at
-    /// slot `except`.
+    /// Returns whether the cluster is fully healthy at `size` members, ignoring the health of the Pod and the
+    /// member at slot `except`.
     pub fn is_healthy_except(&self, size: u32, except: Option<u32>) -> bool {
         let Some(leader) = self.leader() else { return false };
         let slots: Vec<u32> = leader.members.iter().map(|member| member.slot).collect();
@@ -282,7 +287,8 @@ impl Observed {
         (0..size).filter(|slot| !is_ready(*slot) || !votes(*slot)).collect()
     }
 
-    /// Returns the Pods that appear to be running but whose node did not respond, each with the request's error.
+    /// Returns the Pods that appear to be running but whose node did not respond, each with the request's
+    /// error.
     pub fn unreachable(&self) -> impl Iterator<Item = (&Pod, &str)> {
         let runs = |pod: &&Pod| pod.problem.is_none() && !pod.being_deleted;
         self.pods.iter().filter(runs).filter_map(|pod| Some((pod, pod.request_error.as_deref()?)))
@@ -332,7 +338,8 @@ mod tests {
     use super::*;
     use crate::sample::installation;
 
-    /// A partitioned leader does not know that it was deposed, and its log may be longer than the new leader's.
+    /// A partitioned leader does not know that it was deposed, and its log may be longer than the new
+    /// leader's.
     #[test]
     fn leader_with_the_highest_term_wins() {
         let mut seen = installation(3, "0 1 2", Some(2));
@@ -341,8 +348,8 @@ mod tests {
         (deposed.last_index, deposed.members) = (900, installation(3, "0 1? 2?", Some(0)).members().to_vec());
         assert_eq!(seen.leader().map(|view| view.slot), Some(2));
         assert!(seen.is_healthy(3), "{}", seen.summary());
-        // When no node leads, the member list comes from the node with the higher Raft term, even if another node has a
-        // longer log.
+        // When no node leads, the member list comes from the node with the higher Raft term, even if another
+        // node has a longer log.
         for pod in &mut seen.pods {
             pod.view.as_mut().unwrap().role = Role::Follower;
         }

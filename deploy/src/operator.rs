@@ -1,15 +1,15 @@
 //! The `operator` command: a controller for [`BalsaCluster`] resources.
 //!
-//! Each reconciliation reads a snapshot, computes a pure plan from it, and executes the plan. The operator keeps no state
-//! in memory, so it can stop at any point.
+//! Each reconciliation reads a snapshot, computes a pure plan from it, and executes the plan. The operator
+//! keeps no state in memory, so it can stop at any point.
 //!
-//! - A new Pod template takes effect only after the settings check. Until then, all objects follow the *accepted*
-//!   configuration, which is stored in the resource's status.
+//! - A new Pod template takes effect only after the settings check. Until then, all objects follow the
+//!   *accepted* configuration, which is stored in the resource's status.
 //! - A template that passes the check can still fail to run. The operator then returns to the previous one.
 //! - The StatefulSet's update strategy is `OnDelete`, so only the operator restarts Pods, in the order of
 //!   [`upgrade::next_restart`](crate::upgrade::next_restart).
-//! - A compare-and-swap of the status precedes all other writes, and records the Pod to restart. Two operators
-//!   therefore never choose different Pods, and need no leader election.
+//! - A compare-and-swap of the status precedes all other writes, and records the Pod to restart. Two
+//!   operators therefore never choose different Pods, and need no leader election.
 
 mod snapshot;
 

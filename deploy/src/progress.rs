@@ -35,8 +35,8 @@ impl Progress {
         }
     }
 
-    /// Polls the installation until `holds` returns true. On a timeout, the error names the awaited condition (`what`)
-    /// and the last observed state.
+    /// Polls the installation until `holds` returns true. On a timeout, the error names the awaited condition
+    /// (`what`) and the last observed state.
     pub async fn wait(
         &mut self,
         context: &Context,

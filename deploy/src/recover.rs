@@ -1,18 +1,20 @@
-//! The `recover` command, which rebuilds a cluster that has permanently lost its quorum. Without `--yes`, it only
-//! prints the plan.
+//! The `recover` command, which rebuilds a cluster that has permanently lost its quorum. Without `--yes`, it
+//! only prints the plan.
 //!
 //! 1. Stop all Pods by scaling to zero, which does not remove any members.
-//! 2. Inspect each volume with a read-only `balsa-node recover`, which reports the last entry of the member's log.
-//! 3. Abort if a volume cannot be inspected, because it might hold the most recent data, unless `--give-up` lists its
-//!    slot. If the volumes form a quorum, no data is lost and the Pods are simply restarted, unless they were rolled back.
-//! 4. Record the old cluster as abandoned in the bootstrap mark. From then on, no node starts on one of its volumes,
-//!    even if a lost volume reappears.
-//! 5. Convert the most recent volume into a single-member cluster with `balsa-node recover --yes`. On the other
-//!    volumes, `set-aside` archives the data and leaves an empty data directory.
+//! 2. Inspect each volume with a read-only `balsa-node recover`, which reports the last entry of the member's
+//!    log.
+//! 3. Abort if a volume cannot be inspected, because it might hold the most recent data, unless `--give-up`
+//!    lists its slot. If the volumes form a quorum, no data is lost and the Pods are simply restarted, unless
+//!    they were rolled back.
+//! 4. Record the old cluster as abandoned in the bootstrap mark. From then on, no node starts on one of its
+//!    volumes, even if a lost volume reappears.
+//! 5. Convert the most recent volume into a single-member cluster with `balsa-node recover --yes`. On the
+//!    other volumes, `set-aside` archives the data and leaves an empty data directory.
 //! 6. Record the new cluster in the mark and start the Pods. The other nodes join automatically.
 //!
-//! The command can be interrupted at any point and run again: the chosen volume records that it was chosen, and after
-//! its recovery it has a higher generation than the other volumes.
+//! The command can be interrupted at any point and run again: the chosen volume records that it was chosen,
+//! and after its recovery it has a higher generation than the other volumes.
 
 mod choice;
 
@@ -28,8 +30,8 @@ use choice::{Choice, choose};
 use std::fmt;
 use std::time::Duration;
 
-/// The timeout for archiving the data on a volume listed in `--give-up`. The timeout is short because the volume is
-/// probably gone.
+/// The timeout for archiving the data on a volume listed in `--give-up`. The timeout is short because the
+/// volume is probably gone.
 const GIVEN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason for a recovery.
@@ -37,7 +39,8 @@ const GIVEN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Cause {
     /// A majority of the volumes seems lost. If it is not, nothing is recovered.
     QuorumLoss,
-    /// The volumes have gone back in time. They may form a quorum, but that cluster would issue its revisions again.
+    /// The volumes have gone back in time. They may form a quorum, but that cluster would issue its revisions
+    /// again.
     Rollback,
 }
 
@@ -56,7 +59,8 @@ pub struct Plan {
     pub unreachable: Vec<(u32, String)>,
     /// Whether the StatefulSet is scaled to zero, in which case the quorum may not be lost at all.
     pub scaled_to_zero: bool,
-    /// The number of replicas to start after the recovery. `None` means one for each voter of the old cluster.
+    /// The number of replicas to start after the recovery. `None` means one for each voter of the old
+    /// cluster.
     pub replicas: Option<u32>,
 }
 
@@ -128,8 +132,8 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Plans a recovery. Fails if the cluster may still have a quorum, if scaling to zero would delete the volumes, or if
-/// no volume is left.
+/// Plans a recovery. Fails if the cluster may still have a quorum, if scaling to zero would delete the
+/// volumes, or if no volume is left.
 pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32], cause: Cause) -> Outcome<Plan> {
     let Some(set) = &observed.set else { return Err(Failure("there is no such StatefulSet".into())) };
     if cause == Cause::QuorumLoss
@@ -168,8 +172,8 @@ pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32], cause:
     Ok(Plan { cause, claims, responding, given_up: given_up.to_vec(), unreachable, scaled_to_zero, replicas })
 }
 
-/// Returns an explanation if the cluster may still have a quorum although no node reports being the leader. Recovery
-/// must not run in that case, because it can discard data.
+/// Returns an explanation if the cluster may still have a quorum although no node reports being the leader.
+/// Recovery must not run in that case, because it can discard data.
 fn possible_quorum(observed: &Observed, replicas: u32) -> Option<String> {
     let why = |request_error: &Option<String>| {
         request_error.as_ref().map(|why| format!(" ({why})")).unwrap_or_default()
@@ -276,8 +280,8 @@ pub async fn execute(
             progress.say(&format!(
                 "the volumes of cluster {cluster} form a quorum: no data is lost, and the cluster only needs a restart"
             ));
-            // An interrupted recovery may have marked the cluster being restarted as abandoned, so remove it from the
-            // list of abandoned clusters.
+            // An interrupted recovery may have marked the cluster being restarted as abandoned, so remove it
+            // from the list of abandoned clusters.
             context.give_up(&mark.with_given_up(abandoned, Some(cluster)), mark.successor.as_deref()).await?;
             context.set_mark(cluster).await?;
         }
@@ -300,8 +304,8 @@ pub async fn execute(
     start_cluster(context, replicas, &stuck, timeout, progress).await
 }
 
-/// Scales a recovered or restored cluster up to `replicas`, and waits until every member is a healthy voter, except
-/// those whose slots are listed in `stuck`.
+/// Scales a recovered or restored cluster up to `replicas`, and waits until every member is a healthy voter,
+/// except those whose slots are listed in `stuck`.
 pub(crate) async fn start_cluster(
     context: &Context,
     replicas: u32,
@@ -440,7 +444,8 @@ mod tests {
         forbidden(&mut unknown);
         let why = rejected(&unknown);
         assert!(why.contains("no node is reachable") && why.contains("forbidden"), "{why}");
-        // Recovery is rejected if a quorum of nodes responds but none leads, because an election is in progress.
+        // Recovery is rejected if a quorum of nodes responds but none leads, because an election is in
+        // progress.
         let why = rejected(&installation(3, "0 1 2?", None));
         assert!(why.contains("2 of 3 voters respond"), "{why}");
         // Recovery is rejected if the cluster was only scaled up from zero to fewer Pods than a quorum needs.

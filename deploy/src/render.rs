@@ -127,8 +127,8 @@ mod tests {
         objects.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
     }
 
-    /// A Pod only becomes ready once there is a quorum, so DNS must also publish unready Pods for the members to find
-    /// each other.
+    /// A Pod only becomes ready once there is a quorum, so DNS must also publish unready Pods for the members
+    /// to find each other.
     #[test]
     fn members_find_each_other_before_they_are_ready() {
         let objects = read(&render(&args(3), "kv", None).unwrap());

@@ -1,9 +1,9 @@
-//! The `replace` command, which gives a slot a new Pod with an empty volume. The new node catches up, and then takes the old
-//! member's place.
+//! The `replace` command, which gives a slot a new Pod with an empty volume. The new node catches up, and
+//! then takes the old member's place.
 //!
-//! This is the only command that deletes a volume. It does so only while the other members form a healthy majority, which has
-//! every acknowledged write. It first marks the member on the StatefulSet with a conditional write, so that a concurrent command
-//! does not count that member.
+//! This is the only command that deletes a volume. It does so only while the other members form a healthy
+//! majority, which has every acknowledged write. It first marks the member on the StatefulSet with a
+//! conditional write, so that a concurrent command does not count that member.
 
 use crate::context::{Context, REPLACING};
 use crate::observed::{Observed, is_healthy_voter};
@@ -18,7 +18,8 @@ use std::time::Duration;
 /// The next step of a replacement that is safe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Wait until Kubernetes has noticed the failure. Until then, it would schedule the new Pod on the lost host.
+    /// Wait until Kubernetes has noticed the failure. Until then, it would schedule the new Pod on the lost
+    /// host.
     Wait,
     /// Delete the volume and the Pod, whose node shuts down.
     Delete,
@@ -100,7 +101,8 @@ fn to_mark(observed: &Observed, slot: u32) -> Vec<&str> {
         .collect()
 }
 
-/// Replaces the member in `slot`, and waits until its successor is a healthy voter. `timeout` applies to each wait.
+/// Replaces the member in `slot`, and waits until its successor is a healthy voter. `timeout` applies to each
+/// wait.
 pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Duration) -> Outcome<()> {
     let (mut progress, name) = (Progress::start(), context.pod_name(slot));
     let (observed, step) = loop {

@@ -1,7 +1,8 @@
-//! The `BalsaCluster` custom resource. Its fields have the names, meanings and defaults of the Helm chart's values, so an
-//! empty string means "not set".
+//! The `BalsaCluster` custom resource. Its fields have the names, meanings and defaults of the Helm chart's
+//! values, so an empty string means "not set".
 //!
-//! The CRD in `charts/balsa-operator/crds` is generated from these types, and `kubectl explain` shows their comments.
+//! The CRD in `charts/balsa-operator/crds` is generated from these types, and `kubectl explain` shows their
+//! comments.
 
 mod rules;
 

@@ -1,14 +1,14 @@
-//! The `restore` command, which creates a new cluster from a backup or an etcd snapshot. The installation must be
-//! scaled to zero and its volumes must be empty.
+//! The `restore` command, which creates a new cluster from a backup or an etcd snapshot. The installation
+//! must be scaled to zero and its volumes must be empty.
 //!
 //! 1. Choose the backup, and verify all of it ([`Source`]).
-//! 2. Inspect each volume, and abort if one holds a member's data or cannot be inspected. Nothing is overwritten:
-//!    data left by a removed member is set aside.
-//! 3. Run `balsa-node restore` in a maintenance Pod on the volume of slot 0, creating the claim if necessary. The
-//!    Pod downloads the backup, or receives it through the API server.
-//! 4. Record the new cluster in the bootstrap mark, with the old one as abandoned, and start the Pods. The other nodes
-//!    join automatically. If the backup may contain roles, joining requires a cluster key, which slot 0 generates if
-//!    none exists.
+//! 2. Inspect each volume, and abort if one holds a member's data or cannot be inspected. Nothing is
+//!    overwritten: data left by a removed member is set aside.
+//! 3. Run `balsa-node restore` in a maintenance Pod on the volume of slot 0, creating the claim if necessary.
+//!    The Pod downloads the backup, or receives it through the API server.
+//! 4. Record the new cluster in the bootstrap mark, with the old one as abandoned, and start the Pods. The
+//!    other nodes join automatically. If the backup may contain roles, joining requires a cluster key, which
+//!    slot 0 generates if none exists.
 //!
 //! The command can be interrupted at any point and run again with the same backup.
 
@@ -98,8 +98,8 @@ pub async fn execute(
         progress.say(&format!("the tokens of {owners} are valid again; `balsa token delete` revokes them"));
     }
     if plan.may_have_roles {
-        // Start Pod 0 alone, so that it can generate the cluster key. A node with an empty volume waits only a limited
-        // time for the key, and is rejected if it joins without the key.
+        // Start Pod 0 alone, so that it can generate the cluster key. A node with an empty volume waits only
+        // a limited time for the key, and is rejected if it joins without the key.
         context.hold_replicas(1).await?;
         progress
             .wait(context, &format!("slot {SLOT} to start"), timeout, |seen| seen.leader().is_some())
@@ -108,8 +108,8 @@ pub async fn execute(
     start_cluster(context, plan.replicas, &[], timeout, progress).await
 }
 
-/// Returns the reason why a volume's contents block the restore, or `None` if they do not. `replicas` is only used in
-/// the message.
+/// Returns the reason why a volume's contents block the restore, or `None` if they do not. `replicas` is only
+/// used in the message.
 fn obstacle(ordinal: u32, look: &Outcome<RecoveryLook>, replicas: u32) -> Option<String> {
     Some(match look {
         Ok(RecoveryLook::Nothing { .. }) => return None,

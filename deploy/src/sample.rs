@@ -4,9 +4,9 @@ use crate::observed::{Claim, Observed, Pod, Set};
 use balsa_wire::backup::Header;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase, Role, StoreState};
 
-/// Builds an installation with `replicas` Pods. `members` lists slots with optional suffixes, as in `0 1? 2l`: `?` is
-/// unreachable, `l` is a learner, `<` is lagging and `!` is low on disk space. Requests to unreachable members fail.
-/// `leader` is the leader's slot, if there is one.
+/// Builds an installation with `replicas` Pods. `members` lists slots with optional suffixes, as in
+/// `0 1? 2l`: `?` is unreachable, `l` is a learner, `<` is lagging and `!` is low on disk space. Requests to
+/// unreachable members fail. `leader` is the leader's slot, if there is one.
 pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) -> Observed {
     let members: Vec<Member> = members.split_whitespace().map(|text| member(text, leader)).collect();
     let responds = |slot: u32| {

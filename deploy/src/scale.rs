@@ -1,5 +1,5 @@
-//! The `scale` command, which changes the replica count and waits until the cluster membership matches it. A change
-//! that would lose the quorum is rejected.
+//! The `scale` command, which changes the replica count and waits until the cluster membership matches it. A
+//! change that would lose the quorum is rejected.
 
 use crate::context::Context;
 use crate::observed::{Observed, is_healthy_voter};
@@ -8,7 +8,8 @@ use crate::{Failure, Outcome};
 use balsa_wire::cluster::quorum_size;
 use std::time::Duration;
 
-/// The advice to print when the retention policy would make Kubernetes delete the volumes of scaled-down Pods.
+/// The advice to print when the retention policy would make Kubernetes delete the volumes of scaled-down
+/// Pods.
 pub(crate) const RETENTION_ADVICE: &str = "the StatefulSet's persistentVolumeClaimRetentionPolicy.whenScaled is Delete. \
      Set it to Retain first, as in the chart";
 
@@ -86,8 +87,8 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
     Ok(Plan { from, to, advice })
 }
 
-/// Sets the replica count and waits until every Pod is a healthy voter, or until all Pods have stopped when scaling to
-/// zero.
+/// Sets the replica count and waits until every Pod is a healthy voter, or until all Pods have stopped when
+/// scaling to zero.
 pub async fn execute(context: &Context, plan: &Plan, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
     if let Some(advice) = &plan.advice {

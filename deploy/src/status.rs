@@ -1,5 +1,5 @@
-//! The `status` command, which shows members, replication lag, versions and volumes, and lists problems with their
-//! remedies.
+//! The `status` command, which shows members, replication lag, versions and volumes, and lists problems with
+//! their remedies.
 //!
 //! [`diagnose`] is a pure function of an [`Observed`] snapshot.
 
@@ -43,7 +43,8 @@ pub struct Row {
     pub slot: u32,
     /// The ID of the member in this slot, if there is one.
     pub member: Option<String>,
-    /// The node's role: `leader`, `voter` or `learner`. A node that is not a member shows its lifecycle phase instead.
+    /// The node's role: `leader`, `voter` or `learner`. A node that is not a member shows its lifecycle phase
+    /// instead.
     pub role: String,
     /// The member's reachability from the leader: `healthy`, `silent` or `unknown`.
     pub health: String,
@@ -74,7 +75,8 @@ pub struct Report {
     pub revision: Option<u64>,
     /// The overall health assessment, derived from all findings. `None` if there is no leader.
     pub verdict: Option<Verdict>,
-    /// The state of scheduled backups according to all members. `None` if backups are disabled, or no member responds.
+    /// The state of scheduled backups according to all members. `None` if backups are disabled, or no member
+    /// responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupStatus>,
     /// The rows of the status table, one for each member slot.

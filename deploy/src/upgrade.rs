@@ -1,16 +1,18 @@
-//! The `upgrade` command: a rolling update that replaces one Pod at a time and checks all members after each one.
+//! The `upgrade` command: a rolling update that replaces one Pod at a time and checks all members after each
+//! one.
 //!
-//! The StatefulSet's rolling update partition holds back the Pods that are not due yet. If this process exits for any
-//! reason, the rollout therefore pauses, and the next run resumes it. Pods are updated from the highest ordinal down.
-//! Leadership moves to ordinal 0 first, and then to an updated member before Pod 0 is replaced, so the leader is never
-//! restarted.
+//! The StatefulSet's rolling update partition holds back the Pods that are not due yet. If this process exits
+//! for any reason, the rollout therefore pauses, and the next run resumes it. Pods are updated from the
+//! highest ordinal down. Leadership moves to ordinal 0 first, and then to an updated member before Pod 0 is
+//! replaced, so the leader is never restarted.
 //!
-//! After a failed upgrade, the next one (a rollback, or an upgrade to a third image) starts with the broken Pod. That
-//! Pod is deleted while all others are held back, and Kubernetes recreates it from the previous template.
+//! After a failed upgrade, the next one (a rollback, or an upgrade to a third image) starts with the broken
+//! Pod. That Pod is deleted while all others are held back, and Kubernetes recreates it from the previous
+//! template.
 //!
-//! An upgrade is rejected while any other member is down, because restarting a healthy one could cost the quorum. With
-//! `--allow-degraded`, or if no Pod runs at all, it becomes a repair instead: failed Pods are replaced first, and
-//! Kubernetes updates the rest without further checks.
+//! An upgrade is rejected while any other member is down, because restarting a healthy one could cost the
+//! quorum. With `--allow-degraded`, or if no Pod runs at all, it becomes a repair instead: failed Pods are
+//! replaced first, and Kubernetes updates the rest without further checks.
 
 mod managed;
 pub mod stuck;
@@ -36,7 +38,8 @@ pub enum Step {
         /// The ID of the member that becomes leader.
         id: String,
     },
-    /// Delete a broken Pod left by an abandoned upgrade, so that Kubernetes recreates it from the previous template.
+    /// Delete a broken Pod left by an abandoned upgrade, so that Kubernetes recreates it from the previous
+    /// template.
     Recreate {
         /// The ordinal of the Pod to delete.
         ordinal: u32,
@@ -48,8 +51,8 @@ pub enum Step {
     },
     /// Reset the StatefulSet's rolling update partition to 0, because all Pods already run the new image.
     ResetPartition,
-    /// Wait for the condition that the string describes before the upgrade continues, because a Pod is being replaced
-    /// or a member is unhealthy.
+    /// Wait for the condition that the string describes before the upgrade continues, because a Pod is being
+    /// replaced or a member is unhealthy.
     Wait(String),
     /// The upgrade is complete: all Pods run the new image.
     Done,
@@ -67,8 +70,9 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     }
     if set.image != image {
         reject_bare_tag(image, &set.image)?;
-        // Start the upgrade only if all members are healthy, because restarting a member of a degraded cluster may lose
-        // the quorum. A Pod that a previous upgrade broke is exempt, so that rollbacks are possible.
+        // Start the upgrade only if all members are healthy, because restarting a member of a degraded
+        // cluster may lose the quorum. A Pod that a previous upgrade broke is exempt, so that rollbacks are
+        // possible.
         let of_update = |pod: &&Pod| pod.revision == set.revision && set.revision != set.current_revision;
         let left = observed.pods.iter().filter(of_update).find(|pod| !pod.ready);
         let left = left.map(|pod| pod.ordinal);
@@ -167,7 +171,8 @@ async fn repair(context: &Context, image: &str, timeout: Duration, progress: &mu
     let is_current = |seen: &Observed| seen.set.as_ref().is_some_and(|set| set.is_current);
     let observed = progress.wait(context, "Kubernetes to notice the change", timeout, is_current).await?;
     let set = observed.set.unwrap_or_default();
-    // Delete the failed Pods explicitly. Kubernetes updates in ordinal order, so it could restart healthy Pods first.
+    // Delete the failed Pods explicitly. Kubernetes updates in ordinal order, so it could restart healthy
+    // Pods first.
     for pod in observed.pods.iter().filter(|pod| pod.failure().is_some() && pod.revision != set.revision) {
         progress.say(&format!("replacing Pod {}, which does not run", pod.ordinal));
         context.delete_pod(pod.ordinal, false).await?;
@@ -198,8 +203,8 @@ fn reject_bare_tag(image: &str, current: &str) -> Outcome<()> {
 /// Runs the upgrade step by step. `timeout` applies to each wait.
 pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
-    // Choose between repairing a degraded cluster and a normal upgrade only once, because the cluster also looks
-    // degraded between the steps of a normal upgrade.
+    // Choose between repairing a degraded cluster and a normal upgrade only once, because the cluster also
+    // looks degraded between the steps of a normal upgrade.
     let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
     if let Some(set) = observed.set.as_ref().filter(|set| set.is_managed) {
         if allow_degraded {
@@ -345,8 +350,8 @@ mod tests {
         }
     }
 
-    /// Returns an installation that is stuck upgrading to `balsa:2`, because the first updated Pod cannot pull the
-    /// image.
+    /// Returns an installation that is stuck upgrading to `balsa:2`, because the first updated Pod cannot
+    /// pull the image.
     fn stuck() -> Observed {
         let mut half = installation(3, "0 1 2?", Some(0));
         let set = half.set.as_mut().unwrap();

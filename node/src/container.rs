@@ -1,7 +1,7 @@
 //! Detection of a Docker or Podman container of Balsa's own image.
 //!
-//! A published port leads to the container's network interface, and not to its loopback address. In any other container,
-//! such as a development environment or a Pod, the user's clients reach loopback.
+//! A published port leads to the container's network interface, and not to its loopback address. In any other
+//! container, such as a development environment or a Pod, the user's clients reach loopback.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -13,7 +13,8 @@ const IMAGE_BINARY: &str = "/balsa-node";
 /// Each container engine's command, and the file that it creates in its containers.
 const ENGINES: [(&str, &str); 2] = [("docker", "/.dockerenv"), ("podman", "/run/.containerenv")];
 
-/// Returns the address on which to listen for clients. It is loopback unless a container's network shields the nodes.
+/// Returns the address on which to listen for clients. It is loopback unless a container's network shields
+/// the nodes.
 pub(crate) fn client_host() -> Ipv4Addr {
     if engine().is_some() && !is_host_network(Path::new("/sys/class/net")) {
         Ipv4Addr::UNSPECIFIED
@@ -45,7 +46,8 @@ fn detect_engine() -> Option<&'static str> {
     ENGINES.into_iter().find(|(_, file)| Path::new(file).exists()).map(|(command, _)| command)
 }
 
-/// Returns whether `interfaces` may be the host's, as with `--network host`. Only a host has hardware and bridges.
+/// Returns whether `interfaces` may be the host's, as with `--network host`. Only a host has hardware and
+/// bridges.
 fn is_host_network(interfaces: &Path) -> bool {
     let Ok(entries) = fs::read_dir(interfaces) else { return true };
     entries

@@ -24,8 +24,8 @@ pub struct DevArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Client port of the first node; the other nodes use the next ports. A node's peer port is 300 above its client
-    /// port, and its etcd port is 621 below (2379 by default)
+    /// Client port of the first node; the other nodes use the next ports. A node's peer port is 300 above its
+    /// client port, and its etcd port is 621 below (2379 by default)
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub base_port: u16,
     /// Parent directory of the nodes' data directories (node-1 for slot 0, node-2 for slot 1, ...)
@@ -49,7 +49,8 @@ const CERTIFICATES: &str = "ca.crt";
 const PEER_PORTS_ABOVE: u16 = 300;
 /// Offset from a node's client port down to its etcd port, chosen so that the default is etcd's usual 2379.
 const ETCD_PORTS_BELOW: u16 = 3000 - 2379;
-/// Environment variables that only make sense for a single node. The child processes inherit all other variables.
+/// Environment variables that only make sense for a single node. The child processes inherit all other
+/// variables.
 const PER_NODE_VARIABLES: [&str; 4] =
     ["BALSA_ADVERTISE", "BALSA_PEER_ADVERTISE", "BALSA_JOIN", "BALSA_KUBERNETES_STATEFUL_SET"];
 /// Interval between requests for the cluster status while waiting for the first leader.
@@ -109,7 +110,8 @@ pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> anyho
     outcome
 }
 
-/// Loads the cluster key from `data`, generating it if it does not exist, and writes the CA certificates next to it.
+/// Loads the cluster key from `data`, generating it if it does not exist, and writes the CA certificates next
+/// to it.
 fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
     let (path, certificates) = (data.join(KEY), data.join(CERTIFICATES));
     let cannot = |what: &Path, error| anyhow!("cannot write {}: {error}", what.display());
@@ -131,8 +133,8 @@ fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
     Ok(PeerTls::new(&keys, true)?)
 }
 
-/// Fails if the data directories are in use, or belong to a cluster with a different number of nodes. Starting with the
-/// wrong number could bootstrap a second cluster, or never reach a quorum.
+/// Fails if the data directories are in use, or belong to a cluster with a different number of nodes.
+/// Starting with the wrong number could bootstrap a second cluster, or never reach a quorum.
 fn check_folder(args: &DevArgs) -> anyhow::Result<()> {
     let there = (1..=99u16).filter(|number| folder_of(&args.data, *number).exists()).count();
     if there != 0 && there != usize::from(args.nodes) {
@@ -158,8 +160,8 @@ fn is_in_use(folder: &Path) -> bool {
     folder.exists() && matches!(DataDirLock::try_take(folder), Err(LockError::Held))
 }
 
-/// Checks that all client and peer ports are free. Otherwise a node would fail to listen, and `dev` could mistake the
-/// process on that port for the node.
+/// Checks that all client and peer ports are free. Otherwise a node would fail to listen, and `dev` could
+/// mistake the process on that port for the node.
 fn check_ports(args: &DevArgs) -> anyhow::Result<()> {
     for number in 1..=args.nodes {
         for address in [client_address(args, number), peer_address(args, number)] {
@@ -272,8 +274,8 @@ fn spawn(program: &Path, arguments: &[String], folder: &Path) -> anyhow::Result<
         .map_err(|error| anyhow!("cannot start {}: {error}", program.display()))
 }
 
-/// Prints the list of nodes once a leader is elected, and reports each node that exits. Fails when all nodes have
-/// exited.
+/// Prints the list of nodes once a leader is elected, and reports each node that exits. Fails when all nodes
+/// have exited.
 async fn watch(
     program: &Path,
     nodes: &mut [Node],

@@ -1,4 +1,5 @@
-//! Single HTTP requests from one node process to a node's client API, used for joining, `pre-stop`, `ready` and `dev`.
+//! Single HTTP requests from one node process to a node's client API, used for joining, `pre-stop`, `ready`
+//! and `dev`.
 //!
 //! With a cluster key, the request uses the peers' mTLS, which authenticates the caller as an administrator.
 

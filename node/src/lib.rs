@@ -1,7 +1,7 @@
 //! The Balsa server: the library behind the `balsa-node` binary.
 //!
-//! A client request arrives at the HTTP or etcd API and passes through the shared service layer to the shell. The shell
-//! is the set of threads that run the Raft engine and perform its disk and network I/O:
+//! A client request arrives at the HTTP or etcd API and passes through the shared service layer to the shell.
+//! The shell is the set of threads that run the Raft engine and perform its disk and network I/O:
 //!
 //! ```text
 //!   http, etcd ──► service ──► shell: balsa-engine, log, apply
@@ -9,8 +9,8 @@
 //!                                       balsa-peer
 //! ```
 //!
-//! [`server`] starts and stops these parts. The modules are listed in dependency order: each uses only those declared
-//! before it, which `tests/meta/imports` checks.
+//! [`server`] starts and stops these parts. The modules are listed in dependency order: each uses only those
+//! declared before it, which `tests/meta/imports` checks.
 
 pub mod origins;
 pub mod routes;

@@ -1,10 +1,10 @@
 //! Logging to standard error, as text or JSON.
 //!
-//! Under systemd, text lines have no timestamp and start with a syslog priority such as `<4>`. The journal adds the
-//! time itself, and the priority makes `journalctl --priority warning` work.
+//! Under systemd, text lines have no timestamp and start with a syslog priority such as `<4>`. The journal
+//! adds the time itself, and the priority makes `journalctl --priority warning` work.
 //!
-//! If standard error is a regular file, lines are written directly. Otherwise its reader may stall, so lines go through
-//! a bounded queue.
+//! If standard error is a regular file, lines are written directly. Otherwise its reader may stall, so lines
+//! go through a bounded queue.
 
 mod queue;
 
@@ -36,8 +36,8 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
     }
     let is_journal = matches!(config.log_format, LogFormat::Text) && goes_to_journal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    // Disable the subscriber's internal errors, which it would print to standard error directly, where writing may
-    // block or fail.
+    // Disable the subscriber's internal errors, which it would print to standard error directly, where
+    // writing may block or fail.
     let builder = builder.log_internal_errors(false).with_writer(Lines { is_journal });
     match config.log_format {
         LogFormat::Text if is_journal => builder.with_ansi(false).without_time().with_level(false).init(),
@@ -47,8 +47,8 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a newline-terminated line to standard error, after all earlier log lines. The line is dropped if it cannot be
-/// written.
+/// Writes a newline-terminated line to standard error, after all earlier log lines. The line is dropped if it
+/// cannot be written.
 pub fn write_line(line: impl Into<Vec<u8>>) {
     match QUEUE.get() {
         Some(queue) => queue.push(line.into()),
@@ -66,7 +66,8 @@ pub fn flush() {
 fn start_queue() -> io::Result<()> {
     std::thread::Builder::new().name("balsa-stderr".into()).spawn(|| QUEUE.wait().write_forever())?;
     QUEUE.get_or_init(Queue::default);
-    // A panic aborts the process. The default panic hook would lose the queued log lines, or block instead of aborting.
+    // A panic aborts the process. The default panic hook would lose the queued log lines, or block instead of
+    // aborting.
     std::panic::set_hook(Box::new(|panic| {
         write_line(format!("thread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>")));
         let backtrace = Backtrace::capture();

@@ -1,5 +1,5 @@
-//! The server binary. `balsa-node serve` runs one node, and `balsa-node dev` runs a local development cluster. The
-//! other subcommands manage the cluster key, support Kubernetes, and repair data directories.
+//! The server binary. `balsa-node serve` runs one node, and `balsa-node dev` runs a local development
+//! cluster. The other subcommands manage the cluster key, support Kubernetes, and repair data directories.
 
 use anyhow::{Context as _, anyhow};
 use balsa_backup::ReadOptions;
@@ -31,8 +31,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The node frees most memory on a different thread than the one that allocated it. That pattern is slow with the
-/// system allocator, which keeps returning memory to the kernel and requesting it again.
+/// The node frees most memory on a different thread than the one that allocated it. That pattern is slow with
+/// the system allocator, which keeps returning memory to the kernel and requesting it again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -60,8 +60,8 @@ enum Command {
         )]
         listen: SocketAddr,
     },
-    /// Wait until this node's Pod can stop safely (the Kubernetes preStop hook). After a scale-in, this waits until the
-    /// member has been removed from the cluster
+    /// Wait until this node's Pod can stop safely (the Kubernetes preStop hook). After a scale-in, this waits
+    /// until the member has been removed from the cluster
     PreStop(Box<ServeArgs>),
     /// Kill the node that uses a data directory with SIGKILL, for the failover test's crash round
     #[command(hide = true)]
@@ -77,7 +77,8 @@ enum Command {
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
-        /// ID of the new cluster, as 16 hexadecimal digits, for tools that record the ID in advance. Random by default
+        /// ID of the new cluster, as 16 hexadecimal digits, for tools that record the ID in advance. Random
+        /// by default
         #[arg(long, value_name = "ID", value_parser = parse_cluster)]
         new_cluster: Option<u64>,
         /// Recover even if the store has a damaged file, in order to salvage the other data
@@ -89,14 +90,15 @@ enum Command {
     /// Print the keys of a backup, for `balsa export --from`
     #[command(hide = true)]
     Export(ExportArgs),
-    /// Move a node's data into a subdirectory, so that the node joins a cluster as a new member at its next start
+    /// Move a node's data into a subdirectory, so that the node joins a cluster as a new member at its next
+    /// start
     SetAside(RepairArgs),
     /// Delete the old data kept by recover, set-aside, member removal and divergence. The node may be running
     ClearAside(ClearArgs),
     /// Generate a cluster key and print it. Give the same key file to every node with --cluster-key
     NewKey,
-    /// Generate a key for encrypting scheduled backups and print it. Give it to every node with --backup-key, and keep a
-    /// copy outside the cluster
+    /// Generate a key for encrypting scheduled backups and print it. Give it to every node with --backup-key,
+    /// and keep a copy outside the cluster
     NewBackupKey,
     /// Print the CA certificates that clients need for HTTPS, derived from the cluster key
     Ca {
@@ -112,8 +114,8 @@ enum Command {
 
 fn main() -> ExitCode {
     balsa_sys::ignore_name_service_modules();
-    // Transparent huge pages increase memory use by about a fifth, and add latency: the kernel zeroes a whole huge page
-    // on its first use.
+    // Transparent huge pages increase memory use by about a fifth, and add latency: the kernel zeroes a whole
+    // huge page on its first use.
     balsa_sys::disable_huge_pages();
     // Keep new files private: a data directory holds all values, the token digests and the cluster key.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -146,7 +148,8 @@ fn main() -> ExitCode {
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Every error message already includes its cause, so printing the source chain would repeat the cause.
+            // Every error message already includes its cause, so printing the source chain would repeat the
+            // cause.
             print_message(&error);
             ExitCode::FAILURE
         }
@@ -159,7 +162,8 @@ fn main() -> ExitCode {
 fn exit_with_usage(error: &clap::Error) -> ! {
     let text = error.to_string();
     let shown = masked(&text);
-    // Ignore errors from printing the message: if the output is closed, the exit code still reports the failure.
+    // Ignore errors from printing the message: if the output is closed, the exit code still reports the
+    // failure.
     let _ = match (shown == text, error.use_stderr()) {
         (true, _) => error.print(),
         (false, true) => write!(std::io::stderr(), "{shown}"),
@@ -201,8 +205,8 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
         }
     }
     run(async {
-        // Operators send SIGHUP to reload certificates. The node reloads them by itself, so this handler only keeps the
-        // signal from terminating the process.
+        // Operators send SIGHUP to reload certificates. The node reloads them by itself, so this handler only
+        // keeps the signal from terminating the process.
         let _hangups = signal(SignalKind::hangup());
         Ok(server::serve(config, terminated()).await?)
     })
@@ -271,16 +275,19 @@ fn to_json(report: &impl Serialize) -> anyhow::Result<String> {
 /// Arguments of `restore`.
 #[derive(Args)]
 struct RestoreArgs {
-    /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.7), `-` for standard input, or the
-    /// destination of scheduled backups (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. The
-    /// whole file is verified before it is restored. From etcd, keys keep their revisions and leases, users and roles
-    /// need `--auth required`, and history is not imported. The file may be packed with gzip, zip or tar
+    /// Backup file, snapshot written by `etcdctl snapshot save` (etcd 3.4 to 3.7), `-` for standard input, or
+    /// the destination of scheduled backups (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged
+    /// backup is used. The whole file is verified before it is restored. From etcd, keys keep their revisions
+    /// and leases, users and roles need `--auth required`, and history is not imported. The file may be
+    /// packed with gzip, zip or tar
     file: PathBuf,
-    /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
+    /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30"
+    /// (UTC)
     #[arg(long, value_name = "TIME", value_parser = zone::choose_backup_time)]
     at: Option<u64>,
-    /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the history in the first
-    /// backup after it. Keys with an expired or revoked lease are omitted. Roles, tokens, leases and locks are those of the backup
+    /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the
+    /// history in the first backup after it. Keys with an expired or revoked lease are omitted. Roles,
+    /// tokens, leases and locks are those of the backup
     #[arg(long, value_name = "WHEN", conflicts_with = "at", value_parser = zone::choose_moment)]
     rewind_to: Option<Moment>,
     /// Use the scheduled backups of this cluster, if the destination holds those of clusters that have forked
@@ -321,18 +328,21 @@ struct RestoreArgs {
         value_parser = config::parser::<String>("peer_advertise")
     )]
     peer_advertise: String,
-    /// Do not restore the access tokens and passwords in the backup, because some may have been revoked since. Administrator
-    /// tokens signed with the cluster key remain valid
+    /// Do not restore the access tokens and passwords in the backup, because some may have been revoked
+    /// since. Administrator tokens signed with the cluster key remain valid
     #[arg(long)]
     without_tokens: bool,
-    /// Whether the new cluster requires authentication. A backup keeps its own roles, unless `required` deletes that of
-    /// anonymous clients. For an etcd snapshot, the default is `disabled`, and a choice is needed if etcd required it
+    /// Whether the new cluster requires authentication. A backup keeps its own roles, unless `required`
+    /// deletes that of anonymous clients. For an etcd snapshot, the default is `disabled`, and a choice is
+    /// needed if etcd required it
     #[arg(long, value_name = "MODE")]
     auth: Option<Authentication>,
-    /// For an etcd snapshot: the maximum key length that the nodes will be started with, in bytes [default: 4096]
+    /// For an etcd snapshot: the maximum key length that the nodes will be started with, in bytes
+    /// [default: 4096]
     #[arg(long, env = "BALSA_KEY_BYTES_MAX", value_name = "BYTES", value_parser = config::parser::<usize>("key_bytes_max"))]
     key_bytes_max: Option<usize>,
-    /// For an etcd snapshot: the maximum value size that the nodes will be started with, in bytes [default: 1572864]
+    /// For an etcd snapshot: the maximum value size that the nodes will be started with, in bytes
+    /// [default: 1572864]
     #[arg(
         long,
         env = "BALSA_VALUE_BYTES_MAX",
@@ -491,7 +501,8 @@ fn admin_token(args: &AdminTokenArgs) -> anyhow::Result<String> {
 }
 
 impl RepairArgs {
-    /// Prints the result of a repair command. If a report file is given, also writes the result or the error to it.
+    /// Prints the result of a repair command. If a report file is given, also writes the result or the error
+    /// to it.
     fn print_report(&self, result: anyhow::Result<String>) -> anyhow::Result<()> {
         if let Some(report) = &self.report {
             let text = result.as_ref().map_or_else(|error| masked(&error.to_string()), Clone::clone);
@@ -525,8 +536,8 @@ fn run(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     outcome
 }
 
-/// Returns a future that resolves on SIGTERM or SIGINT. The handlers are installed immediately, before the first poll,
-/// because PID 1 in a container ignores signals that have no handler.
+/// Returns a future that resolves on SIGTERM or SIGINT. The handlers are installed immediately, before the
+/// first poll, because PID 1 in a container ignores signals that have no handler.
 fn terminated() -> impl Future<Output = ()> {
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async {
@@ -538,8 +549,8 @@ fn terminated() -> impl Future<Output = ()> {
     }
 }
 
-/// Returns a future that resolves on SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under `nohup`). Nodes
-/// survive a hangup, so `dev` has to stop them when its terminal closes.
+/// Returns a future that resolves on SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under `nohup`).
+/// Nodes survive a hangup, so `dev` has to stop them when its terminal closes.
 fn terminated_or_hung_up() -> impl Future<Output = ()> {
     let terminated = terminated();
     let hangups = if balsa_sys::ignores_hangups() { None } else { signal(SignalKind::hangup()).ok() };

@@ -1,9 +1,10 @@
 //! The node's Prometheus metrics.
 //!
-//! This module only defines the metrics; other modules update them. Every label has a fixed set of values, so the
-//! number of series is bounded. Series on hot paths are looked up once at startup instead of for each request. Names
-//! have the prefix `balsa_`, use base units, and end in `_total` for counters. On Linux, the standard `process_*`
-//! metrics are exported too. The etcd port exports some of the same metrics under etcd's names (`etcd_names`).
+//! This module only defines the metrics; other modules update them. Every label has a fixed set of values, so
+//! the number of series is bounded. Series on hot paths are looked up once at startup instead of for each
+//! request. Names have the prefix `balsa_`, use base units, and end in `_total` for counters. On Linux, the
+//! standard `process_*` metrics are exported too. The etcd port exports some of the same metrics under etcd's
+//! names (`etcd_names`).
 
 use crate::routes::Route;
 use balsa_backup::ErrorKind;
@@ -30,7 +31,8 @@ pub use etcd_methods::EtcdMethodSeries;
 pub use labels::{EtcdCall, GrpcType, Method, Rejected, RoleLabel, SnapshotEvent, WriteStage};
 pub(crate) use response::scrape_response;
 
-/// The buckets of latency histograms, in seconds: from a page-cache hit to beyond the default request timeout.
+/// The buckets of latency histograms, in seconds: from a page-cache hit to beyond the default request
+/// timeout.
 pub(crate) const LATENCY_SECONDS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
@@ -58,8 +60,8 @@ const READ_ROUTES: &[(Route, Method)] = &[
     (Route::Kv, Method::Head),
 ];
 
-/// Number of member slots that get their own value of the `slot` label. Members in higher slots share the value
-/// `other`.
+/// Number of member slots that get their own value of the `slot` label. Members in higher slots share the
+/// value `other`.
 pub const SLOTS_MAX: u32 = 16;
 
 /// The request counters and latency histogram for one route and method, or for one kind of etcd call.
@@ -172,7 +174,8 @@ single_series! {
     audit_dropped: IntCounter = counter "balsa_audit_dropped_total" "Audit log lines that were dropped by the rate limit.";
 }
 
-/// A snapshot of the counters that the console's charts are computed from. Counts are totals since the node started.
+/// A snapshot of the counters that the console's charts are computed from. Counts are totals since the node
+/// started.
 #[derive(Clone, Default, Debug)]
 pub struct Counts {
     /// Number of single-key puts, including etcd transactions.
@@ -194,8 +197,8 @@ pub struct Counts {
 pub struct Metrics {
     single: SingleSeries,
     registry: Registry,
-    /// Request series of the HTTP API. Each route has one entry for unsupported methods, then one for each supported
-    /// method.
+    /// Request series of the HTTP API. Each route has one entry for unsupported methods, then one for each
+    /// supported method.
     http: Vec<HttpSeries>,
     /// Maps a [`Route`] and [`Method`] to an index in `http`.
     http_at: Vec<usize>,
@@ -213,7 +216,8 @@ pub struct Metrics {
     peer_rejected: Vec<IntCounter>,
     /// Replication lag, indexed by member slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
     peer_lag: Vec<IntGauge>,
-    /// Highest accepted feature level, indexed by member slot. The last gauge covers all slots from [`SLOTS_MAX`] up.
+    /// Highest accepted feature level, indexed by member slot. The last gauge covers all slots from
+    /// [`SLOTS_MAX`] up.
     member_level: Vec<IntGauge>,
     /// Snapshot counters, indexed by [`SnapshotEvent`].
     snapshots: Vec<IntCounter>,
@@ -229,11 +233,11 @@ pub struct Metrics {
     /// Number of log entries written per fsync (the group commit batch size).
     pub append_batch_entries: Histogram,
 
-    /// For each of [`DIGEST_INTERVALS`], the log index at which the state digest was last taken, or 0 if none was taken
-    /// since startup.
+    /// For each of [`DIGEST_INTERVALS`], the log index at which the state digest was last taken, or 0 if none
+    /// was taken since startup.
     pub digest_indexes: Vec<IntGauge>,
-    /// The low 52 bits of the state digest (a hash of the store's contents) at each log index in `digest_indexes`.
-    /// Nodes that report the same index must report the same digest.
+    /// The low 52 bits of the state digest (a hash of the store's contents) at each log index in
+    /// `digest_indexes`. Nodes that report the same index must report the same digest.
     pub digests: Vec<IntGauge>,
 
     /// Backups that were sent completely.
@@ -266,7 +270,8 @@ pub(crate) fn raise(counter: &IntCounter, to: u64) {
     counter.inc_by(to.saturating_sub(counter.get()));
 }
 
-/// A guard that adds 1 to a gauge for as long as it lives, so that the gauge stays correct if a future is cancelled.
+/// A guard that adds 1 to a gauge for as long as it lives, so that the gauge stays correct if a future is
+/// cancelled.
 pub(crate) struct GaugeGuard<'a>(&'a IntGauge);
 
 impl<'a> GaugeGuard<'a> {
@@ -550,8 +555,9 @@ impl Metrics {
         }
     }
 
-    /// Sets the replication lag gauges from pairs of a member slot and its lag in log entries, and resets all other
-    /// member slots to 0. Only the leader passes any pairs. A series that several members share shows the largest lag.
+    /// Sets the replication lag gauges from pairs of a member slot and its lag in log entries, and resets all
+    /// other member slots to 0. Only the leader passes any pairs. A series that several members share shows
+    /// the largest lag.
     pub fn set_peer_lags(&self, lags: impl Iterator<Item = (u32, u64)>) {
         let mut by_series = [0; SLOTS_MAX as usize + 1];
         for (slot, entries) in lags {
@@ -563,8 +569,8 @@ impl Metrics {
         }
     }
 
-    /// Sets the members' highest accepted feature levels from `(slot, level)` pairs. A series that several members
-    /// share shows the lowest level.
+    /// Sets the members' highest accepted feature levels from `(slot, level)` pairs. A series that several
+    /// members share shows the lowest level.
     pub fn set_member_levels(&self, levels: impl Iterator<Item = (u32, u32)>) {
         let mut by_series: [Option<u32>; SLOTS_MAX as usize + 1] = Default::default();
         for (slot, level) in levels {

@@ -1,4 +1,5 @@
-//! A rate limiter for bulk transfers, so that snapshots and backups leave bandwidth for the node's other work.
+//! A rate limiter for bulk transfers, so that snapshots and backups leave bandwidth for the node's other
+//! work.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
@@ -7,8 +8,8 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(crate) struct Pace {
     bytes_per_second: u64,
-    /// The earliest time at which the rate limit allows the next send. A `std` mutex is enough, because it is never
-    /// held across an `.await`.
+    /// The earliest time at which the rate limit allows the next send. A `std` mutex is enough, because it is
+    /// never held across an `.await`.
     next: Mutex<Instant>,
 }
 

@@ -22,8 +22,8 @@ use std::time::Duration;
 const IN_FLIGHT_MAX: usize = 65_536;
 /// Time after which the engine resends an unanswered ReadIndex request to the leader, in milliseconds.
 const READ_RETRY_MS: u64 = 250;
-/// Maximum number of concurrent outgoing snapshots. Each pins old store files on the sender, and takes staging space on
-/// the receiver.
+/// Maximum number of concurrent outgoing snapshots. Each pins old store files on the sender, and takes
+/// staging space on the receiver.
 const SNAPSHOTS_MAX: usize = 2;
 /// Interval at which the engine checks request deadlines, in milliseconds.
 const DEADLINE_INTERVAL_MS: u64 = 50;
@@ -49,9 +49,9 @@ impl Config {
         }
     }
 
-    /// Returns whether a cluster that this node bootstraps starts with authentication enabled, which is the case if the
-    /// operator provides a cluster key or declares the `anonymous` role. A cluster key that the nodes generate
-    /// themselves on Kubernetes only secures the connections.
+    /// Returns whether a cluster that this node bootstraps starts with authentication enabled, which is the
+    /// case if the operator provides a cluster key or declares the `anonymous` role. A cluster key that the
+    /// nodes generate themselves on Kubernetes only secures the connections.
     fn bootstraps_with_authentication(&self) -> bool {
         self.cluster_key.is_some() || self.roles.iter().any(|roles| roles.0.contains_key(ANONYMOUS))
     }
@@ -75,7 +75,8 @@ impl Config {
         }
     }
 
-    /// Returns whether the node runs on plain machines or on Kubernetes, so that status can suggest the right commands.
+    /// Returns whether the node runs on plain machines or on Kubernetes, so that status can suggest the right
+    /// commands.
     pub fn place(&self) -> Place {
         match self.kubernetes() {
             None => Place::Machines,
@@ -101,8 +102,8 @@ impl Config {
         Location { host: self.topology_host.clone(), zone: self.topology_zone.clone() }
     }
 
-    /// Returns the configuration of the engine, Raft core, log and store. `incarnation` must increase with every start
-    /// of the node.
+    /// Returns the configuration of the engine, Raft core, log and store. `incarnation` must increase with
+    /// every start of the node.
     pub fn boot(&self, member: &Member, incarnation: u64) -> BootConfig {
         let mut raft = balsa_raft::Config::with_defaults(member.node, incarnation ^ member.node.0);
         raft.election_ticks = self.election_ticks();
@@ -156,8 +157,8 @@ impl Config {
         }
     }
 
-    /// Returns the settings for sending snapshots. Transfer IDs are derived from `incarnation`, so they are unique
-    /// across restarts.
+    /// Returns the settings for sending snapshots. Transfer IDs are derived from `incarnation`, so they are
+    /// unique across restarts.
     pub fn snapshots(&self, incarnation: u64) -> StreamSettings {
         StreamSettings {
             bytes_per_second: self.snapshot_bytes_per_second,

@@ -1,8 +1,8 @@
-//! The node's recent activity, for status and the console: one sample of the metrics per second, notable events, and
-//! when each member last responded.
+//! The node's recent activity, for status and the console: one sample of the metrics per second, notable
+//! events, and when each member last responded.
 //!
-//! A single task ([`follow`]) updates the data and publishes an immutable copy, so readers never wait. Its size is
-//! bounded at about 100 KB.
+//! A single task ([`follow`]) updates the data and publishes an immutable copy, so readers never wait. Its
+//! size is bounded at about 100 KB.
 
 use crate::metrics::{Counts, LATENCY_SECONDS, Metrics};
 use arc_swap::ArcSwap;
@@ -22,7 +22,8 @@ const SAMPLES: usize = 900;
 /// Number of notable cluster events kept.
 const EVENTS: usize = 50;
 
-/// Request counts and latencies for one second. The `slow_` fields are 99th percentiles, and `put_ms` is the median.
+/// Request counts and latencies for one second. The `slow_` fields are 99th percentiles, and `put_ms` is the
+/// median.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 struct Sample {
     at_ms: u64,
@@ -46,7 +47,8 @@ pub struct RecentActivity {
 /// This node's last contact with a member.
 #[derive(Clone, Copy, Debug)]
 struct MemberContact {
-    /// When the member last responded, or was first listed if it never has, in milliseconds since the Unix epoch.
+    /// When the member last responded, or was first listed if it never has, in milliseconds since the Unix
+    /// epoch.
     responded_ms: u64,
     is_silent: bool,
 }
@@ -81,8 +83,8 @@ pub fn now_ms() -> u64 {
 }
 
 impl RecentActivity {
-    /// Records a sample of the metrics, and an event for each notable change in the cluster. `before` holds the status
-    /// and counters of the previous call.
+    /// Records a sample of the metrics, and an event for each notable change in the cluster. `before` holds
+    /// the status and counters of the previous call.
     fn note(
         &mut self,
         (now_ms, status): (u64, &Status),
@@ -143,8 +145,8 @@ impl RecentActivity {
         let responds = match member.active {
             _ if Some(member.id) == status.node => Some(true),
             Some(is_active) => Some(is_active || member.impairment.is_some()),
-            // If the leader's report on a member's health is unavailable, rely on this node's own last contact with the
-            // member.
+            // If the leader's report on a member's health is unavailable, rely on this node's own last
+            // contact with the member.
             None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
         };
         // A member that has just appeared in the cluster status is assumed to be responsive.
@@ -184,8 +186,8 @@ impl RecentActivity {
         status.members.iter().map(standing).collect()
     }
 
-    /// Returns the replication lag of a member whose log ends at `index`: the time since this node's log grew past it.
-    /// A lag older than the oldest sample is reported as that sample's age.
+    /// Returns the replication lag of a member whose log ends at `index`: the time since this node's log grew
+    /// past it. A lag older than the oldest sample is reported as that sample's age.
     fn behind_ms(&self, index: u64, last_index: u64, now_ms: u64) -> u64 {
         if index >= last_index {
             return 0;
@@ -213,8 +215,8 @@ impl RecentActivity {
     }
 }
 
-/// Estimates the quantile `share` of the latencies observed between two snapshots of a cumulative histogram, in
-/// seconds, to two significant digits. Returns `None` if there were no observations.
+/// Estimates the quantile `share` of the latencies observed between two snapshots of a cumulative histogram,
+/// in seconds, to two significant digits. Returns `None` if there were no observations.
 fn quantile(now: &[u64], old: &[u64], share: f64) -> Option<f64> {
     let bounds = LATENCY_SECONDS;
     let new = |at: usize| {

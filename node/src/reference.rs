@@ -14,7 +14,8 @@ use prometheus::proto::MetricType;
 use std::fmt::Write;
 use std::path::Path;
 
-/// Asserts that the file at `name`, relative to `docs/reference`, is up to date. With `BALSA_BLESS`, writes it first.
+/// Asserts that the file at `name`, relative to `docs/reference`, is up to date. With `BALSA_BLESS`, writes
+/// it first.
 fn check(name: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(name);
     if std::env::var_os("BALSA_BLESS").is_some() {
@@ -79,8 +80,8 @@ fn settings_file_of_the_packages() {
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
     for setting in command.get_arguments() {
         let name = setting.get_id().as_str();
-        // Leave some settings out of the packages' `node.env`: the data directory, which the systemd unit sets, and
-        // settings that are deprecated or do not apply to packages.
+        // Leave some settings out of the packages' `node.env`: the data directory, which the systemd unit
+        // sets, and settings that are deprecated or do not apply to packages.
         if matches!(name, "config" | "data" | "door_threads") || name.starts_with("kubernetes") {
             continue;
         }

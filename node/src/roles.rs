@@ -70,8 +70,8 @@ fn verb_of(can: Permission) -> &'static str {
     }
 }
 
-/// Logs a warning if a role change enables authentication while tokens or role members exist. Any client could have
-/// created them while authentication was disabled.
+/// Logs a warning if a role change enables authentication while tokens or role members exist. Any client
+/// could have created them while authentication was disabled.
 pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after: Option<&Role>) {
     let is_admin = |role: &Role| role.allow.iter().any(|rule| rule.can().any(|can| can == Permission::Admin));
     if name != ANONYMOUS || !before.anonymous().is_admin() || after.is_some_and(is_admin) {
@@ -111,8 +111,8 @@ fn read_rule(rule: &wire::Rule) -> Rule {
     Rule { prefix: key.unwrap_or(&rule.prefix).to_owned(), can, exact: key.is_some() }
 }
 
-/// Returns a rule's prefix as users write it. A single key is marked in the text, so that an older client that edits the role
-/// cannot widen the rule to a prefix.
+/// Returns a rule's prefix as users write it. A single key is marked in the text, so that an older client
+/// that edits the role cannot widen the rule to a prefix.
 pub(crate) fn prefix_of(rule: &Rule) -> String {
     [rule.prefix.as_str(), if rule.exact { wire::END_OF_KEY } else { "" }].concat()
 }

@@ -27,7 +27,8 @@ macro_rules! routes {
     };
 }
 
-// `/` is a route because load balancers use it as their default health check. `none` stands for any unknown path.
+// `/` is a route because load balancers use it as their default health check. `none` stands for any unknown
+// path.
 routes! {
     RootKey "/{key}" "GET, HEAD, PUT, DELETE",
     Clear "/clear" "POST",

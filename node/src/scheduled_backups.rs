@@ -1,8 +1,9 @@
 //! The thread that takes scheduled backups.
 //!
-//! Every node polls the destination, and [`Schedule`] tells from its listing when a backup is due. The nodes then take
-//! turns, followers first, and the first one's claim makes the others wait. Nothing goes through the Raft log. The thread
-//! has a low priority and shares no lock with requests, so a slow destination delays only the next backup.
+//! Every node polls the destination, and [`Schedule`] tells from its listing when a backup is due. The nodes
+//! then take turns, followers first, and the first one's claim makes the others wait. Nothing goes through
+//! the Raft log. The thread has a low priority and shares no lock with requests, so a slow destination delays
+//! only the next backup.
 
 mod attempt;
 mod report;
@@ -42,8 +43,8 @@ pub(crate) struct NodeContext {
     pub(crate) inputs: tokio::sync::mpsc::Sender<Arrival>,
 }
 
-/// Starts the thread, and returns a future that never resolves. Dropping the future stops the thread. Nothing waits for
-/// the thread, because it may be blocked on the destination.
+/// Starts the thread, and returns a future that never resolves. Dropping the future stops the thread. Nothing
+/// waits for the thread, because it may be blocked on the destination.
 pub(crate) fn start(
     config: &Config,
     location: &Location,
@@ -104,7 +105,8 @@ impl Scheduler {
         }
     }
 
-    /// Lists the destination, and takes a backup if it is this node's turn. Returns the time until the next poll.
+    /// Lists the destination, and takes a backup if it is this node's turn. Returns the time until the next
+    /// poll.
     fn poll(&mut self, destination: &mut Option<Destination>) -> Result<Duration, Error> {
         let status = self.service.handle.status();
         let Some(schedule) = self.schedule(&status) else { return Ok(STARTUP_POLL) };
@@ -154,14 +156,16 @@ impl Scheduler {
         let outcome = attempt.run(&catalog, is_active);
         let delay = self.backoff.map_or(self.turn_length(), |delay| 2 * delay).min(self.interval());
         self.backoff = outcome.is_err().then_some(delay);
-        // After a success, wait a whole interval even if the store's listing does not show the new backup yet.
+        // After a success, wait a whole interval even if the store's listing does not show the new backup
+        // yet.
         self.not_before = self.backoff.map_or(started + self.interval(), |delay| Instant::now() + delay);
         self.due_since = None;
         self.reporter.set_attempt(now_ms, outcome);
         Ok(Duration::ZERO)
     }
 
-    /// Returns the scheduling parameters, or `None` while the node may not know its cluster's ancestors yet, or is leaving.
+    /// Returns the scheduling parameters, or `None` while the node may not know its cluster's ancestors yet,
+    /// or is leaving.
     fn schedule(&self, status: &Status) -> Option<Schedule> {
         let cluster = status.cluster.filter(|_| status.caught_up && status.phase == Phase::Running)?;
         Some(Schedule {
@@ -172,8 +176,8 @@ impl Scheduler {
         })
     }
 
-    /// Returns the time until the next poll of a node that cannot take a backup now. It is short while another node is
-    /// taking one, so that this node soon reports the result or takes over.
+    /// Returns the time until the next poll of a node that cannot take a backup now. It is short while
+    /// another node is taking one, so that this node soon reports the result or takes over.
     fn pause(&self, catalog: &Catalog, now_ms: u64, due_ms: u64) -> Duration {
         let is_claimed =
             catalog.claims.iter().any(|claim| claim.time_ms + self.config.backup_interval_ms > now_ms);
@@ -206,8 +210,8 @@ impl Scheduler {
     }
 }
 
-/// Returns the number of members whose turn comes before this node's. Followers come before the leader, and members that
-/// may lack the disk space for a flush come last.
+/// Returns the number of members whose turn comes before this node's. Followers come before the leader, and
+/// members that may lack the disk space for a flush come last.
 fn rank(status: &Status) -> u32 {
     let order = |member: &MemberStatus| {
         (member.is_low_on_disk, Some(member.id) == status.leader, !member.voter, member.slot)

@@ -1,17 +1,18 @@
 //! The lifecycle of a node: startup, background tasks and shutdown.
 //!
-//! The listeners open first, so that probes and operators can follow the progress of startup. The node then locks the
-//! data directory, becomes a member and starts the engine; until then it rejects reads and writes. On shutdown it
-//! transfers leadership, finishes the requests in flight, and stops its threads.
+//! The listeners open first, so that probes and operators can follow the progress of startup. The node then
+//! locks the data directory, becomes a member and starts the engine; until then it rejects reads and writes.
+//! On shutdown it transfers leadership, finishes the requests in flight, and stops its threads.
 //!
-//! A node that learns of its removal from the cluster first records that on disk. What happens next depends on the
-//! timing:
+//! A node that learns of its removal from the cluster first records that on disk. What happens next depends
+//! on the timing:
 //!
-//! - If it was removed while it was offline, it sets its data aside ([`set_aside`](crate::data_dir::set_aside)) and
-//!   rejoins as a new member in the same process.
-//! - If it was removed while running, the removal was intentional. The node keeps running without being ready, and
-//!   joins as a new member only after a restart. In a StatefulSet that still includes its Pod, it rejoins immediately,
-//!   because nothing else would restart it. It also rejoins if its data turns out to contradict the cluster's.
+//! - If it was removed while it was offline, it sets its data aside
+//!   ([`set_aside`](crate::data_dir::set_aside)) and rejoins as a new member in the same process.
+//! - If it was removed while running, the removal was intentional. The node keeps running without being
+//!   ready, and joins as a new member only after a restart. In a StatefulSet that still includes its Pod, it
+//!   rejoins immediately, because nothing else would restart it. It also rejoins if its data turns out to
+//!   contradict the cluster's.
 //!
 //! A node that has diverged from a majority also sets its data aside, and rejoins.
 
@@ -160,8 +161,8 @@ struct LocalMember {
     _lock: DataDirLock,
 }
 
-/// Locks the data directory and becomes a cluster member, waiting without a timeout. Meanwhile, the node's status shows
-/// the reason for the wait.
+/// Locks the data directory and becomes a cluster member, waiting without a timeout. Meanwhile, the node's
+/// status shows the reason for the wait.
 async fn lock_and_become_member(
     config: &Config,
     listeners: &Listeners,
@@ -441,8 +442,8 @@ async fn open(
     Ok(opening.await.map_err(ServeError::rejected)??)
 }
 
-/// Shuts the member down. A `graceful` shutdown first transfers leadership and finishes the requests in flight. A
-/// shutdown after a fatal error does neither.
+/// Shuts the member down. A `graceful` shutdown first transfers leadership and finishes the requests in
+/// flight. A shutdown after a fatal error does neither.
 async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool) {
     let Node { mut engine, peers, mut background, .. } = node;
     if graceful {
@@ -453,8 +454,8 @@ async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool)
     }
     listeners.stop_clients.send_replace(true);
     if graceful {
-        // Keep the peer listener open until all client requests have finished, because responses to forwarded requests
-        // come from the leader.
+        // Keep the peer listener open until all client requests have finished, because responses to forwarded
+        // requests come from the leader.
         let timeout = Duration::from_millis(config.drain_timeout_ms + 1_000);
         let all = async {
             let _ = listeners.clients.await;
@@ -471,7 +472,8 @@ async fn stop(config: &Config, listeners: Listeners, node: Node, graceful: bool)
     // Wait for the peer port to be released, because this process may bind it again to rejoin the cluster.
     let _ = listeners.peers.await;
     if graceful {
-        // Wait for the background tasks, so that none can overwrite `identity.json` after this process rejoins.
+        // Wait for the background tasks, so that none can overwrite `identity.json` after this process
+        // rejoins.
         background.shutdown().await;
     }
     drop(peers);

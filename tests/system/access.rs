@@ -140,7 +140,8 @@ async fn a_follower_that_has_not_applied_a_revocation_yet_calls_the_token_invali
     set_admin_token(&cluster, "PUT", "/v1/roles/shop", &rules).await?;
     let leader = cluster.wait_for_leader(&[0, 1, 2]).await?;
     let follower = (leader + 1) % 3;
-    // A follower learns of a commit just after the leader's response, so many of these requests arrive before that.
+    // A follower learns of a commit just after the leader's response, so many of these requests arrive before
+    // that.
     for method in ["PUT", "GET"].repeat(30) {
         let web = token(&cluster, "web").await?;
         assert_eq!(request(&cluster, follower, &web, "PUT", "/v1/kv/a/1").await?.status, 200);
@@ -266,8 +267,8 @@ async fn post(cluster: &Cluster, node: usize, caller: &str, path: &str, body: &V
     cluster.request(node, Request { method: "POST", path, headers: &headers, body: &body }).await.unwrap()
 }
 
-/// Queues the client `waiter` for a held lock, runs `meanwhile`, and releases the lock. Returns the HTTP status that
-/// the queued client receives.
+/// Queues the client `waiter` for a held lock, runs `meanwhile`, and releases the lock. Returns the HTTP
+/// status that the queued client receives.
 async fn wait_for_lock(
     cluster: &Cluster,
     node: usize,

@@ -1,5 +1,5 @@
-//! Tests of the advice in status. Each brings a cluster into a bad state, pastes the suggested commands into a shell, and checks
-//! that the cluster is healthy afterwards.
+//! Tests of the advice in status. Each brings a cluster into a bad state, pastes the suggested commands into
+//! a shell, and checks that the cluster is healthy afterwards.
 
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_harness::damage::{DETECTION, SHORT_LOG, flip_bit};

@@ -169,7 +169,8 @@ async fn slow_node() -> Outcome<Cluster> {
     Ok(cluster)
 }
 
-/// Runs the shell commands in `setup` and then `balsa backup FILE`, and waits until part of the backup is on disk.
+/// Runs the shell commands in `setup` and then `balsa backup FILE`, and waits until part of the backup is on
+/// disk.
 async fn begin_backup(cluster: &Cluster, setup: &str, file: &Path) -> Outcome<Child> {
     let mut command = Command::new("sh");
     command.args(["-c", &format!("{setup} exec \"$0\" backup \"$1\"")]).arg(binary::cli()?).arg(file);

@@ -1,5 +1,5 @@
-//! Tests of `balsa bench` with three real nodes. Every request must succeed, and the report must match the data that
-//! was written.
+//! Tests of `balsa bench` with three real nodes. Every request must succeed, and the report must match the
+//! data that was written.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::Cluster;

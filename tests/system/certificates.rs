@@ -104,8 +104,8 @@ async fn the_last_valid_certificate_is_served_until_it_expires() -> Outcome<()> 
     assert!(files.is_served(&trusting("old")).await && !files.is_served(&trusting("ca")).await);
     assert!(files.is_served(&format!("--cacert ca.crt https://{address}/livez")).await, "by another name");
 
-    // A client that trusts only the operator's CA cannot connect by an address that the operator's certificate does not
-    // list, and the node logs the reason.
+    // A client that trusts only the operator's CA cannot connect by an address that the operator's
+    // certificate does not list, and the node logs the reason.
     eventually("the reason in the log", WAIT_TIMEOUT, async || {
         assert!(!files.is_served(&format!("--cacert old.crt https://{address}/livez")).await);
         Ok(cluster.process(0).log().contains("do not include the node's address 127.0.0.1").then_some(()))

@@ -1,5 +1,5 @@
-//! The command line tool as used by scripts and shells: completion, manual, closed pipes, output that is not a terminal,
-//! exit codes.
+//! The command line tool as used by scripts and shells: completion, manual, closed pipes, output that is not
+//! a terminal, exit codes.
 
 mod apply;
 mod context;
@@ -110,8 +110,8 @@ async fn a_closed_pipe_is_not_an_error() -> Outcome<()> {
     Ok(())
 }
 
-/// A node without a leader holds a write until its deadline. The client must wait that long, and then report that the
-/// write was not applied.
+/// A node without a leader holds a write until its deadline. The client must wait that long, and then report
+/// that the write was not applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_write_is_known_not_to_be_applied() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
@@ -160,8 +160,8 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
         ("echo '{\"if\":[{\"key\":\"k/1\",\"value\":2}]}' | $balsa txn - >/dev/null", 1, ""),
         ("$balsa lock l -- sh -c 'exit 7'", 7, ""),
         ("$balsa elect e --value me -- $balsa get e", 0, "\"me\"\n"),
-        // However the command ends, the lock is released. Without a terminal, the command's own children are ended, too;
-        // otherwise, bash would wait for their output.
+        // However the command ends, the lock is released. Without a terminal, the command's own children are
+        // ended, too; otherwise, bash would wait for their output.
         ("$balsa lock l --ttl 10m -- ./no-such-command", 2, ""),
         (
             "setsid --wait $balsa lock l --ttl 10m -- sh -c 'sleep 1000 & until ps -o comm= -p $! | grep -q sleep; do :; done; kill $PPID; wait'",
@@ -233,8 +233,8 @@ async fn pipes_and_exit_codes_with_a_cluster() -> Outcome<()> {
     Ok(())
 }
 
-/// `balsa watch` must survive a cluster restart, because a supervisor would restart it at a later revision and miss
-/// events.
+/// `balsa watch` must survive a cluster restart, because a supervisor would restart it at a later revision
+/// and miss events.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_outlives_its_cluster_and_misses_nothing() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &[]).await?;

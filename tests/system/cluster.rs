@@ -1,5 +1,5 @@
-//! Tests of clusters of real processes: basic operations, crashes, restarts, graceful stops, joining, snapshots and
-//! data directory locks.
+//! Tests of clusters of real processes: basic operations, crashes, restarts, graceful stops, joining,
+//! snapshots and data directory locks.
 
 use balsa_harness::cluster::{Cluster, LONG_TIMEOUTS, WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::Outcome;
@@ -35,8 +35,8 @@ async fn verify(cluster: &Cluster, prefix: &str, count: usize) -> Outcome<()> {
     Ok(())
 }
 
-/// Dedicated client threads are the default on large machines. With few CPUs, the default is a single thread for
-/// everything.
+/// Dedicated client threads are the default on large machines. With few CPUs, the default is a single thread
+/// for everything.
 #[tokio::test]
 async fn clients_can_have_threads_of_their_own() -> Outcome<()> {
     for threads in ["0", "2"] {
@@ -122,8 +122,8 @@ async fn killing_all_nodes_loses_no_acknowledged_write() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_leader_transfers_leadership_on_sigterm() -> Outcome<()> {
-    // Set a long handover timeout: a leader that waited it out, instead of exiting once it has a successor, would not
-    // stop within `WAIT_TIMEOUT`.
+    // Set a long handover timeout: a leader that waited it out, instead of exiting once it has a successor,
+    // would not stop within `WAIT_TIMEOUT`.
     let arguments = [&LONG_TIMEOUTS[..], &["--handover-timeout-ms", "60000"]].concat();
     let mut cluster = Cluster::start(3, &arguments).await?;
     let old = cluster.wait_for_leader(&[0, 1, 2]).await?;
@@ -132,8 +132,8 @@ async fn a_leader_transfers_leadership_on_sigterm() -> Outcome<()> {
     let rest: Vec<usize> = (0..3).filter(|node| *node != old).collect();
     let new = cluster.wait_for_leader(&rest).await?;
     assert_ne!(new, old);
-    // A leadership transfer takes exactly one election. An election timeout would cause a pre-vote, and votes could
-    // split.
+    // A leadership transfer takes exactly one election. An election timeout would cause a pre-vote, and votes
+    // could split.
     assert_eq!(cluster.status(new).await?.term, term + 1);
     let status = cluster.process(old).wait_for_exit(WAIT_TIMEOUT).await?;
     assert!(status.success(), "the leader ended with {}", describe(status));
@@ -185,7 +185,8 @@ async fn a_fourth_node_joins_by_url_and_votes() -> Outcome<()> {
     })
     .await?;
     cluster.wait_until_digests_agree().await?;
-    // The new node's vote is needed, because three of four voters are a majority and one of the first three is down.
+    // The new node's vote is needed, because three of four voters are a majority and one of the first three
+    // is down.
     let leader = cluster.wait_for_leader(&[0, 1, 2, 3]).await?;
     let gone = (0..3).find(|node| *node != leader).unwrap_or_default();
     cluster.kill(gone)?;
@@ -231,8 +232,8 @@ async fn a_second_process_waits_for_the_data_directory_lock() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_node_behind_the_truncated_log_gets_a_snapshot() -> Outcome<()> {
-    // Use the smallest memtable and log sizes that the settings allow, so that few writes are needed to truncate the
-    // log.
+    // Use the smallest memtable and log sizes that the settings allow, so that few writes are needed to
+    // truncate the log.
     let small = [
         ["--value-bytes-max", "1048576"],
         ["--overlay-bytes", "4194304"],
@@ -326,8 +327,8 @@ async fn an_idle_node_stays_live_and_up_to_date() -> Outcome<()> {
     Ok(())
 }
 
-/// A node that starts without a quorum must report its data as stale, because its disk may be outdated and no leader
-/// can confirm it.
+/// A node that starts without a quorum must report its data as stale, because its disk may be outdated and no
+/// leader can confirm it.
 #[tokio::test]
 async fn a_node_that_starts_without_a_quorum_reports_staleness() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &["--overlay-bytes", "4194304"]).await?;
@@ -341,7 +342,8 @@ async fn a_node_that_starts_without_a_quorum_reports_staleness() -> Outcome<()> 
     };
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     cluster.request_ok(2, Request::get("/a")).await?;
-    // A node that is killed within a second of its first start does not know of any committed entry, and serves no reads.
+    // A node that is killed within a second of its first start does not know of any committed entry, and
+    // serves no reads.
     cluster.process(2).signal(Signal::TERM)?;
     cluster.process(2).wait_for_exit(WAIT_TIMEOUT).await?;
     let written = Instant::now();

@@ -1,4 +1,5 @@
-//! Copies of a cluster's volumes leave the original alone, while members that have really moved find their cluster.
+//! Copies of a cluster's volumes leave the original alone, while members that have really moved find their
+//! cluster.
 
 use crate::advice::{shell, wait_until_healthy};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};

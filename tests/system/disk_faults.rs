@@ -1,4 +1,5 @@
-//! Real processes on faulty disks: one node's slow disk must not cause an election, unless it is the leader's.
+//! Real processes on faulty disks: one node's slow disk must not cause an election, unless it is the
+//! leader's.
 
 use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::Outcome;
@@ -11,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-/// An election timeout above the stalls that a busy machine causes by itself, and below those that these tests inject.
+/// An election timeout above the stalls that a busy machine causes by itself, and below those that these
+/// tests inject.
 const TIMEOUTS: [&str; 4] = ["--election-timeout-ms", "2000", "--request-timeout-ms", "20000"];
 
 /// Puts `/{prefix}-{number}` to each node in turn. All writes must be acknowledged.
@@ -40,8 +42,8 @@ async fn a_follower_whose_syncs_stall_causes_no_election_and_costs_no_write() ->
     let leader = cluster.wait_for_leader(&all).await?;
     let term = cluster.status(leader).await?.term;
     let slow = (leader + 1) % NODES;
-    // Stall for longer than any election timeout. A node that is waiting for its disk must not conclude that the leader
-    // has failed.
+    // Stall for longer than any election timeout. A node that is waiting for its disk must not conclude that
+    // the leader has failed.
     let stall = Duration::from_millis(4_500);
     cluster.disk(slow).stall(stall)?;
     let started = Instant::now();
@@ -93,7 +95,8 @@ async fn a_leader_serves_reads_while_a_write_waits_for_its_disk() -> Outcome<()>
     write(&cluster, &[leader], "quick", 10).await?;
     cluster.disk(leader).stall(Duration::from_secs(600))?;
     let read = async {
-        // Wait until a follower has the write, which proves that the write is in progress on the stalled leader.
+        // Wait until a follower has the write, which proves that the write is in progress on the stalled
+        // leader.
         eventually("another node to have the write", WAIT_TIMEOUT, async || {
             let late = cluster.request((leader + 1) % NODES, Request::get("/late?consistency=stale")).await;
             Ok(late.is_ok_and(|response| response.is_success()).then_some(()))
@@ -119,8 +122,8 @@ async fn a_leader_whose_syncs_stall_is_replaced_and_nothing_is_lost() -> Outcome
     write(&cluster, &all, "before", 20).await?;
     cluster.disk(leader).stall(Duration::from_secs(4))?;
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
-    // The followers receive this write immediately, so it commits without the leader's stalled disk. The response to
-    // the client still waits for the leader's disk.
+    // The followers receive this write immediately, so it commits without the leader's stalled disk. The
+    // response to the client still waits for the leader's disk.
     let late = async { cluster.request(rest[0], Request::put("/while", "{\"value\":1}")).await };
     let replaced = eventually("another leader than the one whose disk stalls", WAIT_TIMEOUT, async || {
         for node in &rest {
@@ -186,8 +189,8 @@ async fn a_hung_leader_is_replaced_and_serves_no_stale_reads() -> Outcome<()> {
     cluster.request_ok(leader, Request::put("/seen", "{\"value\":1}")).await?;
     let rest: Vec<usize> = all.into_iter().filter(|node| *node != leader).collect();
     cluster.process(leader).signal(Signal::STOP)?;
-    // The write was sent to the silent leader. With an idempotency key, it can be sent again to the next leader, and
-    // succeeds.
+    // The write was sent to the silent leader. With an idempotency key, it can be sent again to the next
+    // leader, and succeeds.
     let headers = [("content-type", "application/json"), ("idempotency-key", "after")];
     let put = Request { headers: &headers, ..Request::put("/after", "{\"value\":1}") };
     cluster.request_ok(rest[0], put).await?;

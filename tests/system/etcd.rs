@@ -1,4 +1,5 @@
-//! Tests of the etcd API with real processes, covering replication, the embedded engine, the audit log and the CLI.
+//! Tests of the etcd API with real processes, covering replication, the embedded engine, the audit log and
+//! the CLI.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
@@ -199,7 +200,8 @@ async fn a_snapshot_is_audited_and_restores_from_a_file_or_a_pipe_unless_it_is_d
 async fn a_request_with_an_invalid_authority_is_served() -> Outcome<()> {
     let cluster = Cluster::start(1, &["--etcd-listen", OWN_ADDRESS]).await?;
     let mut stream = TcpStream::connect(cluster.argument(0, "--etcd-listen")?).await.context("connect")?;
-    // The HPACK encoding of `GET`, `http` and `/version`, followed by the authority that etcd's Go client 3.5.0 sends.
+    // The HPACK encoding of `GET`, `http` and `/version`, followed by the authority that etcd's Go client
+    // 3.5.0 sends.
     let fields = b"\x82\x86\x04\x08/version\x01\x1b#initially=[127.0.0.1:2379]";
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let request = [&preface[..], &[0, 0, fields.len() as u8, 1, 5, 0, 0, 0, 1], fields].concat();

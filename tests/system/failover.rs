@@ -1,5 +1,5 @@
-//! Runs the client crate's failover test on three real processes. Stopping the leader must not fail a request or lose a
-//! write.
+//! Runs the client crate's failover test on three real processes. Stopping the leader must not fail a request
+//! or lose a write.
 
 use balsa_client::Client;
 use balsa_client::failover::{self, LeaderProbe, Plan, Striker};
@@ -9,8 +9,9 @@ use balsa_harness::leader_stop::{LeaderStopper, StopMethod, plan};
 
 async fn strike(how: StopMethod) -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
-    // The load is open-loop. At its default rate, this unoptimized process falls behind on a busy machine, and then cannot
-    // read even the response to a readiness probe in time. The acceptance tests check the default rate and timeout.
+    // The load is open-loop. At its default rate, this unoptimized process falls behind on a busy machine,
+    // and then cannot read even the response to a readiness probe in time. The acceptance tests check the
+    // default rate and timeout.
     let plan = Plan { writes_per_second: 25, reads_per_second: 25, timeout: WAIT_TIMEOUT, ..plan(&cluster) };
     let report = failover::run(&plan, &mut LeaderStopper::new(&mut cluster, how)).await;
     let report = report.context("finish the failover test")?;

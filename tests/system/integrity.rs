@@ -1,4 +1,5 @@
-//! Tests of disks that go back in time, of diverged members, and of nodes that are not who their settings say.
+//! Tests of disks that go back in time, of diverged members, and of nodes that are not who their settings
+//! say.
 
 use crate::advice::{is_slow_disk, outlook, shell, wait_until_healthy};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
@@ -58,7 +59,8 @@ async fn fork(cluster: &mut Cluster, prefix: &str) -> Outcome<()> {
     fork_with(cluster, prefix, async |cluster| stop(cluster, 2).await).await
 }
 
-/// Makes nodes 0 and 1 continue without the keys `prefix/` that node 2 has, after `isolate` has taken node 2 away.
+/// Makes nodes 0 and 1 continue without the keys `prefix/` that node 2 has, after `isolate` has taken node 2
+/// away.
 async fn fork_with(
     cluster: &mut Cluster,
     prefix: &str,

@@ -115,8 +115,8 @@ async fn a_disk_of_another_cluster_stops_the_node() -> Outcome<()> {
         "{output}"
     );
 
-    // A node that is a quorum by itself only logs that its peers belong to another cluster. It keeps serving its data,
-    // which no other node has.
+    // A node that is a quorum by itself only logs that its peers belong to another cluster. It keeps serving
+    // its data, which no other node has.
     let mut alone = Cluster::start(1, &[]).await?;
     alone.request_ok(0, Request::put("/a", "{\"value\":1}")).await?;
     alone.kill(0)?;
@@ -135,9 +135,9 @@ async fn cluster_peers(cluster: &Cluster) -> Outcome<String> {
     Ok(peers.collect::<Vec<_>>().join(","))
 }
 
-/// Waits until there are three voters, one of them at `address`, and the membership change has committed. A new
-/// membership is visible as soon as it is appended, but the old one counts until the change commits. Writing the key
-/// `/a` ensures that the change has committed.
+/// Waits until there are three voters, one of them at `address`, and the membership change has committed. A
+/// new membership is visible as soon as it is appended, but the old one counts until the change commits.
+/// Writing the key `/a` ensures that the change has committed.
 async fn wait_until_settled(cluster: &Cluster, address: &str) -> Outcome<()> {
     eventually("the change of members to be over", WAIT_TIMEOUT, async || {
         let seen = cluster.wait_for_voters(0, 3).await?;
@@ -148,8 +148,8 @@ async fn wait_until_settled(cluster: &Cluster, address: &str) -> Outcome<()> {
     cluster.request_ok(0, Request::put("/a", "{\"value\":1}")).await.map(|_| ())
 }
 
-/// A sole initial member with a wiped disk has no peer to ask whether a cluster exists, so it relies on the existing
-/// members contacting it.
+/// A sole initial member with a wiped disk has no peer to ask whether a cluster exists, so it relies on the
+/// existing members contacting it.
 #[tokio::test]
 async fn a_wiped_sole_initial_member_does_not_bootstrap_again() -> Outcome<()> {
     let mut cluster = Cluster::start(1, &["--founding-wait-ms", "2500"]).await?;
@@ -173,7 +173,8 @@ async fn a_wiped_sole_initial_member_does_not_bootstrap_again() -> Outcome<()> {
 async fn a_wiped_node_rejoins_while_an_initial_peer_is_unreachable() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
     cluster.wait_until_all_are_ready().await?;
-    // Replace the member in slot 1 with a node at another address, so that one initial peer address is unreachable.
+    // Replace the member in slot 1 with a node at another address, so that one initial peer address is
+    // unreachable.
     cluster.kill(1)?;
     let moved = balsa_harness::cluster::free_address()?;
     let replacement = cluster.join_as(0, 1, &moved)?;
@@ -206,7 +207,8 @@ async fn stepping_down_does_not_count_as_a_leadership_transfer() -> Outcome<()> 
     Ok(())
 }
 
-/// The membership still has the node's old address, and the leader can only record the new one after reaching the node.
+/// The membership still has the node's old address, and the leader can only record the new one after reaching
+/// the node.
 #[tokio::test]
 async fn a_member_that_comes_back_at_another_address_is_reached_there() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;

@@ -1,5 +1,5 @@
-//! Tests of the nemesis's own fault injection: cut links and simulated power loss. The nemesis itself runs as an
-//! acceptance test.
+//! Tests of the nemesis's own fault injection: cut links and simulated power loss. The nemesis itself runs as
+//! an acceptance test.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, Disks};
@@ -84,12 +84,13 @@ async fn connections_over_a_broken_link_end() -> Outcome<()> {
 
 /// The path of a file in the log directory.
 const IN_LOG: &str = "log/1.log";
-/// The environment variable that tells the child process which directory to write to before its simulated power loss.
+/// The environment variable that tells the child process which directory to write to before its simulated
+/// power loss.
 const WRITES_IN: &str = "BALSA_TEST_WRITES_IN";
 const TEST: &str = "nemesis::power_loss_keeps_synced_data_and_drops_unsynced_data_at_random";
 
-/// Writes three files: a synced file, an unsynced file, and a log file with one synced sector followed by an unsynced
-/// one.
+/// Writes three files: a synced file, an unsynced file, and a log file with one synced sector followed by an
+/// unsynced one.
 fn write_some(data: &Path) -> Outcome<()> {
     let log = File::options().write(true).open(data.join(IN_LOG)).context("open")?;
     log.write_all_at(b"synced", 0).context("write")?;

@@ -1,12 +1,12 @@
-//! Crash consistency tests that simulate a power loss at each of many disk calls. A random subset of the unsynced
-//! sectors and directory entries survives.
+//! Crash consistency tests that simulate a power loss at each of many disk calls. A random subset of the
+//! unsynced sectors and directory entries survives.
 //!
-//! - The store with its embedded engine starts empty, flushes, installs a snapshot and continues. It must reopen,
-//!   contain everything that it reported as durable, and match the log's entries.
+//! - The store with its embedded engine starts empty, flushes, installs a snapshot and continues. It must
+//!   reopen, contain everything that it reported as durable, and match the log's entries.
 //! - A node starts for the first time. It must restart and serve requests.
 //!
-//! The tests interrupt writes, truncations and syncs from the third call on, because there is nothing to lose earlier.
-//! They try every ninth call, or every call with `BALSA_TORTURE_CALLS=1`.
+//! The tests interrupt writes, truncations and syncs from the third call on, because there is nothing to lose
+//! earlier. They try every ninth call, or every call with `BALSA_TORTURE_CALLS=1`.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, Disks};
@@ -136,8 +136,8 @@ fn look(folder: &Path, durable: u64) -> Outcome<u64> {
     Ok(applied)
 }
 
-/// Runs `attempt` for successive disk call numbers, each time with an empty directory, until it reports that the
-/// workload makes no such call. Returns the number of calls.
+/// Runs `attempt` for successive disk call numbers, each time with an empty directory, until it reports that
+/// the workload makes no such call. Returns the number of calls.
 fn at_each_call(mut attempt: impl FnMut(u64, &Path) -> Outcome<bool>) -> Outcome<u64> {
     let (mut cases, mut call) = (0, 3);
     loop {

@@ -1,5 +1,5 @@
-//! The client's features that combine several requests: locks and sessions (held, released and lost), transactions, and
-//! ranges.
+//! The client's features that combine several requests: locks and sessions (held, released and lost),
+//! transactions, and ranges.
 
 mod exclusion;
 
@@ -77,8 +77,8 @@ async fn a_lock_is_lost_when_its_session_ends_or_its_ttl_expires() -> Outcome<()
     drop(lock);
     is_free(&client, "l").await?;
 
-    // Block the only thread for longer than the lock's TTL, so that the client can neither renew the lock nor notice
-    // its expiry.
+    // Block the only thread for longer than the lock's TTL, so that the client can neither renew the lock nor
+    // notice its expiry.
     let short = Duration::from_millis(300);
     let lock = client.lock("l").ttl(short).await.context("lock")?;
     std::thread::sleep(3 * short);
@@ -125,8 +125,8 @@ async fn a_range_read_returns_all_pages() -> Outcome<()> {
     Ok(())
 }
 
-/// A client waiting for a lock must get an error when its node is partitioned, because it might otherwise be granted
-/// the lock without ever learning of it.
+/// A client waiting for a lock must get an error when its node is partitioned, because it might otherwise be
+/// granted the lock without ever learning of it.
 #[tokio::test]
 async fn a_lock_waiter_gets_an_error_when_its_node_is_partitioned() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &["--request-timeout-ms", "2000"]).await?;
@@ -150,8 +150,8 @@ async fn a_lock_waiter_gets_an_error_when_its_node_is_partitioned() -> Outcome<(
     Ok(())
 }
 
-/// The lock is granted to a waiter while that waiter's node is paused. When the node resumes, it must not treat the
-/// wait as timed out and release the lock.
+/// The lock is granted to a waiter while that waiter's node is paused. When the node resumes, it must not
+/// treat the wait as timed out and release the lock.
 #[tokio::test]
 async fn a_resumed_node_does_not_release_a_granted_lock() -> Outcome<()> {
     let mut cluster = Cluster::start(3, &[]).await?;
@@ -181,8 +181,8 @@ async fn a_resumed_node_does_not_release_a_granted_lock() -> Outcome<()> {
     Ok(())
 }
 
-/// A node must cancel lock waits when it shuts down. Each waiter would otherwise delay the shutdown and be disconnected
-/// anyway.
+/// A node must cancel lock waits when it shuts down. Each waiter would otherwise delay the shutdown and be
+/// disconnected anyway.
 #[tokio::test]
 async fn lock_waiters_do_not_delay_shutdown() -> Outcome<()> {
     let (mut cluster, client) = cluster().await?;

@@ -1,5 +1,5 @@
-//! Tests of disaster recovery with real processes: after a permanent loss of quorum, a survivor continues as a new
-//! cluster.
+//! Tests of disaster recovery with real processes: after a permanent loss of quorum, a survivor continues as
+//! a new cluster.
 
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use balsa_harness::failure::Outcome;

@@ -25,7 +25,8 @@ fn each_crate_depends_on_its_required_libraries() {
             package.unwrap_or_else(|| panic!("{name} is not in the workspace"))["dependencies"]
                 .as_array()
                 .unwrap();
-        // Optional, platform-specific, build and dev dependencies do not count. `serde_yaml` is a rename of its successor.
+        // Optional, platform-specific, build and dev dependencies do not count. `serde_yaml` is a rename of
+        // its successor.
         let names: Vec<&str> = dependencies
             .iter()
             .filter(|it| it["kind"].is_null() && it["target"].is_null() && it["optional"] == false)

@@ -1,4 +1,5 @@
-//! Snapshots between real processes: a node joins far behind while writes continue, over connections that break.
+//! Snapshots between real processes: a node joins far behind while writes continue, over connections that
+//! break.
 
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::{Context, Outcome};
@@ -9,8 +10,8 @@ const KEYS: u64 = 40_000;
 /// The byte counts at which the proxy breaks the snapshot stream. It pauses the stream after the last break.
 const CUTS: [u64; 2] = [3_000_000, 6_000_000];
 const PAUSE_AT: u64 = 7_000_000;
-/// Node settings that keep little history and log, so that a joining node needs a snapshot, and that send snapshots
-/// slowly.
+/// Node settings that keep little history and log, so that a joining node needs a snapshot, and that send
+/// snapshots slowly.
 const SMALL: [&str; 12] = [
     "--value-bytes-max",
     "65536",
@@ -28,8 +29,8 @@ const SMALL: [&str; 12] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> Outcome<()> {
-    // A high `--election-stretch-max` lets the leader of one or two voters keep leading even if a busy machine stalls
-    // its disk for seconds.
+    // A high `--election-stretch-max` lets the leader of one or two voters keep leading even if a busy
+    // machine stalls its disk for seconds.
     let mut cluster = Cluster::start(1, &[&SMALL[..], &["--election-stretch-max", "20"]].concat()).await?;
     let address = [cluster.address(0).to_string()];
     load::run(&address, 64, Operation::Put { round: 0 }, Keys::Each(0..KEYS)).await?;
@@ -47,7 +48,8 @@ async fn a_snapshot_over_a_link_that_breaks_is_resumed_while_writes_go_on() -> O
         Ok((proxy.bulk_bytes() >= PAUSE_AT).then_some(()))
     })
     .await?;
-    // The snapshot transfer cannot finish before these writes do, so the writes fail if a transfer blocks them.
+    // The snapshot transfer cannot finish before these writes do, so the writes fail if a transfer blocks
+    // them.
     load::run(&address, 4, Operation::Put { round: 0 }, Keys::Each(0..100)).await?;
     assert_eq!(cluster.metric(joined, "balsa_snapshots_in_progress{direction=\"in\"}").await?, 1);
     proxy.pause_bulk_at(None);

@@ -1,5 +1,5 @@
-//! Tests of full disks and quotas. Requests that need space get a 507, all other requests keep working, and puts
-//! succeed again once space is freed.
+//! Tests of full disks and quotas. Requests that need space get a 507, all other requests keep working, and
+//! puts succeed again once space is freed.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};

@@ -1,6 +1,6 @@
-//! Per-key search. A history is linearizable if and only if the operations on each key are (Herlihy and Wing's locality), so
-//! each key is searched separately. If an operation affects several keys, all keys are searched together, which is feasible
-//! only for small histories.
+//! Per-key search. A history is linearizable if and only if the operations on each key are (Herlihy and
+//! Wing's locality), so each key is searched separately. If an operation affects several keys, all keys are
+//! searched together, which is feasible only for small histories.
 
 use crate::history::{History, Kind, Operation, Text};
 use crate::model::{KeyModel, Model, StoreModel};
@@ -8,11 +8,12 @@ use crate::search::{Found, Span, search};
 use crate::verdict::{CheckMethod, Verdict, Violation};
 use std::collections::BTreeMap;
 
-/// The maximum number of states in the linearizability search of one key. Each state takes a few hundred bytes.
+/// The maximum number of states in the linearizability search of one key. Each state takes a few hundred
+/// bytes.
 pub const MAX_STATES: usize = 4_000_000;
 
-/// The maximum number of states per key in the first pass of the linearizability search, so that an expensive key does
-/// not delay finding a violation on another key.
+/// The maximum number of states per key in the first pass of the linearizability search, so that an expensive
+/// key does not delay finding a violation on another key.
 const FIRST_STATES: usize = 200_000;
 
 /// Checks a history for linearizability by searching for a valid order, without using its revisions.
@@ -45,8 +46,8 @@ pub fn check(history: &History) -> Verdict {
             let Some(mut model) = KeyModel::new(operations) else { return no_revisions() };
             match search_model(&mut model, history, &places, Some(key), max_states) {
                 None => {}
-                // The linearizability check of this key is inconclusive. Check the remaining keys, because a violation
-                // on one of them would be more informative.
+                // The linearizability check of this key is inconclusive. Check the remaining keys, because a
+                // violation on one of them would be more informative.
                 Some(verdict @ Verdict::Undecided(_)) => {
                     undecided = Some(verdict);
                     left.insert(key, places);

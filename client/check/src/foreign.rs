@@ -1,7 +1,7 @@
 //! Parsers for the histories in porcupine's tests: register logs and key-value histories.
 //!
-//! Both formats have one event per line, in order of time, so the line number serves as the timestamp. An operation without
-//! a response has an unknown outcome.
+//! Both formats have one event per line, in order of time, so the line number serves as the timestamp. An
+//! operation without a response has an unknown outcome.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Text};
 use crate::json_lines::FormatError;
@@ -52,8 +52,9 @@ pub fn register(text: &str) -> Result<History, FormatError> {
     })
 }
 
-/// Parses a key-value history, with lines such as `{:process 0, :type :ok, :f :get, :key "9", :value "x 2 0 y"}`. Reads and
-/// appends treat an absent key as an empty string.
+/// Parses a key-value history, with lines such as
+/// `{:process 0, :type :ok, :f :get, :key "9", :value "x 2 0 y"}`. Reads and appends treat an absent key as
+/// an empty string.
 pub fn key_value(text: &str) -> Result<History, FormatError> {
     read(text, |line| {
         let rest = line.strip_prefix("{:process ")?;

@@ -1,7 +1,7 @@
 //! A generator of linearizable histories, for testing and benchmarking the checker.
 //!
-//! Operations run one after another on a model store. Each then gets call and response times around its execution, so that
-//! operations overlap. Equal options give equal histories.
+//! Operations run one after another on a model store. Each then gets call and response times around its
+//! execution, so that operations overlap. Equal options give equal histories.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text, Txn};
 use rand_xoshiro::SplitMix64;
@@ -19,9 +19,11 @@ pub struct Options {
     pub keys: u64,
     /// The number of concurrent clients; at least 1.
     pub clients: usize,
-    /// The share of generated operations that get no response, in thousandths. Half of those operations take effect.
+    /// The share of generated operations that get no response, in thousandths. Half of those operations take
+    /// effect.
     pub unknown_per_mille: u64,
-    /// Whether generated responses contain revisions, and generated preconditions may compare a key's revision.
+    /// Whether generated responses contain revisions, and generated preconditions may compare a key's
+    /// revision.
     pub revisions: bool,
     /// How many operations in a thousand are clears, which delete all keys.
     pub clears_per_mille: u64,

@@ -12,8 +12,8 @@ pub type Text = Arc<str>;
 pub struct History {
     /// The revision at which the history begins. The store was empty then.
     pub from_revision: u64,
-    /// All operations that may have changed the store since the history began at `from_revision`, and any number of
-    /// reads.
+    /// All operations that may have changed the store since the history began at `from_revision`, and any
+    /// number of reads.
     pub operations: Vec<Operation>,
 }
 
@@ -34,7 +34,8 @@ pub struct Operation {
     pub outcome: Outcome,
     /// The store's revision right after the operation. A write that changed the store created this revision.
     pub revision: Option<u64>,
-    /// The key's revision as seen by a read or by a write whose precondition failed; 0 if the key did not exist.
+    /// The key's revision as seen by a read or by a write whose precondition failed; 0 if the key did not
+    /// exist.
     pub key_revision: Option<u64>,
 }
 
@@ -55,8 +56,8 @@ pub enum Kind {
         /// The value to write.
         value: Text,
     },
-    /// Appends text to the value (or to nothing, if the key does not exist). Balsa does not have this operation, but
-    /// histories from other projects do.
+    /// Appends text to the value (or to nothing, if the key does not exist). Balsa does not have this
+    /// operation, but histories from other projects do.
     Append {
         /// The key whose value is appended to.
         key: Text,
@@ -84,8 +85,8 @@ pub enum Kind {
 pub struct Txn {
     /// The transaction's conditions, each on a key. All must hold for the `then` branch to run.
     pub conditions: Vec<(Text, Condition)>,
-    /// The steps that the transaction runs if all its conditions hold. Reads see the state before the transaction; each
-    /// key is written at most once.
+    /// The steps that the transaction runs if all its conditions hold. Reads see the state before the
+    /// transaction; each key is written at most once.
     pub then: Vec<Step>,
     /// The steps that the transaction runs if one of its conditions does not hold.
     pub otherwise: Vec<Step>,
@@ -209,7 +210,8 @@ pub enum Condition {
 pub enum Outcome {
     /// The operation took effect, and the client got the response.
     Ok,
-    /// The operation's precondition did not hold at some moment during the operation, and nothing was changed.
+    /// The operation's precondition did not hold at some moment during the operation, and nothing was
+    /// changed.
     ConditionFailed,
     /// The operation was rejected or never sent.
     NotApplied,
@@ -234,8 +236,8 @@ impl Operation {
         !matches!(self.kind, Kind::Get { .. })
     }
 
-    /// Returns whether the linearizability check must consider the operation, because it may have changed or has
-    /// observed the store.
+    /// Returns whether the linearizability check must consider the operation, because it may have changed or
+    /// has observed the store.
     pub fn counts(&self) -> bool {
         match self.outcome {
             Outcome::Ok | Outcome::ConditionFailed => true,

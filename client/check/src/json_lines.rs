@@ -229,8 +229,8 @@ fn operation(line: Line) -> Result<Operation, &'static str> {
     Ok(operation)
 }
 
-/// Writes an operation as a line, including the line end. Keys may be any text. Values must be JSON; others are quoted as
-/// JSON strings.
+/// Writes an operation as a line, including the line end. Keys may be any text. Values must be JSON; others
+/// are quoted as JSON strings.
 pub fn write(operation: &Operation) -> String {
     let none = Txn::default();
     let (op, key, written, deleted) = match &operation.kind {

@@ -1,6 +1,7 @@
 //! Sequential models of the store for the search: one for a single key, and one for all keys.
 //!
-//! Strings are interned as small numbers ([`Interner`]), so that states are cheap to compare. The number 0 means absent.
+//! Strings are interned as small numbers ([`Interner`]), so that states are cheap to compare. The number 0
+//! means absent.
 
 use crate::history::{self, Condition, Kind, Operation, Outcome, Text, Txn};
 use std::collections::HashMap;
@@ -17,7 +18,8 @@ pub trait Model {
     /// Executes an operation and returns the next state, or `None` if its response is impossible in `state`.
     fn step(&mut self, state: &Self::State, operation: usize) -> Option<Self::State>;
 
-    /// Returns whether the operation is possible in every state of the model, and always leads to one fixed state.
+    /// Returns whether the operation is possible in every state of the model, and always leads to one fixed
+    /// state.
     fn overwrites(&self, operation: usize) -> bool;
 
     /// Returns whether two operations have the same effect and response in every state.
@@ -113,8 +115,8 @@ impl Test {
 }
 
 impl Step {
-    /// Converts an operation to a single-key step. Returns `None` if the operation affects several keys, or if its
-    /// condition names a revision, which the linearizability search cannot check.
+    /// Converts an operation to a single-key step. Returns `None` if the operation affects several keys, or
+    /// if its condition names a revision, which the linearizability search cannot check.
     fn new(operation: &Operation, interner: &mut Interner) -> Option<Step> {
         let effect = match &operation.kind {
             Kind::Get { value, .. } => Effect::Read(value.as_ref().map_or(0, |text| interner.number(text))),
@@ -160,15 +162,16 @@ impl Step {
 pub struct KeyModel {
     steps: Vec<Step>,
     interner: Interner,
-    /// The longest value that a read returned, if the key is only read and appended to. Values before that read must be
-    /// a prefix of the longest value, and later values must start with it. The linearizability search can thus skip
-    /// orders of appends that the read rules out anyway.
+    /// The longest value that a read returned, if the key is only read and appended to. Values before that
+    /// read must be a prefix of the longest value, and later values must start with it. The linearizability
+    /// search can thus skip orders of appends that the read rules out anyway.
     longest: Option<Text>,
 }
 
 impl KeyModel {
-    /// Creates the sequential model for operations that are all on the same key. Returns `None` if an operation affects
-    /// several keys (which needs [`StoreModel`]) or has a condition on a revision (which needs a replay).
+    /// Creates the sequential model for operations that are all on the same key. Returns `None` if an
+    /// operation affects several keys (which needs [`StoreModel`]) or has a condition on a revision (which
+    /// needs a replay).
     pub fn new<'a>(operations: impl Iterator<Item = &'a Operation>) -> Option<KeyModel> {
         let mut interner = Interner::default();
         let steps: Vec<Step> =
@@ -347,8 +350,8 @@ impl Model for StoreModel {
     }
 
     fn overwrites(&self, operation: usize) -> bool {
-        // Only a clear (a deletion of all keys) can overwrite the store's whole state: a write of one key leaves all
-        // other keys unchanged.
+        // Only a clear (a deletion of all keys) can overwrite the store's whole state: a write of one key
+        // leaves all other keys unchanged.
         matches!(self.steps[operation], StoreStep::Clear(told, outcome) if outcome != Outcome::Ok || told.is_none())
     }
 

@@ -1,12 +1,12 @@
-//! Check for values that were read but never written. Such a read always violates linearizability, and a single pass
-//! finds it, even in a history that is too hard for the replay and the search.
+//! Check for values that were read but never written. Such a read always violates linearizability, and a
+//! single pass finds it, even in a history that is too hard for the replay and the search.
 
 use crate::history::{History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::Violation;
 use std::collections::HashSet;
 
-/// Finds a read of a value that was never written. Keys with appends are ignored, because their values consist of several
-/// writes.
+/// Finds a read of a value that was never written. Keys with appends are ignored, because their values
+/// consist of several writes.
 pub fn from_nowhere(history: &History) -> Option<Violation> {
     let mut written: HashSet<(&Text, &Text)> = HashSet::new();
     let mut appended: HashSet<&Text> = HashSet::new();

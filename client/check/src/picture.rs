@@ -1,8 +1,8 @@
 //! Visualization of a violation, as a self-contained HTML or SVG file.
 //!
-//! Each client has a lane, and each operation a rectangle from its call to its response. Operations are numbered in the
-//! longest valid order that was found, and the violating one is red. The time axis is stretched so that all events are
-//! legible. For a long history, only the part near the violation is drawn.
+//! Each client has a lane, and each operation a rectangle from its call to its response. Operations are
+//! numbered in the longest valid order that was found, and the violating one is red. The time axis is
+//! stretched so that all events are legible. For a long history, only the part near the violation is drawn.
 
 use crate::history::{History, Operation};
 use crate::verdict::Violation;
@@ -11,8 +11,8 @@ use std::fmt::Write as _;
 
 /// The maximum number of already linearized operations that the diagram shows before the violation.
 const DRAWN_BEFORE: usize = 60;
-/// The maximum number of operations that the diagram shows near a linearizability violation although they are not part
-/// of the longest valid order.
+/// The maximum number of operations that the diagram shows near a linearizability violation although they are
+/// not part of the longest valid order.
 const DRAWN_BESIDE: usize = 60;
 const LANE_HEIGHT: usize = 44;
 const BAR_HEIGHT: usize = 26;

@@ -1,17 +1,19 @@
 //! Linear-time check for histories with revisions in their responses.
 //!
-//! Revisions fix the order of operations, so the history is replayed in that order. A violation is a response that does not
-//! match the state at its position, or an order that conflicts with real time. To check time, each operation gets its
-//! earliest possible linearization point: the latest of its own call and the points of all operations before it. The order
-//! agrees with real time if and only if no point is later than its operation's response.
+//! Revisions fix the order of operations, so the history is replayed in that order. A violation is a response
+//! that does not match the state at its position, or an order that conflicts with real time. To check time,
+//! each operation gets its earliest possible linearization point: the latest of its own call and the points
+//! of all operations before it. The order agrees with real time if and only if no point is later than its
+//! operation's response.
 //!
-//! - A write that changed the store is positioned at its revision. Exactly one write creates each revision, so a revision
-//!   that no write can account for (such as a retry that was applied twice) is a violation.
-//! - A read is positioned at the revision in its response. If the response has only the key's revision, any position from
-//!   there up to the key's next change is allowed. A read of an absent key gets the latest position at which the key was
-//!   absent that its response time allows, because it constrains nothing else there.
-//! - A revision that appears in no response must come from a write with an unknown outcome. The module `fill` tries the
-//!   candidates and backtracks.
+//! - A write that changed the store is positioned at its revision. Exactly one write creates each revision,
+//!   so a revision that no write can account for (such as a retry that was applied twice) is a violation.
+//! - A read is positioned at the revision in its response. If the response has only the key's revision, any
+//!   position from there up to the key's next change is allowed. A read of an absent key gets the latest
+//!   position at which the key was absent that its response time allows, because it constrains nothing else
+//!   there.
+//! - A revision that appears in no response must come from a write with an unknown outcome. The module `fill`
+//!   tries the candidates and backtracks.
 //! - All steps of a transaction are positioned at the revision in its response.
 //!
 //! The module `plan` assigns the positions, and `walk` replays them.
@@ -26,8 +28,8 @@ use crate::history::{History, Kind, Outcome, Step, Text};
 use crate::verdict::{CheckMethod, Verdict};
 use crate::watch::Changes;
 
-/// How many revisions, beyond one pass over the history, may be replayed while searching for the writes that created
-/// revisions which no response mentions.
+/// How many revisions, beyond one pass over the history, may be replayed while searching for the writes that
+/// created revisions which no response mentions.
 pub const MAX_STEPS: usize = 20_000_000;
 
 /// Returns whether a history's responses contain enough revisions to replay it in revision order.
@@ -63,8 +65,8 @@ pub fn check(history: &History) -> Verdict {
     }
 }
 
-/// Replays a history in revision order. Returns the key changes at each revision if the history is linearizable, and
-/// the checker's verdict otherwise.
+/// Replays a history in revision order. Returns the key changes at each revision if the history is
+/// linearizable, and the checker's verdict otherwise.
 pub fn changes(history: &History) -> Result<Changes<Text, Text>, Verdict> {
     let found = Plan::new(history).and_then(|plan| walk::run(&plan));
     found.map_err(|verdict| *verdict)

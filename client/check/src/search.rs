@@ -1,12 +1,12 @@
 //! Backtracking search for a linearization (Wing and Gong, "Testing and verifying concurrent objects", 1993).
 //!
-//! The search applies any operation that may come next to the [`Model`], and backtracks when none is consistent with it. It
-//! memoizes each pair of applied operations and resulting state, so that no pair is explored twice (Lowe, "Testing for
-//! linearizability", 2017).
+//! The search applies any operation that may come next to the [`Model`], and backtracks when none is
+//! consistent with it. It memoizes each pair of applied operations and resulting state, so that no pair is
+//! explored twice (Lowe, "Testing for linearizability", 2017).
 //!
-//! An operation may come next if it was called before the earliest remaining response. *Open* operations, which have no
-//! response, are tried after all others. They are skipped if they change nothing, or if the next operation overwrites all
-//! their effects.
+//! An operation may come next if it was called before the earliest remaining response. *Open* operations,
+//! which have no response, are tried after all others. They are skipped if they change nothing, or if the
+//! next operation overwrites all their effects.
 //!
 //! Operations are identified by their index.
 
@@ -18,7 +18,8 @@ use std::collections::HashMap;
 pub struct Span {
     /// The time at which the client issued the operation.
     pub call_ns: u64,
-    /// The time of the response. Without one, the operation may have taken effect at any time after its call, or never.
+    /// The time of the response. Without one, the operation may have taken effect at any time after its call,
+    /// or never.
     pub return_ns: Option<u64>,
 }
 
@@ -47,10 +48,11 @@ pub struct Stuck<S> {
 /// The index of the sentinel in the circular list of events.
 const HEAD: usize = 0;
 
-/// Calls and responses in order of time, as a doubly linked list, so that removing an operation is cheap to undo.
+/// Calls and responses in order of time, as a doubly linked list, so that removing an operation is cheap to
+/// undo.
 struct Events {
-    /// For each event in the linked list, its operation and whether the event is a response rather than a call. Index 0
-    /// is the list's sentinel.
+    /// For each event in the linked list, its operation and whether the event is a response rather than a
+    /// call. Index 0 is the list's sentinel.
     events: Vec<(usize, bool)>,
     times: Vec<u64>,
     next: Vec<usize>,
@@ -68,7 +70,8 @@ impl Events {
                 order.push((completed, true, operation));
             }
         }
-        // If one operation's call and another's response have the same time, the two operations count as concurrent.
+        // If one operation's call and another's response have the same time, the two operations count as
+        // concurrent.
         order.sort_unstable();
         let count = order.len() + 1;
         let mut events = Events {
@@ -116,16 +119,16 @@ impl Events {
 enum Cursor {
     /// An index into the list of call and response events.
     Completed(usize),
-    /// An index into the open operations (those without a response), and the earliest remaining response event. Only an
-    /// open operation that was called before that event may be linearized next.
+    /// An index into the open operations (those without a response), and the earliest remaining response
+    /// event. Only an open operation that was called before that event may be linearized next.
     Open(usize, usize),
 }
 
 /// An operation in the candidate linearization that the search is trying.
 struct Choice<S> {
     operation: usize,
-    /// The model's state before the operation was linearized. Backtracking restores this state, and the search's saved
-    /// fields `top` and `after_open`.
+    /// The model's state before the operation was linearized. Backtracking restores this state, and the
+    /// search's saved fields `top` and `after_open`.
     state: S,
     top: usize,
     after_open: bool,
@@ -140,29 +143,31 @@ struct Search<'a, M: Model> {
     events: Events,
     /// The call time and index of each open operation (one without a response), sorted by call time.
     open: Vec<(u64, usize)>,
-    /// For each open operation (one without a response), the closest earlier open operation that is equivalent to it.
+    /// For each open operation (one without a response), the closest earlier open operation that is
+    /// equivalent to it.
     equal_before: Vec<Option<usize>>,
-    /// For each operation, its bit in the search's bitsets of linearized operations: in `done` (bits assigned in order
-    /// of call) or, if the operation has no response, in `open_done`.
+    /// For each operation, its bit in the search's bitsets of linearized operations: in `done` (bits assigned
+    /// in order of call) or, if the operation has no response, in `open_done`.
     bit: Vec<usize>,
-    /// Bitsets of the operations in the candidate linearization: the completed ones, and the open ones (without a
-    /// response).
+    /// Bitsets of the operations in the candidate linearization: the completed ones, and the open ones
+    /// (without a response).
     done: Vec<u64>,
     open_done: Vec<u64>,
-    /// The index of the highest set bit in `done`, the bitset of completed operations that have been linearized.
+    /// The index of the highest set bit in `done`, the bitset of completed operations that have been
+    /// linearized.
     top: usize,
     state: M::State,
     after_open: bool,
     chosen: Vec<Choice<M::State>>,
-    /// The memoization table: for a set of completed operations and a model state, the minimal sets of open operations
-    /// (without a response) that led to that state.
+    /// The memoization table: for a set of completed operations and a model state, the minimal sets of open
+    /// operations (without a response) that led to that state.
     seen: HashMap<(Set, M::State), Vec<Set>>,
     /// The total number of operation sets in the search's memoization table `seen`.
     states: usize,
 }
 
-/// Searches for a linearization, memoizing at most `max_states` states. `spans` and `model` must use the same operation
-/// indexes.
+/// Searches for a linearization, memoizing at most `max_states` states. `spans` and `model` must use the same
+/// operation indexes.
 pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Found<M::State> {
     let events = Events::new(spans);
     let mut open: Vec<(u64, usize)> = Vec::new();
@@ -243,7 +248,8 @@ impl<M: Model> Search<'_, M> {
         at
     }
 
-    /// Applies the first operation at or after `cursor` that can be linearized next. Returns `false` if there is none.
+    /// Applies the first operation at or after `cursor` that can be linearized next. Returns `false` if there
+    /// is none.
     fn advance(&mut self, mut cursor: Cursor) -> bool {
         loop {
             match cursor {
@@ -322,12 +328,12 @@ impl<M: Model> Search<'_, M> {
         })
     }
 
-    /// Memoizes the set of operations linearized so far, together with the resulting model `state`. Returns `false` if
-    /// the search has reached this state before with the same completed operations and a subset of the current open
-    /// operations (those without a response).
+    /// Memoizes the set of operations linearized so far, together with the resulting model `state`. Returns
+    /// `false` if the search has reached this state before with the same completed operations and a subset of
+    /// the current open operations (those without a response).
     ///
-    /// All operations before the first one that is not yet linearized are in the set, so only the bitset's words from
-    /// that operation up to the highest set bit, `top`, are stored.
+    /// All operations before the first one that is not yet linearized are in the set, so only the bitset's
+    /// words from that operation up to the highest set bit, `top`, are stored.
     fn is_new(&mut self, top: usize, state: &M::State) -> bool {
         let first = self.events.next[HEAD];
         let until = self.done.len().min(top / 64 + 1);

@@ -27,8 +27,8 @@ macro_rules! wrong {
 /// The checker's state for one watcher, kept across its reconnections.
 #[derive(Debug)]
 pub struct Watcher<K> {
-    /// The revision up to which (inclusive) the watcher has received every change, including the event that marks the
-    /// end of that revision.
+    /// The revision up to which (inclusive) the watcher has received every change, including the event that
+    /// marks the end of that revision.
     complete: u64,
     /// A revision whose changes the watcher has received only in part, and the keys received for it.
     open: Option<(u64, BTreeSet<K>)>,
@@ -45,7 +45,8 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         self.complete
     }
 
-    /// Checks a received change. `wants` is the watcher's filter, which takes the key and whether the change is a put.
+    /// Checks a received change. `wants` is the watcher's filter, which takes the key and whether the change
+    /// is a put.
     pub fn event<V: PartialEq + Debug>(
         &mut self,
         changes: &Changes<K, V>,
@@ -79,8 +80,8 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         Ok(())
     }
 
-    /// Checks that the watcher has received all changes of a revision. Call this when an event carries the revision's
-    /// number, which marks the revision's last change.
+    /// Checks that the watcher has received all changes of a revision. Call this when an event carries the
+    /// revision's number, which marks the revision's last change.
     pub fn end<V>(
         &mut self,
         changes: &Changes<K, V>,
@@ -144,8 +145,8 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
 mod tests {
     use super::*;
 
-    /// Returns test changes that set two keys at revision 2, delete one of them at revision 3, and set another at
-    /// revision 5.
+    /// Returns test changes that set two keys at revision 2, delete one of them at revision 3, and set
+    /// another at revision 5.
     fn changes() -> Changes<&'static str, u32> {
         BTreeMap::from([
             (1, BTreeMap::from([("a", Some(1))])),

@@ -1,5 +1,6 @@
-//! The baseline server, which measures the overhead of HTTP itself. It reads the request body and returns 60 bytes,
-//! using the settings of the node's HTTP server (`node/src/http/connection.rs`), in a separate process.
+//! The baseline server, which measures the overhead of HTTP itself. It reads the request body and returns
+//! 60 bytes, using the settings of the node's HTTP server (`node/src/http/connection.rs`), in a separate
+//! process.
 //!
 //! The server exits when its standard input closes, so it never outlives its parent.
 
@@ -73,7 +74,8 @@ impl Drop for Baseline {
     }
 }
 
-/// Runs the baseline server on a free loopback port, prints its address, and returns when standard input ends.
+/// Runs the baseline server on a free loopback port, prints its address, and returns when standard input
+/// ends.
 pub async fn serve() -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
@@ -89,7 +91,8 @@ pub async fn serve() -> std::io::Result<()> {
     }
 }
 
-/// Serves one connection of the baseline server with a Balsa node's HTTP settings, but without a node's limits.
+/// Serves one connection of the baseline server with a Balsa node's HTTP settings, but without a node's
+/// limits.
 async fn speak(stream: TcpStream, router: Router) {
     let _ = stream.set_nodelay(true);
     let mut http = http1::Builder::new();
@@ -99,7 +102,8 @@ async fn speak(stream: TcpStream, router: Router) {
     let _ = http.serve_connection(TokioIo::new(stream), service).await;
 }
 
-/// Returns the baseline server's fixed response. The `Bytes` extractor makes axum read the whole request body first.
+/// Returns the baseline server's fixed response. The `Bytes` extractor makes axum read the whole request body
+/// first.
 async fn respond(_body: Bytes) -> Response {
     let mut response = Response::new(Bytes::from_static(BASELINE_RESPONSE).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

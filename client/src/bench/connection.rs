@@ -1,5 +1,5 @@
-//! A connection of the load generator: persistent HTTP/1.1 through hyper, with one request at a time and no background
-//! task.
+//! A connection of the load generator: persistent HTTP/1.1 through hyper, with one request at a time and no
+//! background task.
 
 use super::requests::{HTTPS, Prepared};
 use crate::credentials::ca_from_environment;
@@ -95,8 +95,8 @@ impl Connection {
             let status = response.status().as_u16();
             Ok(BenchResponse { status, body: whole(response.into_body()).await? })
         });
-        // Poll hyper's request future and its connection driver in the same task, to avoid a cross-task wakeup per
-        // request.
+        // Poll hyper's request future and its connection driver in the same task, to avoid a cross-task
+        // wakeup per request.
         poll_fn(|cx| {
             if let Poll::Ready(responded) = responding.as_mut().poll(cx) {
                 return Poll::Ready(responded);

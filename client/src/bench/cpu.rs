@@ -25,8 +25,8 @@ pub fn used_by_all(pids: &[u32]) -> Result<Duration, Failure> {
     pids.iter().map(|pid| used(*pid)).sum()
 }
 
-/// Sums `utime` and `stime`, fields 14 and 15 of `/proc/PID/stat`. Field 2 is the process name in parentheses and may
-/// contain any character, so counting starts after it.
+/// Sums `utime` and `stime`, fields 14 and 15 of `/proc/PID/stat`. Field 2 is the process name in parentheses
+/// and may contain any character, so counting starts after it.
 fn parse(stat: &str) -> Option<Duration> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);

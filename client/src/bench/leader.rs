@@ -19,8 +19,8 @@ pub(super) struct LeaderState {
     pub(super) leader: usize,
 }
 
-/// Queries all servers of `target` for their Raft leader and term. A [`Kind::Baseline`] target has no leader or term,
-/// and is not queried.
+/// Queries all servers of `target` for their Raft leader and term. A [`Kind::Baseline`] target has no leader
+/// or term, and is not queried.
 pub(super) async fn leader_state(target: &Target) -> Result<LeaderState, Failure> {
     let mut seen = LeaderState::default();
     for (at, address) in target.endpoints.iter().enumerate() {

@@ -1,7 +1,8 @@
-//! The closed-loop load generator: each connection sends its next request as soon as it has the previous response.
+//! The closed-loop load generator: each connection sends its next request as soon as it has the previous
+//! response.
 //!
-//! All connections run on one thread, so that the generator takes as little CPU time as possible from servers on the
-//! same machine.
+//! All connections run on one thread, so that the generator takes as little CPU time as possible from servers
+//! on the same machine.
 
 use super::connection::Connection;
 use super::cpu;
@@ -36,8 +37,8 @@ pub(super) struct Measured {
     pub(super) generator_cpu: Duration,
 }
 
-/// The benchmark results that all connections add to. The connections run on one thread, so the lock around the results
-/// is never contended.
+/// The benchmark results that all connections add to. The connections run on one thread, so the lock around
+/// the results is never contended.
 struct Tally {
     from: Instant,
     until: Instant,
@@ -46,8 +47,8 @@ struct Tally {
     first_error: Option<String>,
 }
 
-/// Runs and measures the workload `load` against the servers of `target`. The first connection goes to the Raft leader
-/// (the endpoint with the index `leader`), as a leader-aware client's would.
+/// Runs and measures the workload `load` against the servers of `target`. The first connection goes to the
+/// Raft leader (the endpoint with the index `leader`), as a leader-aware client's would.
 pub(super) async fn run(
     plan: &Plan,
     target: &Target,
@@ -123,12 +124,14 @@ async fn fill_some(
     }
 }
 
-/// Assigns the benchmark's connections to endpoints round-robin, starting at the endpoint with the index `first`.
+/// Assigns the benchmark's connections to endpoints round-robin, starting at the endpoint with the index
+/// `first`.
 fn spread(connections: usize, endpoints: usize, first: usize) -> impl Iterator<Item = usize> {
     (0..connections).map(move |connection| (first + connection) % endpoints)
 }
 
-/// Prebuilds one request per key for each endpoint, outside the measurement. All connections to an endpoint share them.
+/// Prebuilds one request per key for each endpoint, outside the measurement. All connections to an endpoint
+/// share them.
 fn requests_to_each(plan: &Plan, target: &Target, op: Op) -> Result<Vec<Arc<[Prepared]>>, Failure> {
     target.endpoints.iter().map(|address| requests(plan, target.kind, op, address)).collect()
 }
@@ -198,8 +201,8 @@ async fn close_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, 
 }
 
 impl Tally {
-    /// Records a request that was sent at `began` and finished at `ended`, and returns whether to continue. Successes
-    /// count only within the measurement window, but errors always count.
+    /// Records a request that was sent at `began` and finished at `ended`, and returns whether to continue.
+    /// Successes count only within the measurement window, but errors always count.
     fn note(&mut self, began: Instant, ended: Instant, outcome: Result<(), RequestFailure>) -> bool {
         match outcome {
             Ok(()) if ended >= self.from && ended < self.until => {

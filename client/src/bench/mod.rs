@@ -1,11 +1,14 @@
-//! The benchmark: measures puts and gets against a cluster, and compares them with a no-op HTTP server and with etcd.
+//! The benchmark: measures puts and gets against a cluster, and compares them with a no-op HTTP server and
+//! with etcd.
 //!
-//! Every target gets the same load: connections spread evenly over its endpoints, starting with the leader, each with
-//! one request at a time. The targets are measured in interleaved rounds, so that noise on the machine affects all of
-//! them. Compare the ratios between targets, using the medians over the rounds.
+//! Every target gets the same load: connections spread evenly over its endpoints, starting with the leader,
+//! each with one request at a time. The targets are measured in interleaved rounds, so that noise on the
+//! machine affects all of them. Compare the ratios between targets, using the medians over the rounds.
 //!
-//! - `requests` builds the requests for each kind of server, and `report` computes the results. Neither does I/O.
-//! - `connection` and `load` are the load generator. It uses one thread, because it often shares CPUs with the servers.
+//! - `requests` builds the requests for each kind of server, and `report` computes the results. Neither does
+//!   I/O.
+//! - `connection` and `load` are the load generator. It uses one thread, because it often shares CPUs with
+//!   the servers.
 //! - `cpu` measures the servers' CPU time, and `leader` detects elections.
 //! - [`baseline`] is the no-op server.
 //!
@@ -85,8 +88,8 @@ pub struct Target {
 #[error("{0}")]
 pub struct Failure(pub String);
 
-/// Runs all benchmark measurements of `plan`, and passes each result to the callback `tell` as soon as it is known.
-/// This function blocks and runs its own runtime, so do not call it from an async task.
+/// Runs all benchmark measurements of `plan`, and passes each result to the callback `tell` as soon as it is
+/// known. This function blocks and runs its own runtime, so do not call it from an async task.
 pub fn run(plan: &Plan, mut tell: impl FnMut(&Figures)) -> Result<Report, Failure> {
     if plan.keys == 0 || plan.loads.iter().any(|load| load.connections == 0) {
         return Err(Failure("a benchmark needs at least one key and one connection".to_owned()));

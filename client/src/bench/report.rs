@@ -39,7 +39,8 @@ pub struct Figures {
     pub errors: u64,
     /// The error of the first failed request.
     pub first_error: Option<String>,
-    /// The total CPU time of the servers per 100,000 requests, in seconds. `None` if their process IDs are unknown.
+    /// The total CPU time of the servers per 100,000 requests, in seconds. `None` if their process IDs are
+    /// unknown.
     pub server_cpu_s_per_100k: Option<f64>,
     /// The CPU time of the load generator per 100,000 requests, in seconds.
     pub generator_cpu_s_per_100k: f64,
@@ -68,8 +69,8 @@ impl Figures {
         }
     }
 
-    /// Combines the rounds of one benchmark case into medians, summing errors and elections. Returns `None` if there
-    /// are no rounds.
+    /// Combines the rounds of one benchmark case into medians, summing errors and elections. Returns `None`
+    /// if there are no rounds.
     fn median(rounds: &[Figures]) -> Option<Figures> {
         let case = rounds.first()?.case;
         let us = |of: fn(&Figures) -> u64| median(rounds.iter().map(|round| of(round) as f64)) as u64;
@@ -133,8 +134,8 @@ impl Report {
         self.rounds.iter().map(|round| round.errors).sum()
     }
 
-    /// Returns a benchmark case's throughput as a fraction of the no-op baseline server's throughput under the same
-    /// workload.
+    /// Returns a benchmark case's throughput as a fraction of the no-op baseline server's throughput under
+    /// the same workload.
     pub fn ratio_to_baseline(&self, figures: &Figures) -> Option<f64> {
         let Case { load, target } = figures.case;
         let baseline = self.find(Kind::Baseline, load.op, load.connections);

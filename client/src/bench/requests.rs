@@ -54,8 +54,8 @@ pub(super) struct Prepared {
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    /// The minimum size of a valid response body. The check is needed because etcd returns 200 without a value for a
-    /// missing key.
+    /// The minimum size of a valid response body. The check is needed because etcd returns 200 without a
+    /// value for a missing key.
     pub(super) response_bytes_min: usize,
 }
 
@@ -77,8 +77,8 @@ pub(super) fn headers(kind: Kind, endpoint: &str) -> Result<HeaderMap, hyper::ht
     Ok(headers)
 }
 
-/// Builds the benchmark's put or get request for the key with the number `key`. A put writes a value of `value_bytes`
-/// bytes.
+/// Builds the benchmark's put or get request for the key with the number `key`. A put writes a value of
+/// `value_bytes` bytes.
 pub(super) fn prepare(
     kind: Kind,
     op: Op,

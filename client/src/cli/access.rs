@@ -24,7 +24,8 @@ pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), CliEr
     Ok(())
 }
 
-/// Runs a role command. An edit starts again if another administrator has changed a role since the edit read it.
+/// Runs a role command. An edit starts again if another administrator has changed a role since the edit read
+/// it.
 pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand) -> Result<(), CliError> {
     let started = Instant::now();
     loop {
@@ -144,9 +145,9 @@ fn allows_everything(rules: &[Rule]) -> bool {
     rules.iter().any(|rule| rule.can.contains(&Right::Admin))
 }
 
-/// Returns a warning about existing tokens and role members, to show once authentication is enabled. Returns `None` if
-/// authentication is already enabled, or if there are no tokens and no role members. Call this before changing the
-/// role, which may take away the caller's permission to list tokens.
+/// Returns a warning about existing tokens and role members, to show once authentication is enabled. Returns
+/// `None` if authentication is already enabled, or if there are no tokens and no role members. Call this
+/// before changing the role, which may take away the caller's permission to list tokens.
 async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Option<String>, CliError> {
     if !roles.iter().any(|role| role.role == ANONYMOUS && allows_everything(&role.allow)) {
         return Ok(None);

@@ -112,7 +112,8 @@ fn is_denied(error: &CliError) -> bool {
 struct Job<'a> {
     writer: Writer<'a>,
     plan: &'a Plan,
-    /// Whether any change to an unleased key of the prefix is a conflict, even if the plan does not change that key.
+    /// Whether any change to an unleased key of the prefix is a conflict, even if the plan does not change
+    /// that key.
     is_guarded: bool,
     /// Whether the changes may take several revisions.
     may_split: bool,
@@ -218,8 +219,9 @@ impl<'a> Job<'a> {
         let written = if writer.has_bulk {
             let unchanged = |since| is_guarded.then(|| Unchanged { prefix: plan.prefix.clone(), since });
             let mut written = writer.bulk(part, unchanged(previous.unwrap_or(plan.revision))).await;
-            // The cluster's condition includes the excluded keys. If only they have changed, it is repeated with a newer revision.
-            // The last attempt relies on `check_afterwards` instead, so that a busy neighbour cannot prevent the write.
+            // The cluster's condition includes the excluded keys. If only they have changed, it is repeated
+            // with a newer revision. The last attempt relies on `check_afterwards` instead, so that a busy
+            // neighbour cannot prevent the write.
             for attempt in 1..=ATTEMPTS_MAX {
                 if !matches!(written, Ok(None)) || !is_guarded || plan.excluded.is_empty() {
                     break;

@@ -1,7 +1,7 @@
 //! `balsa backup`: takes a backup, or inspects existing ones.
 //!
-//! The command often runs unattended. Exit code 0 therefore means that the output holds exactly one complete backup, and
-//! every failure prints its cause.
+//! The command often runs unattended. Exit code 0 therefore means that the output holds exactly one complete
+//! backup, and every failure prints its cause.
 
 mod inspect;
 mod target;
@@ -94,8 +94,8 @@ async fn receive(
     Ok(BackupAnswer { backup: backup.header().clone(), bytes: backup.arrived_bytes() })
 }
 
-/// Converts the error of a backup stream. A node cancels a backup by breaking the connection, without a reason, so the
-/// message names the output as a possible cause if writing to it has `blocked` for long.
+/// Converts the error of a backup stream. A node cancels a backup by breaking the connection, without a
+/// reason, so the message names the output as a possible cause if writing to it has `blocked` for long.
 fn stream_error(error: ReadError, blocked: Duration) -> CliError {
     match error.cause {
         Cause::NoAnswer { endpoint, error } if blocked >= SLOW_OUTPUT => {

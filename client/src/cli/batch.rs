@@ -1,7 +1,7 @@
 //! Multi-key writes: computes the changes between two states, and writes them in atomic batches.
 //!
-//! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never overwritten. From feature
-//! level 6, a batch is a bulk write. Below, it is a transaction.
+//! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never
+//! overwritten. From feature level 6, a batch is a bulk write. Below, it is a transaction.
 
 use super::args::prefix::DELIMITER;
 use super::error::CliError;
@@ -73,7 +73,8 @@ impl Change {
     }
 }
 
-/// Returns the puts and then the deletes that turn the current keys and values, `now`, into the desired ones, `wanted`.
+/// Returns the puts and then the deletes that turn the current keys and values, `now`, into the desired ones,
+/// `wanted`.
 pub(super) fn changes(mut now: Items, wanted: Items) -> Vec<Change> {
     let mut all = Vec::new();
     for (key, new) in wanted {
@@ -86,8 +87,8 @@ pub(super) fn changes(mut now: Items, wanted: Items) -> Vec<Change> {
     all
 }
 
-/// Replaces the value of one key, unless the key has changed since `old` was read. Returns the new revision, or `None` on a
-/// conflict.
+/// Replaces the value of one key, unless the key has changed since `old` was read. Returns the new revision,
+/// or `None` on a conflict.
 pub(super) async fn replace(
     client: &Client,
     output: &Output,
@@ -98,7 +99,8 @@ pub(super) async fn replace(
     Writer { client, output, operation: None, has_bulk: false }.small(&[&change]).await
 }
 
-/// Returns whether the cluster's feature level allows bulk writes. A restarted node reports an old level until it has caught up.
+/// Returns whether the cluster's feature level allows bulk writes. A restarted node reports an old level
+/// until it has caught up.
 async fn has_bulk(client: &Client) -> Result<bool, CliError> {
     let started = Instant::now();
     loop {
@@ -144,8 +146,8 @@ impl<'a> Writer<'a> {
         unless_conflict(self.post::<BulkAnswer>("/v1/bulk", &request).await.map(|done| done.revision))
     }
 
-    /// Fails if the cluster would reject a batch for its permissions, limits or space, and returns its effects on the quotas. A node
-    /// before 0.5 cannot tell.
+    /// Fails if the cluster would reject a batch for its permissions, limits or space, and returns its
+    /// effects on the quotas. A node before 0.5 cannot tell.
     pub(super) async fn check(&self, part: &[&Change]) -> Result<Vec<QuotaEffect>, WriteError> {
         let mut body = bulk_request(part);
         body.dry_run = true;
@@ -166,8 +168,8 @@ impl<'a> Writer<'a> {
         };
         if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
             match self.transact(part, &BTreeMap::new()).await {
-                // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL, or another
-                // caller's lease.
+                // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL,
+                // or another caller's lease.
                 Err(error)
                     if error.cause().problem().is_some_and(|problem| matches!(problem.status, 403 | 404)) => {
                 }
@@ -246,7 +248,8 @@ fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, Writ
     }
 }
 
-/// Splits the changes into batches. A transaction has no option to keep a key's lease, so such a put then gets its own batch.
+/// Splits the changes into batches. A transaction has no option to keep a key's lease, so such a put then
+/// gets its own batch.
 fn into_batches(changes: &[Change], has_bulk: bool) -> VecDeque<Vec<&Change>> {
     let (changes_max, bytes_max) =
         if has_bulk { (bulk::CHANGES_MAX, bulk::BYTES) } else { (TXN_OPS_MAX, TXN_BYTES_MAX) };
@@ -270,14 +273,15 @@ fn into_batches(changes: &[Change], has_bulk: bool) -> VecDeque<Vec<&Change>> {
     parts
 }
 
-/// Returns whether a PUT request stores its body under this content type. Values of any other content type can only be
-/// stored by a transaction.
+/// Returns whether a PUT request stores its body under this content type. Values of any other content type
+/// can only be stored by a transaction.
 fn is_kept_by_put(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
 }
 
-/// Warns about deleted keys that start with `prefix` but lie outside its folder, such as `apple/y` for the prefix `app`.
+/// Warns about deleted keys that start with `prefix` but lie outside its folder, such as `apple/y` for the
+/// prefix `app`.
 pub(super) fn warn_about_siblings<'a>(output: &Output, prefix: &str, deleted: impl Iterator<Item = &'a str>) {
     let mut siblings =
         deleted.filter(|key| key.strip_prefix(prefix).is_some_and(|rest| !rest.starts_with(DELIMITER)));

@@ -18,7 +18,8 @@ pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) ->
     let mut targets: Vec<Target> = baseline.iter().map(Target::from).collect();
     targets.push(Target {
         kind: Kind::Balsa,
-        // `filter_map` drops no endpoint, because the caller has validated the endpoints by building a client.
+        // `filter_map` drops no endpoint, because the caller has validated the endpoints by building a
+        // client.
         endpoints: endpoints.iter().filter_map(|endpoint| to_dial(endpoint)).collect(),
         pids: args.pid,
     });

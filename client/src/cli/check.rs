@@ -1,4 +1,5 @@
-//! `balsa check`: checks a recorded history for linearizability offline, and draws a diagram of any violation.
+//! `balsa check`: checks a recorded history for linearizability offline, and draws a diagram of any
+//! violation.
 
 use super::error::CliError;
 use super::input;

@@ -1,6 +1,7 @@
 //! The supervisor of the commands that `lock`, `elect`, `sync`, `exec` and `register` run.
 //!
-//! A command inherits the connection of this process, gets the signals that this process gets, and does not outlive it.
+//! A command inherits the connection of this process, gets the signals that this process gets, and does not
+//! outlive it.
 
 use super::connection;
 use super::error::CliError;
@@ -18,7 +19,8 @@ pub(super) const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
-/// A script that waits for the end of its input, and then stops the process or group `$1` within `$2` seconds.
+/// A script that waits for the end of its input, and then stops the process or group `$1` within `$2`
+/// seconds.
 const GUARD: &str =
     r#"trap '' HUP INT QUIT TERM; read _; kill -s TERM -- "$1" && sleep "$2"; kill -s KILL -- "$1""#;
 
@@ -32,14 +34,15 @@ pub(super) struct ChildProcess {
     was_terminated: bool,
     was_asked_to_stop: bool,
     _awaited: Awaited,
-    /// A shell that stops the command with its descendants if this process is killed. Without a shell, the kernel sends SIGTERM to
-    /// the command alone.
+    /// A shell that stops the command with its descendants if this process is killed. Without a shell, the
+    /// kernel sends SIGTERM to the command alone.
     _guard: Option<Child>,
 }
 
 impl ChildProcess {
-    /// Starts a command. With a process group of its own, its descendants can be stopped with it, but it loses the terminal's
-    /// input and signals. If this process is killed, the command has `orphan_grace` to exit.
+    /// Starts a command. With a process group of its own, its descendants can be stopped with it, but it
+    /// loses the terminal's input and signals. If this process is killed, the command has `orphan_grace` to
+    /// exit.
     pub(super) fn start(
         mut command: Command,
         has_group: bool,
@@ -112,7 +115,8 @@ impl ChildProcess {
         self.child.wait().await.map_err(failed)
     }
 
-    /// Returns whether the command's exit is due to a signal, so that the processes that it leaves are not meant to stay.
+    /// Returns whether the command's exit is due to a signal, so that the processes that it leaves are not
+    /// meant to stay.
     pub(super) fn was_cut_short(&self, status: ExitStatus) -> bool {
         self.was_signalled || status.signal().is_some()
     }
@@ -127,7 +131,8 @@ impl ChildProcess {
         self.was_signalled |= received.is_fatal();
         self.was_terminated |= received.is(Signal::TERM);
         self.was_asked_to_stop |= received.asks_to_stop();
-        // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip their cleanup.
+        // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
+        // their cleanup.
         if self.has_group || !received.is_from_terminal {
             self.send(received.number, received.asks_to_stop());
         }
@@ -140,8 +145,8 @@ impl ChildProcess {
         }
     }
 
-    /// Waits until the command and its descendants have exited, and forwards signals meanwhile. Kills them when `kill_deadline`
-    /// resolves, and then also returns `true`.
+    /// Waits until the command and its descendants have exited, and forwards signals meanwhile. Kills them
+    /// when `kill_deadline` resolves, and then also returns `true`.
     pub(super) async fn finish(
         &mut self,
         signals: &mut Signals,

@@ -61,7 +61,8 @@ fn left_without(seen: &ClusterAnswer, id: &str) -> String {
     }
 }
 
-/// Transfers leadership to the member with the node ID `to` or the given slot. If neither is given, the leader chooses.
+/// Transfers leadership to the member with the node ID `to` or the given slot. If neither is given, the
+/// leader chooses.
 pub(super) async fn transfer(
     client: &Client,
     output: &Output,

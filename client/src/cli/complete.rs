@@ -1,7 +1,8 @@
-//! Dynamic shell completion of keys, member slots and lock names. The scripts of [`super::manual::completion`] call
-//! this command.
+//! Dynamic shell completion of keys, member slots and lock names. The scripts of
+//! [`super::manual::completion`] call this command.
 //!
-//! The user's shell blocks meanwhile, so completion has a short timeout, uses stale reads, and ignores errors.
+//! The user's shell blocks meanwhile, so completion has a short timeout, uses stale reads, and ignores
+//! errors.
 
 use super::args::prefix::DELIMITER;
 use super::output::Output;

@@ -1,7 +1,7 @@
 //! The connection of a command: its endpoints, its credentials and the cluster that it expects.
 //!
-//! It is resolved once, from the flags, the variables and a [context](super::context), in that order. Every client of the process
-//! uses it, and so does every child process.
+//! It is resolved once, from the flags, the variables and a [context](super::context), in that order. Every
+//! client of the process uses it, and so does every child process.
 
 use super::context::{Context, Contexts};
 use super::error::CliError;
@@ -14,7 +14,8 @@ use std::sync::{Arc, OnceLock};
 
 /// The endpoints if nothing names any.
 pub(super) const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:3000";
-/// The variable that marks `BALSA_ENDPOINTS` as set by a parent command. It has the parent's context, a space, and its endpoints.
+/// The variable that marks `BALSA_ENDPOINTS` as set by a parent command. It has the parent's context, a
+/// space, and its endpoints.
 const PARENT: &str = "BALSA_PARENT_CONNECTION";
 
 static RESOLVED: OnceLock<Connection> = OnceLock::new();
@@ -98,9 +99,11 @@ impl Connection {
     }
 }
 
-/// Rereads the context, and expects the cluster that `balsa context accept` has recorded since. Returns its ID if it is new.
+/// Rereads the context, and expects the cluster that `balsa context accept` has recorded since. Returns its
+/// ID if it is new.
 ///
-/// Only a command that can start over may call this, because revisions and locks mean nothing in another cluster.
+/// Only a command that can start over may call this, because revisions and locks mean nothing in another
+/// cluster.
 pub(super) fn adopt_accepted_cluster() -> Option<String> {
     if set_variable("BALSA_EXPECTED_CLUSTER").is_some() {
         return None;
@@ -117,7 +120,8 @@ pub(super) fn adopt_accepted_cluster() -> Option<String> {
     Some(accepted)
 }
 
-/// Makes a child process use the connection of this process, except for the variables that `command` already sets or removes.
+/// Makes a child process use the connection of this process, except for the variables that `command` already
+/// sets or removes.
 pub(super) fn pass_to(command: &mut std::process::Command) {
     for (name, value) in Connection::current().iter().flat_map(|connection| &connection.variables) {
         if command.get_envs().any(|(own, _)| own == *name) {
@@ -130,8 +134,8 @@ pub(super) fn pass_to(command: &mut std::process::Command) {
     }
 }
 
-/// If a parent command has set `BALSA_ENDPOINTS` to `endpoints`, returns the name of its context, which is empty if it has none. A
-/// child that names another context ignores those endpoints.
+/// If a parent command has set `BALSA_ENDPOINTS` to `endpoints`, returns the name of its context, which is
+/// empty if it has none. A child that names another context ignores those endpoints.
 fn context_of_parent(endpoints: &str) -> Option<String> {
     let parent = std::env::var(PARENT).ok()?;
     parent.split_once(' ').filter(|(_, parents)| *parents == endpoints).map(|(context, _)| context.to_owned())
@@ -143,7 +147,8 @@ fn defaults(flags: &Flags<'_>, endpoints: &str, name: Option<&str>, context: Opt
         return Defaults { expected_cluster: given.map(ExpectedCluster::new), ..Defaults::default() };
     };
     let mut expected = given.or(cluster.clone()).map(ExpectedCluster::new);
-    // A context's token is for its cluster only, so other endpoints than its own must show that they belong to it.
+    // A context's token is for its cluster only, so other endpoints than its own must show that they belong
+    // to it.
     let is_elsewhere =
         address::endpoints(endpoints).any(|one| address::endpoints(&saved).all(|own| own != one));
     match &mut expected {

@@ -1,5 +1,5 @@
-//! Named contexts: the endpoints, credentials and expected ID of a cluster, in a file that the Python and TypeScript clients read
-//! too.
+//! Named contexts: the endpoints, credentials and expected ID of a cluster, in a file that the Python and
+//! TypeScript clients read too.
 
 use super::error::CliError;
 use crate::credentials::set_variable;

@@ -27,7 +27,8 @@ struct Listed<'a> {
     new: Option<&'a Item>,
 }
 
-/// Prints the action and key of each change, followed by the lines that differ. Returns `false` if the output is closed.
+/// Prints the action and key of each change, followed by the lines that differ. Returns `false` if the output
+/// is closed.
 pub(super) fn print_changes(
     output: &Output,
     changes: &[Change],
@@ -64,9 +65,9 @@ pub(super) fn describe(output: &Output, key: &str, sides: [Option<&Item>; 2], hi
     if hide_values { text } else { text + &difference(output, sides) }
 }
 
-/// Converts an old and a new value to the two texts that a diff compares. JSON strings are compared without their
-/// quotes, unless that would hide the difference. In a pipe, one-line strings keep their quotes, which scripts may
-/// expect.
+/// Converts an old and a new value to the two texts that a diff compares. JSON strings are compared without
+/// their quotes, unless that would hide the difference. In a pipe, one-line strings keep their quotes, which
+/// scripts may expect.
 fn comparable(output: &Output, sides: [Option<&Item>; 2]) -> [String; 2] {
     let strings = sides.map(|side| side.map_or_else(|| Ok(String::new()), Item::json::<String>));
     match strings {

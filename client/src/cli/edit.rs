@@ -68,7 +68,8 @@ fn edit_text(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box
     if is_cancelled(output, old, text) { Ok(None) } else { value::string(text).map(Some) }
 }
 
-/// Returns the edited JSON, or `None` if there is nothing to save. Reopens the editor while the JSON is invalid.
+/// Returns the edited JSON, or `None` if there is nothing to save. Reopens the editor while the JSON is
+/// invalid.
 fn edit_json(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box<RawValue>>, CliError> {
     let offered = if old.is_empty() { String::new() } else { pretty(old, JsonStyle::File) + "\n" };
     draft.offer(&offered)?;

@@ -37,8 +37,8 @@ pub(super) enum CliError {
         /// The error of the first batch of key changes that failed.
         why: String,
     },
-    /// An error that exits with [`EXIT_UNKNOWN`], because a part of the work may be done, or because exit code 1 of `balsa diff`
-    /// means that there are differences.
+    /// An error that exits with [`EXIT_UNKNOWN`], because a part of the work may be done, or because exit
+    /// code 1 of `balsa diff` means that there are differences.
     #[error("{0}")]
     Indeterminate(Box<CliError>),
     #[error(transparent)]
@@ -85,8 +85,8 @@ impl CliError {
             | CliError::Backup(_)
             | CliError::Watch(_)
             | CliError::OutputClosed => EXIT_NOT_APPLIED,
-            // A read that a node rejected has a definite result, so it exits with "not applied". A read that no node
-            // could serve exits with "unknown".
+            // A read that a node rejected has a definite result, so it exits with "not applied". A read that
+            // no node could serve exits with "unknown".
             CliError::Read(error) if is_rejection(&error.cause) => EXIT_NOT_APPLIED,
             CliError::Read(_) | CliError::PartiallyApplied { .. } | CliError::Indeterminate(_) => {
                 EXIT_UNKNOWN

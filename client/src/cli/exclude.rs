@@ -42,7 +42,8 @@ impl Exclusions {
         self.patterns.is_empty()
     }
 
-    /// Returns whether a pattern matches a name below the prefix or one of its folders. A pattern may repeat the prefix.
+    /// Returns whether a pattern matches a name below the prefix or one of its folders. A pattern may repeat
+    /// the prefix.
     pub(super) fn covers_name(&self, name: &str) -> bool {
         let mut is_covered = false;
         for pattern in self.patterns.iter().filter(|pattern| pattern.covers(&self.prefix, name)) {
@@ -87,7 +88,8 @@ impl Exclusions {
         output.warn_about(unused.map(|pattern| &pattern.text), "this --exclude matches no key");
     }
 
-    /// Warns about remaining keys that a pattern would cover if it applied in every folder, as in `.gitignore`.
+    /// Warns about remaining keys that a pattern would cover if it applied in every folder, as in
+    /// `.gitignore`.
     pub(super) fn warn_about_nested<'a>(
         &self,
         output: &Output,

@@ -26,7 +26,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// The interval at which a mirror is checked for an outage, or started again.
 const MIRROR_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs the command, and returns its exit code. Without `--restart`, returns only if the command does not start.
+/// Runs the command, and returns its exit code. Without `--restart`, returns only if the command does not
+/// start.
 pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Result<u8, CliError> {
     let cache = args.cache.as_deref().map(|path| Cache::new(path, &args.prefixes));
     let exec = Exec { client, output, args, cache };

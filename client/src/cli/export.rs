@@ -28,7 +28,8 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
         CliError::Failed(format!("cannot read the backup with {}: {error}", binary.display()))
     };
     let mut signals = Signals::for_shutdown()?;
-    // The container image has no directory for temporary files, and must be able to export a member's set-aside data.
+    // The container image has no directory for temporary files, and must be able to export a member's
+    // set-aside data.
     let data_directory = args.from.as_ref().map(Path::new).filter(|from| from.join("identity.json").exists());
     let scratch = data_directory
         .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
@@ -39,7 +40,8 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
         .args(args.revision.map(|at| format!("--at={at}")))
         .args(args.cluster.iter().flat_map(|id| ["--cluster", id]));
     command.envs(args.backup_key.iter().map(|file| ("BALSA_BACKUP_KEY", file)));
-    // In its own process group, the child outlives a signal that kills this process, and deletes the decrypted copy.
+    // In its own process group, the child outlives a signal that kills this process, and deletes the
+    // decrypted copy.
     command.arg("--").args(&args.from).arg(&args.prefix).stdout(Stdio::piped()).process_group(0);
     let mut child = command.spawn().map_err(|error| {
         failed(&format!("cannot run it ({error}); install it next to balsa or on the PATH"))

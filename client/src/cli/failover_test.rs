@@ -7,7 +7,8 @@ use super::output::Output;
 use crate::Client;
 use crate::failover::{self, Command, Plan, Processes};
 
-/// Runs the failover test on a running cluster, and prints its report. Fails for a violation or a failed operation.
+/// Runs the failover test on a running cluster, and prints its report. Fails for a violation or a failed
+/// operation.
 pub(super) async fn run(
     endpoints: &[&str],
     client: &Client,

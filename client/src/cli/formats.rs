@@ -1,4 +1,5 @@
-//! The file formats of `export`, `apply`, `import` and `sync`. YAML and TOML are converted to and from a JSON object.
+//! The file formats of `export`, `apply`, `import` and `sync`. YAML and TOML are converted to and from a JSON
+//! object.
 
 mod detect;
 mod document;
@@ -225,8 +226,8 @@ pub(super) fn losses(items: &[Item], format: FileFormat) -> Warnings {
     warnings
 }
 
-/// Returns whether exporting the item in `format` and importing it into an empty store restores its bytes and content
-/// type.
+/// Returns whether exporting the item in `format` and importing it into an empty store restores its bytes and
+/// content type.
 fn is_preserved(item: &Item, format: FileFormat) -> bool {
     let stored = value_json(item);
     match format {

@@ -31,7 +31,8 @@ impl<'a> UndoHint<'a> {
         }
     }
 
-    /// Prints how to revert an operation that ended early. `is_known` is false if it may have written further revisions.
+    /// Prints how to revert an operation that ended early. `is_known` is false if it may have written further
+    /// revisions.
     pub(super) fn print_for_part(self, revisions: &Revisions, is_known: bool) {
         self.print("to undo the finished part", revisions);
         if !is_known {
@@ -88,7 +89,8 @@ pub(super) fn suggest(output: &Output, purpose: &str, command: &str) {
     ));
 }
 
-/// Cuts a prefix before the first character that a terminal would not show as it is. The shorter prefix covers the same keys.
+/// Cuts a prefix before the first character that a terminal would not show as it is. The shorter prefix
+/// covers the same keys.
 fn printable<'a>(output: &Output, prefix: &'a str) -> &'a str {
     let is_changed = |sign: char| sign.is_control() || output.escaped(&sign.to_string()) != sign.to_string();
     prefix.split(is_changed).next().unwrap_or_default()

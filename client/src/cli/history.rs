@@ -19,8 +19,8 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, SystemTime};
 
-/// Calls `add` for each change to `key` since revision `from`, oldest first and with the previous value. Returns `true`
-/// if part of that history was compacted.
+/// Calls `add` for each change to `key` since revision `from`, oldest first and with the previous value.
+/// Returns `true` if part of that history was compacted.
 async fn changes(
     client: &Client,
     key: &str,
@@ -103,7 +103,8 @@ async fn first_change_since(client: &Client, key: &str, since: Moment) -> Result
     Ok(first)
 }
 
-/// Formats the column with a change's time and author. In a pipe it starts with the age, which scripts may expect.
+/// Formats the column with a change's time and author. In a pipe it starts with the age, which scripts may
+/// expect.
 fn when_and_who(output: &Output, stamp: &RevisionSummary) -> Option<String> {
     let (time_ms, author) = (stamp.time_ms?, output.escaped(stamp.author.as_ref()?));
     let age = (SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)).elapsed().unwrap_or_default();

@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// After the first endpoint has responded, the others get as long again, plus this time. So a hung node delays a command only briefly.
+/// After the first endpoint has responded, the others get as long again, plus this time. So a hung node
+/// delays a command only briefly.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the ID of the cluster. That needs no permission.
@@ -46,7 +47,8 @@ pub(super) async fn mismatch(client: &Client) -> Option<String> {
     responses.iter().find_map(|response| expected.mismatch(&response.endpoint, &response.headers))
 }
 
-/// Fails unless every endpoint shows that it belongs to the expected cluster, for a command that sends its own requests.
+/// Fails unless every endpoint shows that it belongs to the expected cluster, for a command that sends its
+/// own requests.
 pub(super) async fn verify_all(client: &Client) -> Result<(), CliError> {
     let (transport, request) =
         (client.transport(), plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent));
@@ -60,7 +62,8 @@ pub(super) async fn verify_all(client: &Client) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Fails if the endpoints belong to several clusters. Otherwise, each run of `balsa` would use whichever responds first.
+/// Fails if the endpoints belong to several clusters. Otherwise, each run of `balsa` would use whichever
+/// responds first.
 pub(super) async fn check_one_cluster(client: &Client) -> Result<(), CliError> {
     if client.transport().given().len() < 2 {
         return Ok(());
@@ -84,7 +87,8 @@ pub(super) fn conflict(clusters: &BTreeMap<String, String>) -> Option<String> {
 
 /// Sends a request to all endpoints, and returns up to `wanted` responses.
 ///
-/// Nodes without a leader are left out: after `recover`, former members may still run under the old cluster ID.
+/// Nodes without a leader are left out: after `recover`, former members may still run under the old cluster
+/// ID.
 async fn survey(client: &Client, path: &str, wanted: usize) -> Vec<BufferedResponse> {
     let (mut requests, limit) =
         (JoinSet::new(), (client.timeout() / 3).max(STRAGGLER_WAIT).min(client.timeout()));

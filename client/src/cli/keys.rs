@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 /// Items by their keys.
 pub(super) type Items = BTreeMap<String, Item>;
 
-/// Reads all keys with a prefix, at `revision` if one is given. Returns them with the revision of the read. Fails if a key is not
-/// valid UTF-8.
+/// Reads all keys with a prefix, at `revision` if one is given. Returns them with the revision of the read.
+/// Fails if a key is not valid UTF-8.
 pub(super) async fn read(
     client: &Client,
     prefix: &str,
@@ -20,8 +20,8 @@ pub(super) async fn read(
     while let Some(page) = range.page().await? {
         read_at = page.revision;
         for item in page.items {
-            // etcd clients can write keys that are not UTF-8. The HTTP API shows those with replacement characters, so
-            // using the displayed name would merge or rename them.
+            // etcd clients can write keys that are not UTF-8. The HTTP API shows those with replacement
+            // characters, so using the displayed name would merge or rename them.
             let key = item.key.clone();
             let is_text = !key.contains(char::REPLACEMENT_CHARACTER) || {
                 let same = client.range().start(&key).end(format!("{key}\0")).keys_only();
@@ -58,7 +58,8 @@ pub(super) fn is_same(one: &Item, other: &Item) -> bool {
         == (value(other), &other.value_base64, &other.content_type)
 }
 
-/// Returns a value as the contents of a file: a string without its quotes, and any other value as it was stored.
+/// Returns a value as the contents of a file: a string without its quotes, and any other value as it was
+/// stored.
 pub(super) fn file_bytes(item: &Item) -> Vec<u8> {
     match &item.value {
         Some(json) => item.json::<String>().unwrap_or_else(|_| json.get().to_owned()).into_bytes(),

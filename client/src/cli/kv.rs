@@ -14,7 +14,8 @@ use std::time::Duration;
 const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn get(client: &Client, output: &Output, args: GetArgs) -> Result<(), CliError> {
-    // A revision from one prefix's kept history says nothing about the times of another, so use their common prefix.
+    // A revision from one prefix's kept history says nothing about the times of another, so use their common
+    // prefix.
     let first = args.keys.first().map_or("", String::as_str);
     let ends = first.match_indices('/').map(|(at, _)| at + 1).chain([first.len()]);
     let common =

@@ -46,8 +46,8 @@ pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand)
     Ok(())
 }
 
-/// The maximum number of leases that `balsa lease list` shows in its table on a terminal. Each row needs a request to
-/// fetch the lease's keys.
+/// The maximum number of leases that `balsa lease list` shows in its table on a terminal. Each row needs a
+/// request to fetch the lease's keys.
 const TABLE_ROWS_MAX: usize = 100;
 
 async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {

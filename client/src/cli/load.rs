@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 /// How often the key given with `--until` is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs the load until `--duration`, `--until` or Ctrl-C stops it, and prints the report. Returns an error if the
-/// report has violations or failed operations.
+/// Runs the load until `--duration`, `--until` or Ctrl-C stops it, and prints the report. Returns an error if
+/// the report has violations or failed operations.
 pub(super) async fn run(
     endpoints: &[&str],
     client: &Client,
@@ -46,7 +46,8 @@ pub(super) struct LoadKeys<'a> {
 }
 
 impl<'a> LoadKeys<'a> {
-    /// Prints how to delete the keys if they are to stay. That comes before the load, because any signal may end it.
+    /// Prints how to delete the keys if they are to stay. That comes before the load, because any signal may
+    /// end it.
     pub(super) fn announce(plan: &Plan, clean: bool, output: &'a Output) -> LoadKeys<'a> {
         let keys = LoadKeys { prefix: format!("{}/", plan.prefix), clean, output };
         if !clean {
@@ -55,7 +56,8 @@ impl<'a> LoadKeys<'a> {
         keys
     }
 
-    /// With `--clean`, catches the signals that would end the process, and returns a future that waits for one.
+    /// With `--clean`, catches the signals that would end the process, and returns a future that waits for
+    /// one.
     pub(super) fn shutdown_signal(&self) -> Result<impl Future<Output = ()>, CliError> {
         let signals = self.clean.then(Signals::for_shutdown).transpose()?;
         Ok(async {

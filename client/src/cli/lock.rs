@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The command gets SIGTERM once the time for which the lock is certainly held drops to the lock's TTL divided by this number, or to
-/// [`MARGIN_MAX`] if that is shorter. It gets SIGKILL when no time is left.
+/// The command gets SIGTERM once the time for which the lock is certainly held drops to the lock's TTL
+/// divided by this number, or to [`MARGIN_MAX`] if that is shorter. It gets SIGKILL when no time is left.
 const MARGIN_TTL_DIVISOR: u32 = 6;
 const MARGIN_MAX: Duration = Duration::from_secs(5);
 /// The pause before a client that has lost its lease while waiting for a lock requests a new lease.
@@ -59,8 +59,8 @@ pub(super) fn fence(name: &str) -> Result<Fence, CliError> {
     Ok(Fence::new(name, token.ok_or_else(why)?))
 }
 
-/// Returns the owner label that `balsa locks` shows: the host name and the program. The program's arguments are left
-/// out because they may contain secrets.
+/// Returns the owner label that `balsa locks` shows: the host name and the program. The program's arguments
+/// are left out because they may contain secrets.
 fn owner(command: &[String]) -> String {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let program = command.first().and_then(|program| Path::new(program).file_name());
@@ -72,8 +72,8 @@ pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> 
     let ElectArgs { name, value, ttl, wait, holder: flags, command } = args;
     let value = value::json(value.into_bytes(), value::QUOTE_IT)?;
     let request = client.lock(name.clone()).owner(owner(&command)).show(name.clone(), &value);
-    // If there is a child command, standard output belongs to it, so the leadership announcement goes to standard
-    // error.
+    // If there is a child command, standard output belongs to it, so the leadership announcement goes to
+    // standard error.
     let on_acquired = |lock: &Lock| output.leads(lock.name(), lock.token(), !command.is_empty());
     let holder = Holder {
         client,
@@ -89,8 +89,8 @@ pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> 
 }
 
 impl Holder<'_> {
-    /// Acquires the lock and runs the command. Afterwards, also on errors, revokes the lease, which releases the lock or
-    /// leaves its queue.
+    /// Acquires the lock and runs the command. Afterwards, also on errors, revokes the lease, which releases
+    /// the lock or leaves its queue.
     async fn run(&self, request: LockRequest, on_acquired: impl FnOnce(&Lock)) -> Result<u8, CliError> {
         let mut signals = Signals::for_child()?;
         let mut session = tokio::select! {
@@ -122,15 +122,16 @@ impl Holder<'_> {
             if let Some(why) = failed {
                 self.output.to_stderr(&format!("balsa: the lock may stay held until its TTL expires: {why}"));
             } else if is_in_doubt {
-                // The outcome of the lock request was unknown, but revoking the lease has released the lock if it was
-                // granted.
+                // The outcome of the lock request was unknown, but revoking the lease has released the lock
+                // if it was granted.
                 return Err(CliError::Failed("the lock was not acquired".to_owned()));
             }
         }
         ended
     }
 
-    /// Waits for the lock. With `--wait forever`, a lost lease is replaced and the request joins the queue again.
+    /// Waits for the lock. With `--wait forever`, a lost lease is replaced and the request joins the queue
+    /// again.
     async fn acquire(&self, session: &mut KeptLease, request: LockRequest) -> Result<Lock, WriteError> {
         loop {
             let acquired = request.clone().wait(self.wait).dedicated_session(session).await;

@@ -9,7 +9,8 @@ use clap_mangen::Man;
 use std::io;
 use std::path::Path;
 
-/// The addition to clap's bash script that completes keys, member slots and lock names by querying the cluster.
+/// The addition to clap's bash script that completes keys, member slots and lock names by querying the
+/// cluster.
 const BASH: &str = r#"
 _with_names_of_balsa() {
     _balsa "$@"
@@ -52,8 +53,8 @@ pub(super) fn completion(shell: Shell, output: &Output) -> Result<(), CliError> 
     printed(output, with_names(shell, &script).as_bytes())
 }
 
-/// Removes hidden commands from a generated completion script, and adds the completion of keys, member slots and lock
-/// names.
+/// Removes hidden commands from a generated completion script, and adds the completion of keys, member slots
+/// and lock names.
 fn with_names(shell: Shell, script: &str) -> String {
     let command = Args::command();
     let hidden: Vec<&str> =

@@ -1,9 +1,10 @@
-//! The `balsa` command line tool. It parses arguments, calls the [`Client`], and prints the result as text or JSON. The
-//! exit code says whether a write was applied.
+//! The `balsa` command line tool. It parses arguments, calls the [`Client`], and prints the result as text or
+//! JSON. The exit code says whether a write was applied.
 //!
-//! Each family of commands has its own module. The shared modules are `args` (the clap definition), `connection` (which cluster),
-//! `prefix` (likely mistakes), `child` (supervision), `input` (files and standard input), `value` (JSON detection), `output`
-//! (printing, with `terminal` and `table`) and `error` (exit codes).
+//! Each family of commands has its own module. The shared modules are `args` (the clap definition),
+//! `connection` (which cluster), `prefix` (likely mistakes), `child` (supervision), `input` (files and
+//! standard input), `value` (JSON detection), `output` (printing, with `terminal` and `table`) and `error`
+//! (exit codes).
 
 mod access;
 mod args;
@@ -150,7 +151,8 @@ pub async fn run(args: Args) -> ExitCode {
     })
 }
 
-/// Runs `work`. If an interactive command is slow, tells the user on the terminal which endpoints it is waiting for.
+/// Runs `work`. If an interactive command is slow, tells the user on the terminal which endpoints it is
+/// waiting for.
 async fn with_slow_notice<T>(
     output: &Output,
     is_interactive: bool,

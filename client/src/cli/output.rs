@@ -1,5 +1,5 @@
-//! Printing of results and errors, as text or JSON. A closed pipe is not reported, but other write errors, such as a
-//! full disk, are.
+//! Printing of results and errors, as text or JSON. A closed pipe is not reported, but other write errors,
+//! such as a full disk, are.
 
 use super::args::Format;
 use super::table::{Cell, table};
@@ -39,8 +39,8 @@ pub(super) struct Output {
 #[derive(Debug)]
 pub(super) struct OutputFailure {
     pub(super) error: io::Error,
-    /// Whether the output that could not be written was the command's result, which makes the command fail. Otherwise
-    /// it was only the confirmation of a write that has succeeded anyway.
+    /// Whether the output that could not be written was the command's result, which makes the command fail.
+    /// Otherwise it was only the confirmation of a write that has succeeded anyway.
     pub(super) was_result: bool,
 }
 
@@ -72,19 +72,20 @@ impl Output {
         self.is_terminal
     }
 
-    /// Prepares a key or other user data for standard output: escapes control characters on a terminal, but not in a
-    /// pipe.
+    /// Prepares a key or other user data for standard output: escapes control characters on a terminal, but
+    /// not in a pipe.
     pub(super) fn text<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if self.is_terminal { terminal::visible(text) } else { text.into() }
     }
 
-    /// Prepares user data that may span lines for standard output: on a terminal, escapes control characters other than
-    /// tabs and line breaks.
+    /// Prepares user data that may span lines for standard output: on a terminal, escapes control characters
+    /// other than tabs and line breaks.
     pub(super) fn multiline<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if io::stdout().is_terminal() { terminal::visible_lines(text) } else { text.into() }
     }
 
-    /// Prints stored text: unchanged into a pipe, and on a terminal with control characters escaped and a final line break.
+    /// Prints stored text: unchanged into a pipe, and on a terminal with control characters escaped and a
+    /// final line break.
     pub(super) fn document(&self, text: &str) -> bool {
         if io::stdout().is_terminal() && !text.ends_with('\n') {
             self.line(&self.multiline(text))
@@ -307,8 +308,9 @@ impl Output {
         self.print_receipt(response, || deleted_text(response.deleted, response.revision));
     }
 
-    /// Prints the cluster's state and member table. `keys` describes which cluster keys the members have loaded, and
-    /// `backups` has the lines about scheduled backups. Returns `false` if the output could not be written.
+    /// Prints the cluster's state and member table. `keys` describes which cluster keys the members have
+    /// loaded, and `backups` has the lines about scheduled backups. Returns `false` if the output could not
+    /// be written.
     pub(super) fn status(
         &self,
         NodeStatus { state, raw }: &NodeStatus,
@@ -402,8 +404,8 @@ impl Output {
         match (self.format, problem) {
             (Format::Text, _) => self.to_stderr(&format!("balsa: {text}")),
             (Format::Json, Some(problem)) => {
-                // Print the error code as the node sent it: `Code` has no variants for access errors or for the codes
-                // of newer nodes.
+                // Print the error code as the node sent it: `Code` has no variants for access errors or for
+                // the codes of newer nodes.
                 let code = format!(r#""code":{}"#, json(&problem.code_text()));
                 self.to_stderr(&json(problem).replacen(r#""code":"other""#, &code, 1));
             }
@@ -414,8 +416,8 @@ impl Output {
     pub(super) fn render(&self, response: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
             Format::Text => text(),
-            // JSON allows DEL, C1 controls and bidirectional marks unescaped. Escaping them for the terminal does not
-            // change the JSON's meaning.
+            // JSON allows DEL, C1 controls and bidirectional marks unescaped. Escaping them for the terminal
+            // does not change the JSON's meaning.
             Format::Json => self.multiline(&json(response)).into_owned(),
         }
     }
@@ -451,8 +453,8 @@ fn time_left(lease: &LeaseState) -> String {
     format!("{} of {} left", format_ms(lease.remaining_ms.min(lease.ttl_ms)), format_ms(lease.ttl_ms))
 }
 
-/// Serializes a value as JSON on one line. Stored JSON may contain newlines, but never inside a string, so they are
-/// safely replaced by spaces.
+/// Serializes a value as JSON on one line. Stored JSON may contain newlines, but never inside a string, so
+/// they are safely replaced by spaces.
 pub(super) fn json(response: &impl Serialize) -> String {
     let text = serde_json::to_string(response).unwrap_or_else(|error| format!("\"{error}\""));
     on_one_line(text)

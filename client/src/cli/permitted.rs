@@ -5,7 +5,8 @@ use super::output::Output;
 use crate::Client;
 use balsa_wire::access::Right;
 
-/// Runs `list` for `prefix`. If that is denied, runs it for each longer prefix on which the caller has one of `rights`.
+/// Runs `list` for `prefix`. If that is denied, runs it for each longer prefix on which the caller has one of
+/// `rights`.
 pub(super) async fn list(
     client: &Client,
     output: &Output,

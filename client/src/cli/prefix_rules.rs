@@ -21,7 +21,8 @@ pub(super) async fn run(client: &Client, output: &Output, command: PrefixCommand
             let (old, mut rule) = (status_of(&prefix), PrefixRule::default());
             let has_own_quota = !old.inherited && old.max_bytes.or(old.max_keys).is_some();
             if has_own_quota || max_bytes.or(max_keys).is_some() {
-                // A folder's own quota replaces the inherited one, so copy the other limit, even if the folder is still empty.
+                // A folder's own quota replaces the inherited one, so copy the other limit, even if the
+                // folder is still empty.
                 let is_folder = prefix.bytes().skip(1).filter(|byte| *byte == b'/').count() == 1;
                 let quota = status_of(if is_folder && !has_own_quota { EACH_FOLDER } else { &prefix });
                 rule.max_bytes = max_bytes.map_or(quota.max_bytes, |limit| limit.0);

@@ -118,7 +118,8 @@ pub(super) async fn delete_prefix(
     Ok(())
 }
 
-/// Deletes a prefix batch by batch. A signal stops the deletion after the current batch, so that its undo is exact.
+/// Deletes a prefix batch by batch. A signal stops the deletion after the current batch, so that its undo is
+/// exact.
 async fn delete_batches(
     client: &Client,
     prefix: &str,

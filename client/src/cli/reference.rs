@@ -1,6 +1,7 @@
 //! Generates the CLI reference, `docs/reference/cli.md`, from the clap definition of `balsa`.
 //!
-//! The test fails if the page is out of date. `BALSA_BLESS=1 cargo test -p balsa-client --lib reference` rewrites the page.
+//! The test fails if the page is out of date. `BALSA_BLESS=1 cargo test -p balsa-client --lib reference`
+//! rewrites the page.
 
 use super::Args;
 use clap::{Arg, Command, CommandFactory};
@@ -50,8 +51,8 @@ fn visible_subcommands(command: &Command) -> Vec<&Command> {
     command.get_subcommands().filter(|child| !child.is_hide_set() && child.get_name() != "help").collect()
 }
 
-/// Appends the Markdown sections for `command` and its subcommands to the CLI reference page. `heading` is the Markdown
-/// heading marker.
+/// Appends the Markdown sections for `command` and its subcommands to the CLI reference page. `heading` is
+/// the Markdown heading marker.
 fn write_command(page: &mut String, command: &Command, parent: &str, heading: &str) {
     let name = format!("{parent} {}", command.get_name());
     let usage = command.clone().render_usage().to_string();
@@ -90,8 +91,8 @@ fn about(command: &Command) -> String {
     command.get_about().map(ToString::to_string).unwrap_or_default()
 }
 
-/// Returns an argument's help with its possible values, default, aliases and environment variable. The variable's current
-/// value is left out, so that the page does not depend on the environment of the test.
+/// Returns an argument's help with its possible values, default, aliases and environment variable. The
+/// variable's current value is left out, so that the page does not depend on the environment of the test.
 fn description(argument: &Arg) -> String {
     let mut text = argument.get_help().map(ToString::to_string).unwrap_or_default();
     if argument.get_action().takes_values() {

@@ -84,7 +84,8 @@ pub(super) fn named(name: &str) -> Result<Vec<Pid>, CliError> {
 pub(super) fn signal(pids: &[Pid], signal: Signal) -> Result<bool, CliError> {
     let mut is_running = false;
     let reload = RELOAD_SIGNALS.iter().find(|(_, it)| *it == signal);
-    // A program that has only just started may have no handler yet. Beside one that has, it is taken for a namesake.
+    // A program that has only just started may have no handler yet. Beside one that has, it is taken for a
+    // namesake.
     let (ready, others): (Vec<Pid>, Vec<Pid>) =
         pids.iter().partition(|pid| reload.is_none() || handles(**pid, signal));
     if let (Some((name, _)), [], [pid, ..]) = (reload, &ready[..], &others[..]) {
@@ -108,7 +109,8 @@ pub(super) fn signal(pids: &[Pid], signal: Signal) -> Result<bool, CliError> {
     Ok(is_running)
 }
 
-/// Returns whether a process catches `signal`, or blocks it in order to wait for it. Without `/proc`, that is assumed.
+/// Returns whether a process catches `signal`, or blocks it in order to wait for it. Without `/proc`, that is
+/// assumed.
 fn handles(pid: Pid, signal: Signal) -> bool {
     let status = status(pid);
     let mask = |field: &str| status.get(field).and_then(|mask| u64::from_str_radix(mask, 16).ok());

@@ -1,5 +1,5 @@
-//! `balsa restore`: delegates to `balsa-node restore`, because only the node binary knows the format of a data
-//! directory.
+//! `balsa restore`: delegates to `balsa-node restore`, because only the node binary knows the format of a
+//! data directory.
 
 use super::error::CliError;
 use std::ffi::OsString;
@@ -7,7 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Replaces this process with `balsa-node restore`, so that signals reach the restore. Returns only if that fails.
+/// Replaces this process with `balsa-node restore`, so that signals reach the restore. Returns only if that
+/// fails.
 pub(super) fn run(arguments: &[OsString]) -> Result<u8, CliError> {
     let binary = node_binary();
     let error = Command::new(&binary).arg("restore").args(arguments).exec();

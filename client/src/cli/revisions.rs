@@ -11,7 +11,8 @@ use balsa_wire::zone::TypedMoment;
 
 const UNKNOWN: &str = "unknown";
 
-/// Looks up a moment. If the common history does not reach it, tries the history that is kept for `key`, which may be a prefix.
+/// Looks up a moment. If the common history does not reach it, tries the history that is kept for `key`,
+/// which may be a prefix.
 pub(super) async fn find(client: &Client, moment: Moment, key: &str) -> Result<RevisionTime, ReadError> {
     let is_gone =
         |error: &ReadError| error.cause.problem().is_some_and(|problem| problem.oldest_revision.is_some());
@@ -43,7 +44,8 @@ async fn resolve(client: &Client, output: &Output, moment: Moment, key: &str) ->
     Ok(found.revision)
 }
 
-/// Resolves the moment of a destructive command. If the local zone would select another revision, prompts or warns first.
+/// Resolves the moment of a destructive command. If the local zone would select another revision, prompts or
+/// warns first.
 pub(super) async fn resolve_typed(
     client: &Client,
     output: &Output,

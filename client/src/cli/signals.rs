@@ -1,4 +1,5 @@
-//! Listening for signals. Handlers are required because the kernel does not deliver unhandled signals to PID 1 of a container.
+//! Listening for signals. Handlers are required because the kernel does not deliver unhandled signals to PID
+//! 1 of a container.
 
 use super::error::CliError;
 use rustix::process::Signal;
@@ -35,7 +36,8 @@ impl Received {
         self.number == signal.as_raw()
     }
 
-    /// Returns whether the signal means "stop". SIGHUP does so only if the terminal is gone, and otherwise means "reload".
+    /// Returns whether the signal means "stop". SIGHUP does so only if the terminal is gone, and otherwise
+    /// means "reload".
     pub(super) fn asks_to_stop(self) -> bool {
         is_among(self.number, &STOPS) || self.is(Signal::HUP) && self.is_terminal_gone
     }
@@ -63,7 +65,8 @@ impl Signals {
         Signals::listen((1..=NUMBER_MAX).filter(|number| !is_left_alone(number)))
     }
 
-    /// Like [`Signals::for_child`], but also catches Ctrl-Z, which would leave a service running unsupervised.
+    /// Like [`Signals::for_child`], but also catches Ctrl-Z, which would leave a service running
+    /// unsupervised.
     pub(super) fn for_service() -> Result<Signals, CliError> {
         let mut signals = Signals::for_child()?;
         if signals.had_terminal {
@@ -91,7 +94,8 @@ impl Signals {
         Ok(Signals { listeners, had_terminal: has_terminal(), was_received: false })
     }
 
-    /// Awaits one step of a longer operation, so that its outcome can be reported. Only a second signal abandons it.
+    /// Awaits one step of a longer operation, so that its outcome can be reported. Only a second signal
+    /// abandons it.
     pub(super) async fn finish<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         let mut step = std::pin::pin!(step);
         loop {

@@ -144,7 +144,8 @@ fn invalid(file: &Path, error: &anyhow::Error, hide_values: bool) -> CliError {
     CliError::Usage(format!("{}: {}", name_of(file), describe(error, hide_values)))
 }
 
-/// Describes an error in a file. Parsers quote what they reject, so with `hide_values` only the line's number is kept.
+/// Describes an error in a file. Parsers quote what they reject, so with `hide_values` only the line's number
+/// is kept.
 fn describe(error: &anyhow::Error, hide_values: bool) -> String {
     let text = format!("{error:#}");
     if !hide_values {

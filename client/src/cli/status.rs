@@ -110,8 +110,8 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
 
 /// Asks the nodes why the cluster cannot serve requests, and returns a node's explanation if there is one.
 ///
-/// A request with a short timeout ends before the node rejects it, so the timeout error alone would blame a node that
-/// is healthy.
+/// A request with a short timeout ends before the node rejects it, so the timeout error alone would blame a
+/// node that is healthy.
 pub(super) async fn outage(endpoints: &str) -> Option<String> {
     let client =
         Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
@@ -127,7 +127,8 @@ struct Poll {
     responses: Vec<NodeStatus>,
     /// The configured endpoints that did not respond, each with its error.
     silent: Vec<(String, Cause)>,
-    /// The other members' addresses that require credentials. In a Pod, only the local node trusts a client without any.
+    /// The other members' addresses that require credentials. In a Pod, only the local node trusts a client
+    /// without any.
     rejecting: BTreeSet<String>,
     /// The cluster ID reported by each configured endpoint that is a running member.
     clusters: BTreeMap<String, String>,
@@ -135,9 +136,10 @@ struct Poll {
 
 /// Queries the configured endpoints and the members that they list.
 ///
-/// Always waits for the configured endpoints. Waits for other members only until the leader has responded, because
-/// their addresses may be unreachable from this machine. The exception is text output for a cluster with cluster keys
-/// or scheduled backups, which needs every member's response. So do backups that seem overdue, in any format.
+/// Always waits for the configured endpoints. Waits for other members only until the leader has responded,
+/// because their addresses may be unreachable from this machine. The exception is text output for a cluster
+/// with cluster keys or scheduled backups, which needs every member's response. So do backups that seem
+/// overdue, in any format.
 async fn query_all(client: &Client, format: Format) -> Poll {
     let (transport, limit) = (client.transport(), STATUS_TIMEOUT.min(client.timeout()));
     let given = transport.given();
@@ -158,8 +160,8 @@ async fn query_all(client: &Client, format: Format) -> Poll {
         let is_given = given.contains(&address);
         given_left -= usize::from(is_given);
         match result.and_then(|response| parse::<NodeStatus>(&response)) {
-            // Behind a port-forward, a member's address may lead to an unrelated cluster. Ignore responses from other
-            // clusters.
+            // Behind a port-forward, a member's address may lead to an unrelated cluster. Ignore responses
+            // from other clusters.
             Ok(report)
                 if !is_given && round.responses.iter().all(|it| it.state.cluster != report.state.cluster) => {
             }
@@ -198,8 +200,9 @@ async fn query_all(client: &Client, format: Format) -> Poll {
     round
 }
 
-/// Picks the most authoritative status: from a running member that knows a leader, with the highest term, preferably
-/// from the leader itself. Ties go to the lowest slot, because only that node knows why the restore at bootstrap fails.
+/// Picks the most authoritative status: from a running member that knows a leader, with the highest term,
+/// preferably from the leader itself. Ties go to the lowest slot, because only that node knows why the
+/// restore at bootstrap fails.
 fn best(responses: &[NodeStatus]) -> Option<&NodeStatus> {
     responses.iter().max_by_key(|NodeStatus { state, .. }| {
         let is_member = state.phase == Phase::Running;
@@ -213,7 +216,8 @@ fn best(responses: &[NodeStatus]) -> Option<&NodeStatus> {
     })
 }
 
-/// Returns the slot of a running member that waits for something, and for what. The leader sees only its silence.
+/// Returns the slot of a running member that waits for something, and for what. The leader sees only its
+/// silence.
 fn wait_of(NodeStatus { state, .. }: &NodeStatus) -> Option<(u32, String)> {
     let what = state.waiting_for.clone().filter(|_| state.phase == Phase::Running)?;
     Some((state.slot, what))
@@ -227,8 +231,9 @@ fn keys_of(NodeStatus { state, raw }: &NodeStatus) -> Option<(String, Vec<String
     Some((state.node.clone()?, keys.unwrap_or_default()))
 }
 
-/// Describes which members have loaded which cluster keys (the cluster's shared secrets). Returns `None` if no member
-/// is known to have one. `rejecting` has the addresses of the members that require credentials which this client lacks.
+/// Describes which members have loaded which cluster keys (the cluster's shared secrets). Returns `None` if
+/// no member is known to have one. `rejecting` has the addresses of the members that require credentials
+/// which this client lacks.
 fn describe_keys(members: &[Member], keys: &Keys, rejecting: &BTreeSet<String>) -> Option<String> {
     members.iter().filter_map(|member| keys.get(&member.id)).find(|keys| !keys.is_empty())?;
     let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -277,8 +282,9 @@ fn with_name(verdict: Verdict, report: &NodeStatus) -> Verdict {
     Verdict { title: format!("{name}: {}", verdict.title), ..verdict }
 }
 
-/// Prints the health verdict and the suggested repairs. On a terminal they precede the table. In a pipe, standard
-/// output keeps its stable format, and the verdict goes to standard error if it is unhealthy or has findings.
+/// Prints the health verdict and the suggested repairs. On a terminal they precede the table. In a pipe,
+/// standard output keeps its stable format, and the verdict goes to standard error if it is unhealthy or has
+/// findings.
 fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findings: &[Finding]) {
     let mut lines = vec![format!("{} {}", verdict.title, verdict.text)];
     for finding in findings {

@@ -1,6 +1,8 @@
-//! `balsa sync`: keeps a file or directory equal to the keys under a prefix, and runs a command after it has changed.
+//! `balsa sync`: keeps a file or directory equal to the keys under a prefix, and runs a command after it has
+//! changed.
 //!
-//! The file is rendered from one snapshot of a [`Mirror`]. Whatever fails after the start is retried with backoff.
+//! The file is rendered from one snapshot of a [`Mirror`]. Whatever fails after the start is retried with
+//! backoff.
 
 mod directory;
 mod hooks;
@@ -76,8 +78,8 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
     Ok(if args.once { by_signal(signal) } else { 0 })
 }
 
-/// Rolls back the files that a killed process has left unchecked. This must not wait for the cluster. The first
-/// update tries again, and reports any error.
+/// Rolls back the files that a killed process has left unchecked. This must not wait for the cluster. The
+/// first update tries again, and reports any error.
 fn undo_interrupted_check(args: &SyncArgs) {
     if args.file.join(STATE_DIRECTORY).is_dir() {
         let _ = Directory::open(&args.file);
@@ -86,7 +88,8 @@ fn undo_interrupted_check(args: &SyncArgs) {
     }
 }
 
-/// Waits for a signal that ends the process. SIGHUP notifies `reload` instead, unless it means that the terminal is gone.
+/// Waits for a signal that ends the process. SIGHUP notifies `reload` instead, unless it means that the
+/// terminal is gone.
 async fn stop_signal(signals: &mut Signals, reload: Option<&Notify>) -> Received {
     loop {
         let signal = signals.stopped().await;
@@ -102,8 +105,8 @@ struct FileSync<'a> {
     output: &'a Output,
     args: &'a SyncArgs,
     hooks: Hooks<'a>,
-    /// Whether the command has yet to succeed with the current file. That is so at startup, because an earlier process may have
-    /// stopped just after writing the file.
+    /// Whether the command has yet to succeed with the current file. That is so at startup, because an
+    /// earlier process may have stopped just after writing the file.
     is_command_due: bool,
     /// Whether `--switch-prefix` is still unused. It applies once, or two processes would take turns forever.
     may_switch_prefix: bool,
@@ -116,7 +119,8 @@ struct FileSync<'a> {
     outage: Option<Outage>,
 }
 
-/// A run of the render command. It is reused, or output with a timestamp would cause a reload at each refresh.
+/// A run of the render command. It is reused, or output with a timestamp would cause a reload at each
+/// refresh.
 struct RenderRun {
     input: Vec<u8>,
     output: Vec<u8>,
@@ -353,8 +357,8 @@ impl FileSync<'_> {
         }
     }
 
-    /// Waits until the keys have changed and settled, or until `end`, and reports outages meanwhile. Returns whether the keys have
-    /// changed.
+    /// Waits until the keys have changed and settled, or until `end`, and reports outages meanwhile. Returns
+    /// whether the keys have changed.
     async fn wait(&mut self, mirror: &mut Mirror, end: Instant) -> bool {
         loop {
             match mirror.error() {

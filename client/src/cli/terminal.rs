@@ -1,5 +1,5 @@
-//! Text formatting for terminals: pretty-prints and colours JSON, and escapes control characters so that stored data
-//! cannot inject escape sequences.
+//! Text formatting for terminals: pretty-prints and colours JSON, and escapes control characters so that
+//! stored data cannot inject escape sequences.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -10,7 +10,8 @@ const TEXT: &str = "\x1b[32m";
 const NUMBER: &str = "\x1b[33m";
 const WORD: &str = "\x1b[35m";
 
-/// The budget for pretty-printing: indentation may add this many bytes per byte of JSON, plus [`INDENT_BYTES_FREE`].
+/// The budget for pretty-printing: indentation may add this many bytes per byte of JSON, plus
+/// [`INDENT_BYTES_FREE`].
 const INDENT_BYTES_PER_BYTE: usize = 16;
 const INDENT_BYTES_FREE: usize = 1 << 20;
 /// The maximum depth that is indented when indenting the whole JSON text would exceed the indentation budget.
@@ -26,8 +27,8 @@ pub(super) fn visible_lines(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
 }
 
-/// Escapes each control character and bidirectional mark in `text`, unless the predicate `keep` returns `true` for the
-/// rest of the text from that character on.
+/// Escapes each control character and bidirectional mark in `text`, unless the predicate `keep` returns
+/// `true` for the rest of the text from that character on.
 fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
     let is_hidden = |c: char| {
         c.is_control()
@@ -97,8 +98,8 @@ pub(super) enum JsonStyle {
     Coloured,
 }
 
-/// Returns the nesting depth down to which `json` can be indented within the size budget. The size of full indentation
-/// is quadratic in the depth.
+/// Returns the nesting depth down to which `json` can be indented within the size budget. The size of full
+/// indentation is quadratic in the depth.
 fn indented_depth_max(json: &str) -> usize {
     let (mut depth, mut indent_bytes) = (0usize, 0usize);
     for token in tokens(json) {

@@ -42,8 +42,8 @@ async fn list(
     while !args.recursive
         && let Some(page) = request.level(DELIMITER).await?
     {
-        // The response has a sorted list of folders and a sorted list of keys. Merge the two lists to print all entries
-        // in name order.
+        // The response has a sorted list of folders and a sorted list of keys. Merge the two lists to print
+        // all entries in name order.
         let (mut folders, mut items) = (page.folders.iter().peekable(), page.items.iter().peekable());
         loop {
             let is_folder = match (folders.peek(), items.peek()) {

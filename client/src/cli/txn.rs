@@ -7,8 +7,8 @@ use crate::Client;
 use balsa_wire::txn::TxnRequest;
 use std::path::Path;
 
-/// Runs the transaction in `file`. If no such file exists and the argument starts with `{`, the argument itself is the
-/// JSON.
+/// Runs the transaction in `file`. If no such file exists and the argument starts with `{`, the argument
+/// itself is the JSON.
 pub(super) async fn run(client: &Client, output: &Output, file: &Path) -> Result<(), CliError> {
     let given = file.to_str().filter(|name| name.trim_start().starts_with('{') && !file.exists());
     let text = given.map_or_else(|| input::text(file), |given| Ok(given.to_owned()))?;

@@ -223,8 +223,8 @@ impl Undo<'_> {
         Ok(plan)
     }
 
-    /// Makes a dry run, and passes each batch to `visit` until that returns `false`. A missing permission is only a warning if
-    /// `is_final`, because no real run follows.
+    /// Makes a dry run, and passes each batch to `visit` until that returns `false`. A missing permission is
+    /// only a warning if `is_final`, because no real run follows.
     async fn preview(
         &self,
         is_final: bool,
@@ -393,7 +393,8 @@ fn denied(Denial { code, detail }: Denial) -> CliError {
     WriteError::NotApplied(Cause::Problem(Box::new(problem))).into()
 }
 
-/// Prints the keys that are left alone, and in a dry run also the others. Returns `false` if the output is closed.
+/// Prints the keys that are left alone, and in a dry run also the others. Returns `false` if the output is
+/// closed.
 fn list_keys(output: &Output, batch: &RevertAnswer, dry_run: bool) -> bool {
     let mut lists = vec![("changed", &batch.changed_since), ("leased", &batch.leased)];
     if dry_run {

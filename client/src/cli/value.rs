@@ -1,4 +1,5 @@
-//! Interpretation of values given on the command line: decides between JSON and text, and detects likely mistakes.
+//! Interpretation of values given on the command line: decides between JSON and text, and detects likely
+//! mistakes.
 
 use super::error::CliError;
 use balsa_wire::kv::Item;
@@ -6,11 +7,12 @@ use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
 use serde_json::value::{RawValue, to_raw_value};
 use std::path::Path;
 
-/// The advice for an argument that looks like JSON but is invalid. Most likely the shell has removed its quotes.
+/// The advice for an argument that looks like JSON but is invalid. Most likely the shell has removed its
+/// quotes.
 pub(super) const QUOTE_IT: &str = "quote it for the shell, as in '{\"color\":\"blue\"}'";
 
-/// Converts user input to a JSON value: valid JSON is kept byte for byte, and other text becomes a string. Input that
-/// looks like malformed JSON is rejected with `advice` in the error.
+/// Converts user input to a JSON value: valid JSON is kept byte for byte, and other text becomes a string.
+/// Input that looks like malformed JSON is rejected with `advice` in the error.
 pub(super) fn json(bytes: Vec<u8>, advice: &str) -> Result<Box<RawValue>, CliError> {
     let text = utf8(bytes)?;
     let unmarked = text.trim_start_matches(BYTE_ORDER_MARK).trim();
@@ -30,7 +32,8 @@ pub(super) fn only_json(bytes: Vec<u8>) -> Result<Box<RawValue>, CliError> {
     value.map(RawValue::to_owned).map_err(|error| CliError::Usage(format!("the value is not JSON: {error}")))
 }
 
-/// Converts input to a JSON string, even if it is valid JSON. If `is_piped` is set, one trailing newline is removed.
+/// Converts input to a JSON string, even if it is valid JSON. If `is_piped` is set, one trailing newline is
+/// removed.
 pub(super) fn text(bytes: Vec<u8>, is_piped: bool) -> Result<Box<RawValue>, CliError> {
     let text = utf8(bytes)?;
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
@@ -63,8 +66,9 @@ pub(super) fn string(text: &str) -> Result<Box<RawValue>, CliError> {
     to_raw_value(text).map_err(|error| CliError::Usage(error.to_string()))
 }
 
-/// Returns whether invalid JSON was probably meant to be JSON: it starts like an object or array, possibly with its
-/// quotes removed by a shell. Other bracketed text, such as `[server]`, `{{ .Port }}` or `[::1]:3000`, does not count.
+/// Returns whether invalid JSON was probably meant to be JSON: it starts like an object or array, possibly
+/// with its quotes removed by a shell. Other bracketed text, such as `[server]`, `{{ .Port }}` or
+/// `[::1]:3000`, does not count.
 fn is_meant_as_json(text: &str) -> bool {
     let Some(inner) = text.strip_prefix(['{', '[']).map(str::trim_start) else { return false };
     let ends_word = |c: char| c.is_whitespace() || "{}[],:\"'".contains(c);
@@ -77,8 +81,8 @@ fn is_meant_as_json(text: &str) -> bool {
     if text.starts_with('{') { after.starts_with(':') } else { after.starts_with(',') || after == "]" }
 }
 
-/// Returns a hint if the stored value is probably not what the user meant by `argument`. `json` is the stored value, if
-/// [`json`] produced it.
+/// Returns a hint if the stored value is probably not what the user meant by `argument`. `json` is the stored
+/// value, if [`json`] produced it.
 pub(super) fn hint(argument: &str, json: Option<&RawValue>) -> Option<String> {
     if let Some(file) = argument.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
         return Some(format!(
@@ -107,7 +111,8 @@ fn is_open_file(argument: &str) -> bool {
     argument == "/dev/stdin" || argument.starts_with("/dev/fd/") || argument.starts_with("/proc/self/fd/")
 }
 
-/// Returns a hint if a JSON number would not survive a round trip through `f64`, like the version `1.10` or a long ID.
+/// Returns a hint if a JSON number would not survive a round trip through `f64`, like the version `1.10` or a
+/// long ID.
 fn number_hint(json: &str) -> Option<String> {
     let number: f64 = json.parse().ok()?;
     (number.to_string() != json).then(|| {

@@ -1,4 +1,5 @@
-//! `balsa wait`: reads a key, and then watches it from the revision of that read, so that no change is missed.
+//! `balsa wait`: reads a key, and then watches it from the revision of that read, so that no change is
+//! missed.
 
 use super::args::WaitArgs;
 use super::error::{CliError, is_rejection};
@@ -17,8 +18,8 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let wanted = args.value.map(|value| value::json(value.into_bytes(), value::QUOTE_IT)).transpose()?;
-    // The last connection error, or `None` while the key's state is known. When `balsa wait` times out, this error
-    // distinguishes a cluster outage from a key that never met the awaited condition.
+    // The last connection error, or `None` while the key's state is known. When `balsa wait` times out, this
+    // error distinguishes a cluster outage from a key that never met the awaited condition.
     let last_failure = RefCell::new(Some(Cause::Deadline));
     let waiting = until(client, &args.key, wanted.as_deref(), args.absent, &last_failure);
     let waited = tokio::time::timeout(timeout, waiting).await;
@@ -45,14 +46,15 @@ pub(super) async fn wait(
     }
 }
 
-/// Returns whether the key has this value. Stored text also matches JSON that is spelled the same, such as `5` or `true`.
+/// Returns whether the key has this value. Stored text also matches JSON that is spelled the same, such as
+/// `5` or `true`.
 fn has_value(item: &Item, wanted: &RawValue) -> bool {
     item.value.as_ref().is_some_and(|value| value.get() == wanted.get())
         || (item.content_type.is_some() && item.json::<String>().is_ok_and(|text| text == wanted.get()))
 }
 
-/// Waits until the key exists, has the value `wanted`, or with `absent` is deleted. Returns the key's item at that
-/// moment, or `None` if the key is absent.
+/// Waits until the key exists, has the value `wanted`, or with `absent` is deleted. Returns the key's item at
+/// that moment, or `None` if the key is absent.
 async fn until(
     client: &Client,
     key: &str,

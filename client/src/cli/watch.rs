@@ -50,8 +50,8 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
     while left > 0 {
         let event = match watch.next().await {
             Ok(event) => event,
-            // Retry instead of exiting: the running watch knows its last revision, which would be lost if a supervisor
-            // restarted the process.
+            // Retry instead of exiting: the running watch knows its last revision, which would be lost if a
+            // supervisor restarted the process.
             Err(WatchError::Failed(cause)) if has_begun && !is_rejection(&cause) => {
                 output.to_stderr(&format!("balsa: no node answers, trying again: {cause}"));
                 tokio::time::sleep(PAUSE).await;

@@ -4,9 +4,9 @@ use super::Striker;
 use balsa_wire::cluster::Member;
 use std::process::Stdio;
 
-/// Kills the leader by running `sh -c COMMAND`. These environment variables identify the leader: `BALSA_LEADER_ID`,
-/// `BALSA_LEADER_SLOT`, `BALSA_LEADER_ADDRESS` (for clients) and `BALSA_LEADER_PEER_ADDRESS`. A second command can
-/// restart the node.
+/// Kills the leader by running `sh -c COMMAND`. These environment variables identify the leader:
+/// `BALSA_LEADER_ID`, `BALSA_LEADER_SLOT`, `BALSA_LEADER_ADDRESS` (for clients) and
+/// `BALSA_LEADER_PEER_ADDRESS`. A second command can restart the node.
 #[derive(Clone, Debug)]
 pub struct Command {
     strike: String,

@@ -1,7 +1,7 @@
 //! A probe that follows one leader's process through a fault, to tell a handover from a crash.
 //!
-//! A node counts leader changes from the start of its process. After an election, the count has therefore grown if the same
-//! process responds, and has started over if the node was restarted.
+//! A node counts leader changes from the start of its process. After an election, the count has therefore
+//! grown if the same process responds, and has started over if the node was restarted.
 
 use super::{Failure, POLL_INTERVAL};
 use crate::Client;
@@ -12,10 +12,12 @@ use std::time::{Duration, Instant};
 
 /// The timeout for reading the probed node's status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the first request is retried. It has to resolve a name and open a connection, possibly on a busy host.
+/// How long the first request is retried. It has to resolve a name and open a connection, possibly on a busy
+/// host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A probe that polls the status of one node: the one that was the leader when [`LeaderProbe::connect`] was called.
+/// A probe that polls the status of one node: the one that was the leader when [`LeaderProbe::connect`] was
+/// called.
 #[derive(Debug)]
 pub struct LeaderProbe {
     client: Client,
@@ -24,8 +26,8 @@ pub struct LeaderProbe {
 }
 
 impl LeaderProbe {
-    /// Connects to the leader and records its status. Call this before injecting the fault: the connection stays open,
-    /// so the probe still works once the node's DNS name no longer resolves.
+    /// Connects to the leader and records its status. Call this before injecting the fault: the connection
+    /// stays open, so the probe still works once the node's DNS name no longer resolves.
     pub async fn connect(client: &Client, leader: &Member) -> Result<LeaderProbe, Failure> {
         let started = Instant::now();
         let before = loop {
@@ -37,8 +39,8 @@ impl LeaderProbe {
         Ok(LeaderProbe { client: client.clone(), address: leader.client_address.clone(), before })
     }
 
-    /// Waits until the former leader's process follows a new leader (`true`), or until it stops responding or has
-    /// restarted (`false`).
+    /// Waits until the former leader's process follows a new leader (`true`), or until it stops responding or
+    /// has restarted (`false`).
     ///
     /// A process that exits within milliseconds of its leadership handover may be missed.
     pub async fn saw_handover(&self) -> bool {

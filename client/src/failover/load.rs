@@ -1,10 +1,12 @@
-//! The load of the failover test: operations start on a fixed schedule, while the number in flight is bounded.
+//! The load of the failover test: operations start on a fixed schedule, while the number in flight is
+//! bounded.
 //!
-//! An operation that is due at the bound is skipped. Otherwise, a process that is short of CPU time would build a backlog,
-//! and its requests would time out before they were sent. A stalled cluster still fails the operations in flight.
+//! An operation that is due at the bound is skipped. Otherwise, a process that is short of CPU time would
+//! build a backlog, and its requests would time out before they were sent. A stalled cluster still fails the
+//! operations in flight.
 //!
-//! Each write uses a unique key. Each read picks a key whose write was acknowledged before the read started, so a missing
-//! key proves a lost write.
+//! Each write uses a unique key. Each read picks a key whose write was acknowledged before the read started,
+//! so a missing key proves a lost write.
 
 use super::record::{Read, ReadResult, Records, Write, WriteResult};
 use super::{Failure, Plan};

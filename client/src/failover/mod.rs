@@ -1,11 +1,11 @@
-//! The failover test: kills the leader of any cluster under load, and checks that a new leader is elected and that every
-//! write matches the outcome reported to its client.
+//! The failover test: kills the leader of any cluster under load, and checks that a new leader is elected and
+//! that every write matches the outcome reported to its client.
 //!
 //! 1. A smoke test checks the basic operations.
-//! 2. Several clients write unique keys and read acknowledged ones at a constant rate, each operation with a deadline.
-//!    Meanwhile a [`Striker`] kills the leader, once or several times.
-//! 3. Every write is read back. An acknowledged write must exist at its revision and with version 1. A write that was
-//!    reported as not applied must not exist. No write may have been applied twice.
+//! 2. Several clients write unique keys and read acknowledged ones at a constant rate, each operation with a
+//!    deadline. Meanwhile a [`Striker`] kills the leader, once or several times.
+//! 3. Every write is read back. An acknowledged write must exist at its revision and with version 1. A write
+//!    that was reported as not applied must not exist. No write may have been applied twice.
 //!
 //! [`Command`] kills the leader with a shell command, and [`Processes`] runs and kills its own local nodes.
 //!
@@ -57,7 +57,8 @@ pub struct Plan {
     pub strikes: u32,
     /// How long the load runs undisturbed before and after each kill.
     pub calm: Duration,
-    /// The time limit for electing a new leader, and for all members to recover before the leader is killed again.
+    /// The time limit for electing a new leader, and for all members to recover before the leader is killed
+    /// again.
     pub patience: Duration,
     /// The prefix of all keys that the test writes.
     pub prefix: String,
@@ -66,8 +67,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns the default plan: 200 writes/s and 200 reads/s from 8 clients, a 5 s timeout, and one kill of the
-    /// leader.
+    /// Returns the default plan: 200 writes/s and 200 reads/s from 8 clients, a 5 s timeout, and one kill of
+    /// the leader.
     pub fn new<T: Into<String>>(endpoints: impl IntoIterator<Item = T>) -> Plan {
         Plan {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -137,8 +138,9 @@ pub async fn measure(plan: &Plan, striker: &mut impl Striker) -> Result<Measurem
     .await
 }
 
-/// Runs the plan's load while `action` disrupts the cluster, and reports what the clients saw. `action` returns the
-/// times of its faults, and the report has the write outage after each. [`Plan::strikes`] is ignored.
+/// Runs the plan's load while `action` disrupts the cluster, and reports what the clients saw. `action`
+/// returns the times of its faults, and the report has the write outage after each. [`Plan::strikes`] is
+/// ignored.
 pub async fn under_load(
     plan: &Plan,
     action: impl AsyncFnOnce() -> Result<Vec<Instant>, Failure>,
@@ -180,7 +182,8 @@ async fn wait_until_healthy(client: &Client, patience: Duration) -> Result<(Memb
     let whole = |seen: &ClusterAnswer| {
         let healthy = seen.members.iter().all(|member| member.health == Health::Healthy);
         let caught_up = seen.members.iter().all(|member| member.lag.is_some_and(|lag| lag < 1_000));
-        // A follower repeats the leader's view, and behind a port mapping, the client may never reach the leader.
+        // A follower repeats the leader's view, and behind a port mapping, the client may never reach the
+        // leader.
         let leader = seen.members.iter().find(|member| member.leader)?;
         (healthy && caught_up).then(|| (leader.clone(), seen.term))
     };

@@ -1,4 +1,5 @@
-//! A [`Striker`] with its own cluster: three node processes on loopback, which it kills with SIGKILL and restarts.
+//! A [`Striker`] with its own cluster: three node processes on loopback, which it kills with SIGKILL and
+//! restarts.
 
 use super::{Failure, Striker};
 use balsa_wire::cluster::Member;
@@ -26,8 +27,8 @@ struct Process {
 const NODES: usize = 3;
 
 impl Processes {
-    /// Starts a local cluster. `binary` is the path of `balsa-node`, and the nodes' data goes in a new directory under
-    /// `data`.
+    /// Starts a local cluster. `binary` is the path of `balsa-node`, and the nodes' data goes in a new
+    /// directory under `data`.
     pub fn start(binary: &Path, data: &Path) -> Result<Processes, Failure> {
         let folder = data.join(format!("balsa-failover-test-{:08x}", crate::transport::random()));
         std::fs::create_dir_all(&folder)
@@ -112,7 +113,8 @@ impl Drop for Processes {
     }
 }
 
-/// Finds `count` loopback addresses with free ports. All are bound at the same time, so that the ports differ.
+/// Finds `count` loopback addresses with free ports. All are bound at the same time, so that the ports
+/// differ.
 fn free_addresses(count: usize) -> Result<Vec<String>, Failure> {
     let failed = |error: std::io::Error| Failure(format!("cannot find a free port: {error}"));
     let held: Vec<TcpListener> =

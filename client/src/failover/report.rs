@@ -15,8 +15,8 @@ pub struct Report {
     pub writes: Counts,
     /// The number of reads in the failover test, by outcome.
     pub reads: Counts,
-    /// The write outage after each injected fault: the longest time between two acknowledged writes before the next
-    /// fault.
+    /// The write outage after each injected fault: the longest time between two acknowledged writes before
+    /// the next fault.
     #[serde(rename = "gaps_ms", serialize_with = "all_ms")]
     pub gaps: Vec<Duration>,
     /// The longest time between two acknowledged writes during the whole load.
@@ -29,15 +29,16 @@ pub struct Report {
     pub operation_longest: Duration,
     /// A description of each acknowledged write that was missing afterwards.
     pub lost: Vec<String>,
-    /// A description of each write whose key has a different version, value or revision than applying it once would
-    /// give.
+    /// A description of each write whose key has a different version, value or revision than applying it once
+    /// would give.
     pub twice: Vec<String>,
-    /// A description of each violation other than a lost or duplicated write: a write that exists although it was
-    /// reported as not applied, or a read during the load that missed an acknowledged write.
+    /// A description of each violation other than a lost or duplicated write: a write that exists although it
+    /// was reported as not applied, or a read during the load that missed an acknowledged write.
     pub untrue: Vec<String>,
     /// The number of writes with an unknown outcome that turned out to be applied.
     pub unknown_applied: u64,
-    /// The error messages of the first few failed operations. A failed operation is not a consistency violation.
+    /// The error messages of the first few failed operations. A failed operation is not a consistency
+    /// violation.
     pub first_errors: Vec<String>,
 }
 
@@ -48,7 +49,8 @@ pub struct Measurement {
     /// The results of the operations that were started.
     #[serde(flatten)]
     pub report: Report,
-    /// The number of operations that were not started, because too many were in flight. They are not failures.
+    /// The number of operations that were not started, because too many were in flight. They are not
+    /// failures.
     pub skipped: u64,
 }
 
@@ -158,8 +160,8 @@ impl Report {
         report
     }
 
-    /// Returns a description of every consistency violation. Failed operations are not violations; [`Report::errors`]
-    /// counts them.
+    /// Returns a description of every consistency violation. Failed operations are not violations;
+    /// [`Report::errors`] counts them.
     pub fn violations(&self) -> Vec<&str> {
         let all = self.lost.iter().chain(&self.twice).chain(&self.untrue);
         all.map(String::as_str).collect()
@@ -195,8 +197,8 @@ impl Report {
     }
 }
 
-/// Returns the longest gap between acknowledged writes overall, and the longest after each fault. `acknowledged` must
-/// be sorted.
+/// Returns the longest gap between acknowledged writes overall, and the longest after each fault.
+/// `acknowledged` must be sorted.
 fn gaps(acknowledged: &[Instant], strikes: &[Instant]) -> (Duration, Vec<Duration>) {
     let pairs = || acknowledged.windows(2).map(|pair| (pair[0], pair[1]));
     let longest = |from: Option<Instant>, to: Option<Instant>| {
@@ -210,8 +212,8 @@ fn gaps(acknowledged: &[Instant], strikes: &[Instant]) -> (Duration, Vec<Duratio
     (longest(None, None), after_each.collect())
 }
 
-/// Finds the pauses between acknowledged writes. `now` and `now_by_calendar` must be the same moment, to convert
-/// instants to wall-clock time.
+/// Finds the pauses between acknowledged writes. `now` and `now_by_calendar` must be the same moment, to
+/// convert instants to wall-clock time.
 fn pauses(acknowledged: &[Instant], now: Instant, now_by_calendar: SystemTime) -> Vec<Pause> {
     let pause = |before: Instant, after: Instant| {
         let began = now_by_calendar.checked_sub(now.saturating_duration_since(before))?;

@@ -1,5 +1,5 @@
-//! Verification for the failover test: checks basic operations before the load runs, and reads back every write
-//! afterwards.
+//! Verification for the failover test: checks basic operations before the load runs, and reads back every
+//! write afterwards.
 
 use super::Failure;
 use super::load::deviation;

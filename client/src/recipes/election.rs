@@ -1,5 +1,5 @@
-//! Leader election on top of a lock: one candidate leads and publishes a value, and the next in the queue takes over
-//! when it resigns or dies.
+//! Leader election on top of a lock: one candidate leads and publishes a value, and the next in the queue
+//! takes over when it resigns or dies.
 
 use super::lock::Lock;
 use crate::client::Client;
@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// A leader election among the candidates for one name. The key with that name holds the current leader's value.
+/// A leader election among the candidates for one name. The key with that name holds the current leader's
+/// value.
 #[derive(Clone, Debug)]
 pub struct Election {
     client: Client,
@@ -25,14 +26,16 @@ impl Client {
 }
 
 impl Election {
-    /// Sets the TTL of the leadership: how long a candidate remains leader after its process dies. The default is 10 s.
+    /// Sets the TTL of the leadership: how long a candidate remains leader after its process dies. The
+    /// default is 10 s.
     pub fn ttl(mut self, ttl: Duration) -> Election {
         self.ttl = ttl;
         self
     }
 
-    /// Joins the election, and waits up to `wait` to become the leader. While this candidate leads, the election's key
-    /// holds `value`. With `Duration::MAX`, the candidate waits for as long as its lease lasts.
+    /// Joins the election, and waits up to `wait` to become the leader. While this candidate leads, the
+    /// election's key holds `value`. With `Duration::MAX`, the candidate waits for as long as its lease
+    /// lasts.
     pub async fn campaign(
         &self,
         value: &(impl Serialize + ?Sized),

@@ -12,8 +12,8 @@ pub(super) const RENEWALS_PER_TTL: u32 = 3;
 /// The pause before a failed keep-alive is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The renewal task of a lease, shared by the guards that depend on the lease. Dropping it stops the renewals, and the
-/// lease then expires.
+/// The renewal task of a lease, shared by the guards that depend on the lease. Dropping it stops the
+/// renewals, and the lease then expires.
 #[derive(Debug)]
 pub(super) struct KeepAlive {
     lease: u64,
@@ -62,7 +62,8 @@ impl KeepAlive {
         self.validity.ends_within(time)
     }
 
-    /// Spawns `work` on the runtime that created the lease, so that a guard can also be dropped outside a runtime.
+    /// Spawns `work` on the runtime that created the lease, so that a guard can also be dropped outside a
+    /// runtime.
     pub(super) fn in_background(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }

@@ -7,8 +7,8 @@ use crate::error::WriteError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A lease that is renewed for as long as this value exists. Dropping it revokes the lease in the background, which
-/// deletes its keys and releases its locks.
+/// A lease that is renewed for as long as this value exists. Dropping it revokes the lease in the background,
+/// which deletes its keys and releases its locks.
 #[derive(Debug)]
 pub struct KeptLease {
     client: Client,
@@ -17,7 +17,8 @@ pub struct KeptLease {
 }
 
 impl Client {
-    /// Grants a lease and keeps it alive in the background. Use it for keys and locks that should expire with this process.
+    /// Grants a lease and keeps it alive in the background. Use it for keys and locks that should expire with
+    /// this process.
     pub async fn session(&self, ttl: Duration) -> Result<KeptLease, WriteError> {
         let sent_at = BootInstant::now();
         let granted = self.grant_lease(ttl).await?;
@@ -26,7 +27,8 @@ impl Client {
 }
 
 impl KeptLease {
-    /// Starts renewing an existing lease. `sent_at` is the time at which the request that granted the lease was sent.
+    /// Starts renewing an existing lease. `sent_at` is the time at which the request that granted the lease
+    /// was sent.
     pub(super) async fn of(client: Client, lease: u64, ttl: Duration, mut sent_at: BootInstant) -> KeptLease {
         // After a slow grant, a valid lease could count as lost before its first renewal is confirmed.
         let now = BootInstant::now();

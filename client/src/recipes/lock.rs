@@ -1,4 +1,5 @@
-//! A fair distributed lock with fencing tokens. The lock is lost when its lease expires or another client releases it.
+//! A fair distributed lock with fencing tokens. The lock is lost when its lease expires or another client
+//! releases it.
 
 use super::keep_alive::{KeepAlive, RENEWALS_PER_TTL};
 use super::kept_lease::KeptLease;
@@ -21,15 +22,16 @@ use std::time::{Duration, Instant};
 
 /// The default TTL of a lock's lease.
 const TTL: Duration = Duration::from_secs(10);
-/// The extra time that a lock request gets before it times out, on top of the time that it may wait for the lock.
+/// The extra time that a lock request gets before it times out, on top of the time that it may wait for the
+/// lock.
 const GRACE: Duration = Duration::from_secs(5);
 /// The pause before a failed background request to acquire or release a lock is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest time between two checks that a lock is still held.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// A request to acquire a lock. `.await` returns the [`Lock`], or an error with `Code::LockBusy` if another client
-/// still holds it after the wait.
+/// A request to acquire a lock. `.await` returns the [`Lock`], or an error with `Code::LockBusy` if another
+/// client still holds it after the wait.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct LockRequest {
@@ -69,18 +71,18 @@ impl LockRequest {
         self
     }
 
-    /// Sets how long to wait for the lock. The default is not to wait. With `Duration::MAX`, the request waits for as
-    /// long as its lease lasts.
+    /// Sets how long to wait for the lock. The default is not to wait. With `Duration::MAX`, the request
+    /// waits for as long as its lease lasts.
     ///
-    /// The request keeps its position in the queue, except with [`LockRequest::session`], where it queues again every
-    /// 10 minutes.
+    /// The request keeps its position in the queue, except with [`LockRequest::session`], where it queues
+    /// again every 10 minutes.
     pub fn wait(mut self, wait: Duration) -> LockRequest {
         self.wait = wait;
         self
     }
 
-    /// Sets a label that identifies the holder in lock listings, such as its host and program. It is truncated to 256
-    /// bytes.
+    /// Sets a label that identifies the holder in lock listings, such as its host and program. It is
+    /// truncated to 256 bytes.
     pub fn owner(mut self, owner: impl Into<String>) -> LockRequest {
         self.owner = Some(owner.into());
         self
@@ -93,14 +95,15 @@ impl LockRequest {
         self
     }
 
-    /// Ties the lock to a lease that the caller uses for nothing else. The caller revokes that lease if the lock
-    /// request fails or is cancelled.
+    /// Ties the lock to a lease that the caller uses for nothing else. The caller revokes that lease if the
+    /// lock request fails or is cancelled.
     #[cfg(feature = "cli")]
     pub(crate) fn dedicated_session(self, lease: &KeptLease) -> LockRequest {
         LockRequest { is_lease_dedicated: true, ..self.session(lease) }
     }
 
-    /// Sets a key to a value for as long as the lock is held, so that other clients can read or watch the key.
+    /// Sets a key to a value for as long as the lock is held, so that other clients can read or watch the
+    /// key.
     pub fn show(mut self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> LockRequest {
         self.body.key = Some(key.into());
         match serde_json::value::to_raw_value(value) {
@@ -115,8 +118,8 @@ impl LockRequest {
             return Err(WriteError::NotApplied(Cause::Invalid(why)));
         }
         if !self.is_lease_dedicated || self.wait.is_zero() {
-            // Run the lock request in a task, so that it completes even if the caller is cancelled. A lock that is
-            // granted after cancellation is dropped, and so released.
+            // Run the lock request in a task, so that it completes even if the caller is cancelled. A lock
+            // that is granted after cancellation is dropped, and so released.
             let acquiring = tokio::spawn(self.wait_for_grant(None));
             return acquiring
                 .await
@@ -125,8 +128,8 @@ impl LockRequest {
         if self.given_lease.is_some() {
             return self.wait_for_grant(None).await;
         }
-        // Renew the lease while waiting for the lock. If the caller dies or is cancelled, the lease ends, which removes
-        // the caller from the lock's queue.
+        // Renew the lease while waiting for the lock. If the caller dies or is cancelled, the lease ends,
+        // which removes the caller from the lock's queue.
         let own = self.client.session(self.ttl).await?;
         self.wait_for_grant(Some(own)).await
     }
@@ -159,8 +162,8 @@ impl LockRequest {
         Ok(Lock::new(self.client, self.name, held.token, keep_alive, own))
     }
 
-    /// Sends one lock request that stays in the lock's queue for `wait`, and waits at most [`REQUEST_WAIT_MAX`] for the
-    /// response.
+    /// Sends one lock request that stays in the lock's queue for `wait`, and waits at most
+    /// [`REQUEST_WAIT_MAX`] for the response.
     async fn request(&self, lease: Option<u64>, wait: Duration) -> Result<LockAnswer, WriteError> {
         let body = AcquireLock {
             lease,
@@ -174,8 +177,9 @@ impl LockRequest {
             request.headers.push((header::OWNER, percent::encode_segment(short)));
         }
         request.server_wait = wait.min(REQUEST_WAIT_MAX);
-        // With a lease that the caller also uses for other things, even a lock request that does not wait for the lock
-        // can stay unfinished for a long time: `release_if_granted` retries the request if its response is lost.
+        // With a lease that the caller also uses for other things, even a lock request that does not wait for
+        // the lock can stay unfinished for a long time: `release_if_granted` retries the request if its
+        // response is lost.
         request.is_long_running = self.given_lease.is_some() || !wait.is_zero();
         let deadline = deadline(&self.client, request.server_wait);
         let transport = self.client.transport();
@@ -203,8 +207,8 @@ fn deadline(client: &Client, wait: Duration) -> Instant {
     Instant::now() + client.timeout().max(beyond)
 }
 
-/// Retries a lock request whose response was lost until its outcome is known, and releases the lock if it was granted.
-/// Otherwise the lock would stay held for as long as the shared lease lives.
+/// Retries a lock request whose response was lost until its outcome is known, and releases the lock if it was
+/// granted. Otherwise the lock would stay held for as long as the shared lease lives.
 async fn release_if_granted(
     client: Client,
     name: String,
@@ -252,8 +256,8 @@ pub struct Lock {
     name: String,
     token: u64,
     keep_alive: Arc<KeepAlive>,
-    /// The time for which the lock is known to be held, extended by periodic reads of the lock. Lease keep-alives
-    /// cannot confirm ownership, because the lease survives a forced release of the lock.
+    /// The time for which the lock is known to be held, extended by periodic reads of the lock. Lease
+    /// keep-alives cannot confirm ownership, because the lease survives a forced release of the lock.
     ownership: Validity,
     /// The lease that was granted for this lock, unless the caller supplied one.
     own: Option<KeptLease>,
@@ -291,9 +295,9 @@ impl Lock {
         &self.name
     }
 
-    /// Returns the fencing token, which is higher than that of any former holder. Use it as a condition of writes
-    /// ([`crate::Put::fence`]), or send it to other systems that reject a token lower than the highest they have
-    /// seen.
+    /// Returns the fencing token, which is higher than that of any former holder. Use it as a condition of
+    /// writes ([`crate::Put::fence`]), or send it to other systems that reject a token lower than the highest
+    /// they have seen.
     pub fn token(&self) -> u64 {
         self.token
     }
@@ -308,8 +312,8 @@ impl Lock {
         self.keep_alive.is_lost() || self.ownership.is_lost()
     }
 
-    /// Resolves as soon as the lock may have been lost: when its lease may have expired, or within one TTL (normally a
-    /// second) after another client has released it.
+    /// Resolves as soon as the lock may have been lost: when its lease may have expired, or within one TTL
+    /// (normally a second) after another client has released it.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.ends_within(Duration::ZERO)
     }
@@ -356,8 +360,8 @@ impl Drop for Lock {
         let (client, name, token) = (self.client.clone(), std::mem::take(&mut self.name), self.token);
         let lost = self.keep_alive.lost();
         self.keep_alive.in_background(async move {
-            // The lock's lease belongs to the caller and stays alive, so it would hold the lock indefinitely. Retry
-            // until the release succeeds.
+            // The lock's lease belongs to the caller and stays alive, so it would hold the lock indefinitely.
+            // Retry until the release succeeds.
             let releasing = async {
                 while client.release_lock(&name, token).await.is_err() {
                     tokio::time::sleep(PAUSE).await;

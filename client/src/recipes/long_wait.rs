@@ -1,11 +1,11 @@
 //! Waiting for a lock for longer than one request lasts.
 //!
-//! The request takes a queue entry for the whole wait. If the lease is used for nothing else, the waiter does not depend on the
-//! response: once the request has timed out, it polls the lock until its own lease holds it. So it keeps its position in the
-//! queue through any number of node restarts.
+//! The request takes a queue entry for the whole wait. If the lease is used for nothing else, the waiter does
+//! not depend on the response: once the request has timed out, it polls the lock until its own lease holds
+//! it. So it keeps its position in the queue through any number of node restarts.
 //!
-//! A shared lease does not identify the waiter, and older nodes reject long waits. In both cases the waiter queues again every
-//! [`REQUEST_WAIT_MAX`].
+//! A shared lease does not identify the waiter, and older nodes reject long waits. In both cases the waiter
+//! queues again every [`REQUEST_WAIT_MAX`].
 
 use crate::boot_clock::BootInstant;
 use crate::client::Client;
@@ -21,8 +21,8 @@ const QUEUE_WAIT_MAX: Duration = Duration::from_secs(8_760 * 3_600);
 /// How often a client that waits for a lock polls the lock's state while it has no lock request in flight.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits up to `wait` for the lock `name`. `request` sends one lock request with the given wait. `dedicated_lease` is
-/// the lease of those requests, if nothing else uses that lease.
+/// Waits up to `wait` for the lock `name`. `request` sends one lock request with the given wait.
+/// `dedicated_lease` is the lease of those requests, if nothing else uses that lease.
 pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
     client: &Client,
     name: &str,
@@ -55,8 +55,8 @@ pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
     }
 }
 
-/// Polls the lock until `lease` holds it. Returns `None` at the deadline `end`, or once the lease is certainly not in
-/// the lock's queue.
+/// Polls the lock until `lease` holds it. Returns `None` at the deadline `end`, or once the lease is
+/// certainly not in the lock's queue.
 async fn poll(
     client: &Client,
     name: &str,

@@ -1,7 +1,7 @@
 //! The time for which a lease or a lock is known to be valid, and the background task that extends it.
 //!
-//! Validity is counted from when a successful request was sent, so it never ends later here than in the cluster. Once it has
-//! ended, it is never extended again.
+//! Validity is counted from when a successful request was sent, so it never ends later here than in the
+//! cluster. Once it has ended, it is never extended again.
 
 use crate::boot_clock::BootInstant;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use tokio::task::{JoinHandle, JoinSet};
 /// The number of renewals that are sent during one TTL if none of them gets a response.
 const TIMEOUTS_PER_TTL: u32 = 3;
 
-/// The deadline until which a lease or lock is known to be valid, which a background task keeps extending. Dropping
-/// this value stops the task.
+/// The deadline until which a lease or lock is known to be valid, which a background task keeps extending.
+/// Dropping this value stops the task.
 #[derive(Debug)]
 pub(super) struct Validity {
     /// The time until which the lease or lock is valid, or `None` once it is permanently lost.
@@ -41,8 +41,8 @@ pub(super) enum Renewal {
 }
 
 impl Validity {
-    /// Starts the renewal task for a lease or lock that was valid at `since`. `renew` sends one renewal with the given
-    /// timeout.
+    /// Starts the renewal task for a lease or lock that was valid at `since`. `renew` sends one renewal with
+    /// the given timeout.
     pub(super) fn start<F: Future<Output = Renewal> + Send + 'static>(
         schedule: Schedule,
         since: BootInstant,
@@ -57,8 +57,8 @@ impl Validity {
         Validity { until, task }
     }
 
-    /// Returns whether the lease or lock may have expired. Checks the clock too, because the renewal task may not have
-    /// run for a while.
+    /// Returns whether the lease or lock may have expired. Checks the clock too, because the renewal task may
+    /// not have run for a while.
     pub(super) fn is_lost(&self) -> bool {
         self.until.borrow().is_none_or(|until| until.left().is_zero())
     }
@@ -71,8 +71,8 @@ impl Validity {
                 let until = deadline.borrow().map(|until| until.before(time));
                 let Some(until) = until.filter(|until| !until.left().is_zero()) else { return };
                 tokio::select! {
-                    // Return when the lease or lock is marked as lost, or when the sender of the deadline channel is
-                    // dropped.
+                    // Return when the lease or lock is marked as lost, or when the sender of the deadline
+                    // channel is dropped.
                     _ = deadline.wait_for(Option::is_none) => return,
                     () = until.wait() => {} // check again: a renewal may have extended the lease or lock
                 }
@@ -93,7 +93,8 @@ impl Drop for Validity {
     }
 }
 
-/// Keeps sending renewals, even while earlier ones are pending. Otherwise, the delays of two slow responses would add up.
+/// Keeps sending renewals, even while earlier ones are pending. Otherwise, the delays of two slow responses
+/// would add up.
 async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
     schedule: Schedule,
     since: BootInstant,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 impl Transport {
-    /// Sends an administrative write like [`Transport::call`]. If other clients have filled the table of recorded replies, sends
-    /// it without deduplication, so that they cannot lock the administrator out.
+    /// Sends an administrative write like [`Transport::call`]. If other clients have filled the table of
+    /// recorded replies, sends it without deduplication, so that they cannot lock the administrator out.
     pub(crate) async fn call_as_admin(
         self: &Arc<Self>,
         request: &Request,
@@ -24,7 +24,8 @@ impl Transport {
                 )
                 .await
             }
-            // Below feature level 5, the node checks a role's precondition, so the failure says nothing about earlier attempts.
+            // Below feature level 5, the node checks a role's precondition, so the failure says nothing about
+            // earlier attempts.
             Err((_, cause)) if cause.code() == Some(Code::PreconditionFailed) => {
                 Err((progress.retry_state.at_deadline().0, cause))
             }

@@ -1,8 +1,8 @@
-//! The guard against reaching the wrong cluster. A port-forward or a load balancer can lead elsewhere at any time, so every request
-//! names the expected cluster.
+//! The guard against reaching the wrong cluster. A port-forward or a load balancer can lead elsewhere at any
+//! time, so every request names the expected cluster.
 //!
-//! A node before 0.5 rejects that parameter. The rejection shows its cluster, and if that is right, the request is sent again without
-//! the parameter.
+//! A node before 0.5 rejects that parameter. The rejection shows its cluster, and if that is right, the
+//! request is sent again without the parameter.
 
 use super::{Request, Retry, Transport, invalid, no_response, plain};
 use crate::error::Cause;
@@ -71,7 +71,8 @@ impl Transport {
         let Some(expected) = &self.expected_cluster else { return Ok(()) };
         let status = response.status();
         match expected.mismatch(endpoint, response.headers()) {
-            // A load balancer has led the second request for an older node elsewhere, where the write may have been applied.
+            // A load balancer has led the second request for an older node elsewhere, where the write may
+            // have been applied.
             Some(what) if sent.method != Method::GET && !status.is_client_error() => {
                 Err(Attempt::Foreign { status: 200, cause: Cause::Invalid(what) })
             }

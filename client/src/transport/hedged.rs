@@ -1,7 +1,7 @@
 //! Hedged requests, for idempotent requests that keep a lease or a lock alive.
 //!
-//! A node that does not respond in time may hang, or the whole cluster may be slow. So the request is also sent to the next node,
-//! while the earlier attempts keep waiting. The first response counts.
+//! A node that does not respond in time may hang, or the whole cluster may be slow. So the request is also
+//! sent to the next node, while the earlier attempts keep waiting. The first response counts.
 
 use super::{ATTEMPT_TIMEOUT_MAX, BufferedResponse, CallFailure, Request, Transport, WriteId, random};
 use crate::retry::Step;
@@ -14,7 +14,8 @@ use tokio::time::sleep_until;
 const HEDGES: u32 = 6;
 
 impl Transport {
-    /// Sends an idempotent request until it has a final result or `timeout` expires, without abandoning slow attempts.
+    /// Sends an idempotent request until it has a final result or `timeout` expires, without abandoning slow
+    /// attempts.
     pub(super) async fn call_hedged(
         self: &Arc<Self>,
         request: &Request,

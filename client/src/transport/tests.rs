@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-/// Resumes a write whose first attempt ended as `before`, against a server that never responds. `left` is the time
-/// until the deadline, and `key_left` the time until the idempotency key expires. Returns the write's outcome and
-/// the number of requests that the server received.
+/// Resumes a write whose first attempt ended as `before`, against a server that never responds. `left` is the
+/// time until the deadline, and `key_left` the time until the idempotency key expires. Returns the write's
+/// outcome and the number of requests that the server received.
 async fn resume_after(before: Attempt, left: Duration, key_left: Duration) -> (Outcome, usize) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -29,8 +29,8 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         (no_leader.clone(), "put a 1", 1),
         (Reply::Hang, "put a 1", 3),
         (Reply::Half, "put a 1", 0),
-        // Commands such as `lease grant` need the response's contents, so a truncated response counts as an unknown
-        // outcome.
+        // Commands such as `lease grant` need the response's contents, so a truncated response counts as an
+        // unknown outcome.
         (Reply::Half, "lease grant 10s", 3),
         (Reply::Half, "token new web", 3),
         (Reply::Half, "delete a", 0),
@@ -44,7 +44,8 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         (no_leader, "get a", 3),
         (Reply::ok(LEADERLESS), "status", 1),
         (Reply::problem(410, Code::Compacted, None), "watch a --from 1", 1),
-        // The lock request gets no valid response, but revoking the lease guarantees that the lock is not held.
+        // The lock request gets no valid response, but revoking the lease guarantees that the lock is not
+        // held.
         (Reply::ok(r#"{"lease":3,"ttl_ms":10000,"deleted":0,"revision":7}"#), "lock l -- true", 1),
     ] {
         cases.spawn(async move {

@@ -1,5 +1,5 @@
-//! Tests of the client against scripted stub servers: retries, sessions, leader hints, watches, locks and write
-//! outcomes.
+//! Tests of the client against scripted stub servers: retries, sessions, leader hints, watches, locks and
+//! write outcomes.
 
 mod deletion;
 mod exit_codes;
@@ -183,7 +183,8 @@ async fn a_leader_among_the_endpoints_is_followed() {
     assert!(follower.heads().len() <= 1 && leader.heads().len() >= 5);
 }
 
-/// While a lock request is unfinished, the cluster must retain the responses to all later writes in its session.
+/// While a lock request is unfinished, the cluster must retain the responses to all later writes in its
+/// session.
 #[tokio::test]
 async fn a_lock_that_is_waited_for_has_a_session_of_its_own() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":10000}"#);
@@ -238,7 +239,8 @@ async fn an_expired_session_of_locks_is_replaced_too() {
     assert!(stub.heads()[5].contains("balsa-session: 7:1:1\r\n"), "{:?}", stub.heads());
 }
 
-/// The cluster restarts a lease's TTL when it receives the keep-alive, which is before the client gets the response.
+/// The cluster restarts a lease's TTL when it receives the keep-alive, which is before the client gets the
+/// response.
 #[tokio::test]
 async fn a_lease_ttl_counts_from_when_the_keep_alive_was_sent() {
     let ttl = Duration::from_secs(3);
@@ -309,8 +311,8 @@ async fn a_watch_delivers_buffered_events_before_its_error() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::Compacted { oldest_revision: 12 });
 }
 
-/// The client must count the TTL of a new lease or lock from when it sent the request, not from when the response
-/// arrived.
+/// The client must count the TTL of a new lease or lock from when it sent the request, not from when the
+/// response arrived.
 #[tokio::test]
 async fn a_new_lease_or_lock_ttl_counts_from_when_the_request_was_sent() {
     let (ttl, late) = (Duration::from_millis(1_200), Duration::from_millis(600));
@@ -343,8 +345,8 @@ async fn a_lock_is_waited_for_beyond_the_time_of_other_requests() {
     assert_eq!(client.lock("l").wait(Duration::from_secs(5)).await.unwrap().token(), 4);
 }
 
-/// The cluster forgets a lock request's ID long before a standby client stops waiting for the lock. Sending the request
-/// again would move the client to the back of the lock's queue.
+/// The cluster forgets a lock request's ID long before a standby client stops waiting for the lock. Sending
+/// the request again would move the client to the back of the lock's queue.
 #[tokio::test]
 async fn a_long_wait_keeps_its_position_when_its_request_is_forgotten() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":600000}"#);
@@ -393,7 +395,8 @@ async fn a_lock_is_released_wherever_it_is_dropped() {
     assert!(stub.heads()[4].starts_with("DELETE /v1/locks/l?token=4 "), "{:?}", stub.heads());
 }
 
-/// If a lock is granted after its request timed out, the shared lease would hold it without the caller knowing.
+/// If a lock is granted after its request timed out, the shared lease would hold it without the caller
+/// knowing.
 #[tokio::test]
 async fn a_lock_whose_response_came_too_late_is_released() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":60000}"#);
@@ -457,8 +460,8 @@ async fn a_watch_does_not_resume_in_another_cluster() {
     assert_eq!(watch.next().await.unwrap_err(), WatchError::OtherCluster("c2".to_owned()));
 }
 
-/// One attempt normally gets a third of the call's timeout, but a large write and a request that is unsafe to repeat
-/// need more time.
+/// One attempt normally gets a third of the call's timeout, but a large write and a request that is unsafe to
+/// repeat need more time.
 #[tokio::test]
 async fn a_slow_request_is_not_sent_twice() {
     let (timeout, late) = (Duration::from_secs(3), Duration::from_millis(1_500));

@@ -1,4 +1,5 @@
-//! A stub HTTP server that responds from a script, in order. The last reply is repeated for all further requests.
+//! A stub HTTP server that responds from a script, in order. The last reply is repeated for all further
+//! requests.
 
 use balsa_client::wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use std::sync::{Arc, Mutex};
@@ -124,8 +125,9 @@ impl Stub {
     }
 }
 
-/// Returns an address that refuses connections for as long as the returned socket is held. A merely unused port could
-/// be taken by another test. Only Linux gets a socket, because on macOS a connection to a bound port hangs.
+/// Returns an address that refuses connections for as long as the returned socket is held. A merely unused
+/// port could be taken by another test. Only Linux gets a socket, because on macOS a connection to a bound
+/// port hangs.
 pub(crate) fn dead_address() -> (Option<TcpSocket>, String) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();

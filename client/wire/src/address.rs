@@ -1,7 +1,7 @@
 //! Parsing of node addresses: `HOST:PORT`, with IPv6 hosts in brackets.
 //!
-//! The node and the client share these functions, so that both accept the same addresses in settings, endpoints and
-//! messages. Only the syntax is checked.
+//! The node and the client share these functions, so that both accept the same addresses in settings,
+//! endpoints and messages. Only the syntax is checked.
 
 use std::net::Ipv6Addr;
 
@@ -10,8 +10,8 @@ pub const CLIENT_PORT: u16 = 3000;
 /// The default port on which a node serves other nodes.
 pub const PEER_PORT: u16 = 3300;
 
-/// Splits `HOST:PORT`, and removes the brackets from an IPv6 host. Returns `None` if the syntax is invalid or the port
-/// is 0.
+/// Splits `HOST:PORT`, and removes the brackets from an IPv6 host. Returns `None` if the syntax is invalid or
+/// the port is 0.
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     const BYTES_MAX: usize = 253 + 6; // the longest DNS name, plus a colon and a port
     let (host, port) = address.rsplit_once(':')?;
@@ -26,8 +26,8 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     (is_host && is_number && address.len() <= BYTES_MAX).then_some((host, port))
 }
 
-/// Extracts `HOST:PORT` from an endpoint, which must be `HOST:PORT` or `http://HOST:PORT` with an optional trailing
-/// slash.
+/// Extracts `HOST:PORT` from an endpoint, which must be `HOST:PORT` or `http://HOST:PORT` with an optional
+/// trailing slash.
 pub fn of_endpoint(endpoint: &str) -> Option<&str> {
     let address = match endpoint.strip_prefix("http://") {
         Some(rest) => rest.strip_suffix('/').unwrap_or(rest),
@@ -36,8 +36,8 @@ pub fn of_endpoint(endpoint: &str) -> Option<&str> {
     host_and_port(address).map(|_| address)
 }
 
-/// Splits a list of endpoints at commas, semicolons and whitespace. Strips quotes, because some readers of environment
-/// files leave them in the value.
+/// Splits a list of endpoints at commas, semicolons and whitespace. Strips quotes, because some readers of
+/// environment files leave them in the value.
 pub fn endpoints(list: &str) -> impl Iterator<Item = &str> {
     let separates = |c: char| c == ',' || c == ';' || c.is_whitespace();
     list.split(separates)
@@ -45,14 +45,14 @@ pub fn endpoints(list: &str) -> impl Iterator<Item = &str> {
         .filter(|endpoint| !endpoint.is_empty())
 }
 
-/// Normalizes a user-supplied endpoint to lowercase `HOST:PORT`. The port defaults to [`CLIENT_PORT`]; [`with_port`]
-/// lists the accepted forms.
+/// Normalizes a user-supplied endpoint to lowercase `HOST:PORT`. The port defaults to [`CLIENT_PORT`];
+/// [`with_port`] lists the accepted forms.
 pub fn endpoint(text: &str) -> Result<String, String> {
     with_port(text, CLIENT_PORT)
 }
 
-/// Normalizes an endpoint that may be a reverse proxy to `HOST:PORT`, followed by its path prefix, if any. Without a port,
-/// `https://` means 443, and `http://` with a path means 80.
+/// Normalizes an endpoint that may be a reverse proxy to `HOST:PORT`, followed by its path prefix, if any.
+/// Without a port, `https://` means 443, and `http://` with a path means 80.
 pub fn with_path(text: &str) -> Result<String, String> {
     let encrypted = without_tls(text);
     let text = encrypted.as_deref().unwrap_or(text).trim_matches(is_padding);
@@ -73,8 +73,8 @@ pub fn host_of(endpoint: &str) -> &str {
 
 /// Normalizes a user-supplied address to lowercase `HOST:PORT`.
 ///
-/// Accepts `HOST:PORT`, `http://HOST:PORT` with an optional trailing slash, and a bare `HOST`, which gets the port
-/// `missing`. The error explains the mistake and suggests a correction.
+/// Accepts `HOST:PORT`, `http://HOST:PORT` with an optional trailing slash, and a bare `HOST`, which gets the
+/// port `missing`. The error explains the mistake and suggests a correction.
 pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
     let text = text.trim_matches(is_padding);
     let (scheme, rest) = text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
@@ -101,7 +101,8 @@ pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
         }
         _ => {
             let host = if is_ipv6(address) { format!("[{address}]") } else { address.to_owned() };
-            // A URL without a port means port 80, which is not a node's default. Require the port instead of guessing.
+            // A URL without a port means port 80, which is not a node's default. Require the port instead of
+            // guessing.
             if scheme.is_some() && !host.is_empty() {
                 return Err(format!("add the port, as in http://{host}:{missing}"));
             }

@@ -1,5 +1,5 @@
-//! The backup file format, which `GET /v1/backup` streams, `balsa backup` verifies and saves, and `balsa-node restore`
-//! reads.
+//! The backup file format, which `GET /v1/backup` streams, `balsa backup` verifies and saves, and
+//! `balsa-node restore` reads.
 //!
 //! ```text
 //! magic (8)  format (4)          then frames: checksum (8)  kind (1)  length (4)  payload (length)
@@ -7,12 +7,14 @@
 //! chunks     any number          the store's state; opaque to this module
 //! end        one, last           chunks (8)  bytes (8): the number of chunks and their total length
 //! ```
-//! Numbers are little-endian. Checksums are chained: each is the xxh3 of the rest of its frame, seeded with the
-//! previous frame's checksum. The first frame's seed is the hash of the magic and the format. This detects frames that
-//! are damaged, missing, out of order or from another backup. A backup without an end frame is incomplete.
+//! Numbers are little-endian. Checksums are chained: each is the xxh3 of the rest of its frame, seeded with
+//! the previous frame's checksum. The first frame's seed is the hash of the magic and the format. This
+//! detects frames that are damaged, missing, out of order or from another backup. A backup without an end
+//! frame is incomplete.
 //!
-//! A backup that is sent through etcd's `Snapshot` call has a [`Trailer`] after its end frame. Its header frame announces
-//! the trailer, so that a backup which has lost its trailer is incomplete, and a reader of a pipe knows where to stop.
+//! A backup that is sent through etcd's `Snapshot` call has a [`Trailer`] after its end frame. Its header
+//! frame announces the trailer, so that a backup which has lost its trailer is incomplete, and a reader of a
+//! pipe knows where to stop.
 //!
 //! This module does no I/O: the caller reads and writes the bytes.
 
@@ -37,9 +39,11 @@ const KIND_HEADER: u8 = 1;
 const KIND_CHUNK: u8 = 2;
 const KIND_END: u8 = 3;
 
-/// The maximum length of a backup frame, in bytes. The limit is far above the size of the store's largest row.
+/// The maximum length of a backup frame, in bytes. The limit is far above the size of the store's largest
+/// row.
 const FRAME_BYTES_MAX: usize = 1 << 30;
-/// The maximum number of bytes to preallocate for a backup frame, because the frame's length field may be corrupt.
+/// The maximum number of bytes to preallocate for a backup frame, because the frame's length field may be
+/// corrupt.
 const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// The metadata at the start of a backup.
@@ -57,10 +61,11 @@ pub struct Header {
     pub index: u64,
     /// The cluster's clock when the backup was taken, in milliseconds.
     pub time_ms: u64,
-    /// The cluster's feature level (its replicated feature version). The build that restores the backup must support
-    /// that level.
+    /// The cluster's feature level (its replicated feature version). The build that restores the backup must
+    /// support that level.
     pub feature_level: u32,
-    /// The digest of the state at `index`, in hexadecimal digits. All members have the same digest at that index.
+    /// The digest of the state at `index`, in hexadecimal digits. All members have the same digest at that
+    /// index.
     pub digest: String,
     /// The number of keys in the backup.
     pub keys: u64,
@@ -73,11 +78,12 @@ pub struct Extensions {
     /// Whether a [`Trailer`] follows the end frame.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sha256_trailer: bool,
-    /// The IDs of the clusters that the backup's cluster was restored or recovered from, in hexadecimal digits, oldest
-    /// first.
+    /// The IDs of the clusters that the backup's cluster was restored or recovered from, in hexadecimal
+    /// digits, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ancestors: Vec<String>,
-    /// The state of each recent ancestor from which the next cluster started. Versions before 0.3 record none.
+    /// The state of each recent ancestor from which the next cluster started. Versions before 0.3 record
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
 }
@@ -90,7 +96,8 @@ pub struct Origin {
     pub cluster: String,
     /// The revision of the restored backup or the recovered member.
     pub revision: u64,
-    /// The time in the name of a scheduled backup, or else the time of the restore or recovery, as Unix time in milliseconds.
+    /// The time in the name of a scheduled backup, or else the time of the restore or recovery, as Unix time
+    /// in milliseconds.
     pub time_ms: u64,
     /// The times of the newer backups that the restore skipped as damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -136,13 +143,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a backup. Returns the writer and the first bytes to write: the magic, the format and the header frame.
+    /// Starts a backup. Returns the writer and the first bytes to write: the magic, the format and the header
+    /// frame.
     pub fn begin(header: &Header) -> (Writer, Vec<u8>) {
         Writer::begin_with(header, Extensions::default())
     }
 
-    /// Starts a backup with optional metadata. If that announces a [`Trailer`], the caller must write it after the end
-    /// frame.
+    /// Starts a backup with optional metadata. If that announces a [`Trailer`], the caller must write it
+    /// after the end frame.
     pub fn begin_with(header: &Header, extensions: Extensions) -> (Writer, Vec<u8>) {
         let header = &HeaderFrame { header: header.clone(), extensions };
         let mut bytes = MAGIC.to_vec();
@@ -155,8 +163,8 @@ impl Writer {
         (writer, bytes)
     }
 
-    /// Returns the frame head (checksum, kind and length) for a chunk of backup data. The caller writes the head,
-    /// followed by `chunk`.
+    /// Returns the frame head (checksum, kind and length) for a chunk of backup data. The caller writes the
+    /// head, followed by `chunk`.
     ///
     /// # Panics
     /// If the chunk is longer than the maximum frame length.
@@ -187,8 +195,8 @@ impl Writer {
     }
 }
 
-/// Computes the ending that `etcdctl snapshot save` requires: zeros up to a multiple of 512 bytes, and then the SHA-256
-/// of everything before the digest.
+/// Computes the ending that `etcdctl snapshot save` requires: zeros up to a multiple of 512 bytes, and then
+/// the SHA-256 of everything before the digest.
 #[derive(Clone, Default, Debug)]
 pub struct Trailer {
     sha256: Sha256,
@@ -292,8 +300,9 @@ pub fn is_encrypted(start: &[u8]) -> bool {
     start.starts_with(b"age-encryption.org/")
 }
 
-/// Describes a file that failed with [`BackupError::NotABackup`], from its first bytes, for use in an error message.
-/// Recognizes compressed and encrypted files, etcd snapshots and text, and returns `None` for anything else.
+/// Describes a file that failed with [`BackupError::NotABackup`], from its first bytes, for use in an error
+/// message. Recognizes compressed and encrypted files, etcd snapshots and text, and returns `None` for
+/// anything else.
 pub fn mistaken(start: &[u8]) -> Option<String> {
     const TEXT_CHARS_MAX: usize = 60;
     const COMPRESSED: [(&[u8], &str); 5] = [
@@ -321,7 +330,8 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
     (text.len() >= MAGIC.len()).then(|| format!("it begins with `{text}`"))
 }
 
-/// Returns whether a file that starts with these bytes is a backup or an etcd database, neither compressed nor encrypted.
+/// Returns whether a file that starts with these bytes is a backup or an etcd database, neither compressed
+/// nor encrypted.
 pub fn is_restorable(start: &[u8]) -> bool {
     start.starts_with(&MAGIC) || is_etcd_database(start)
 }
@@ -335,8 +345,8 @@ pub fn is_etcd_database(start: &[u8]) -> bool {
 #[derive(Debug)]
 pub struct Reader {
     stage: Stage,
-    /// The bytes received so far of the part being parsed: the backup's magic and format, a frame head or a frame's
-    /// payload.
+    /// The bytes received so far of the part being parsed: the backup's magic and format, a frame head or a
+    /// frame's payload.
     part: Vec<u8>,
     /// The expected length of the part of the backup that is being parsed, in bytes.
     wanted: usize,
@@ -349,7 +359,8 @@ pub struct Reader {
     totals: Totals,
     header: Option<Header>,
     extensions: Extensions,
-    /// The trailer of the bytes parsed so far. `None` once the header has shown that the backup has no trailer.
+    /// The trailer of the bytes parsed so far. `None` once the header has shown that the backup has no
+    /// trailer.
     trailer: Option<Trailer>,
 }
 
@@ -380,8 +391,8 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// Consumes bytes from the front of `input` until a backup frame is complete. Returns `None` if `input` runs out
-    /// first. The reader must not be used after an error.
+    /// Consumes bytes from the front of `input` until a backup frame is complete. Returns `None` if `input`
+    /// runs out first. The reader must not be used after an error.
     pub fn take(&mut self, input: &mut &[u8]) -> Result<Option<Piece>, BackupError> {
         loop {
             if self.stage == Stage::Ended {
@@ -405,8 +416,8 @@ impl Reader {
         }
     }
 
-    /// Consumes and verifies all of `input`, discarding the data chunks. Returns the backup's header if its last byte
-    /// is in `input`.
+    /// Consumes and verifies all of `input`, discarding the data chunks. Returns the backup's header if its
+    /// last byte is in `input`.
     pub fn check(&mut self, mut input: &[u8]) -> Result<Option<Header>, BackupError> {
         let mut header = None;
         while let Some(piece) = self.take(&mut input)? {
@@ -449,7 +460,8 @@ impl Reader {
         Ok(BackupAnswer { backup: self.header.clone().ok_or(BackupError::NotABackup)?, bytes: self.taken })
     }
 
-    /// Parses the part of the backup that has just been fully received, and advances the parser to the next part.
+    /// Parses the part of the backup that has just been fully received, and advances the parser to the next
+    /// part.
     fn complete(&mut self) -> Result<Option<Piece>, BackupError> {
         let part = std::mem::take(&mut self.part);
         if let Some(trailer) = self.trailer.as_mut().filter(|_| self.stage != Stage::Trailer) {

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// The code of the health finding about scheduled backups, and the name of the corresponding alert.
 pub const BACKUP_OLD: &str = "BalsaBackupOld";
-/// The number of intervals without a backup after which backups count as overdue. The alert uses the same threshold.
+/// The number of intervals without a backup after which backups count as overdue. The alert uses the same
+/// threshold.
 pub const OVERDUE_INTERVALS: u64 = 3;
 
 /// The responding node's view of scheduled backups. A node without a backup destination does not send it.

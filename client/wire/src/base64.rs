@@ -20,8 +20,8 @@ pub fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Decodes base64. Returns `None` unless `text` is canonical: padded, without whitespace, and with all unused bits
-/// zero.
+/// Decodes base64. Returns `None` unless `text` is canonical: padded, without whitespace, and with all unused
+/// bits zero.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }

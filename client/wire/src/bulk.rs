@@ -9,7 +9,8 @@ use serde_json::value::RawValue;
 pub const FEATURE_LEVEL: u32 = 6;
 /// The maximum number of changes in a bulk write.
 pub const CHANGES_MAX: usize = 10_000;
-/// The size of keys, values and content types that a node with default settings always accepts in a bulk write.
+/// The size of keys, values and content types that a node with default settings always accepts in a bulk
+/// write.
 pub const BYTES: usize = 3 << 20;
 
 /// The body of `POST /v1/bulk`.

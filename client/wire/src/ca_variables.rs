@@ -3,7 +3,8 @@
 use crate::base64;
 use crate::secrets::{masked, text_of};
 
-/// Returns the intact certificates in the files that the variables `names` name, in DER. Any text encoding is accepted.
+/// Returns the intact certificates in the files that the variables `names` name, in DER. Any text encoding is
+/// accepted.
 pub fn certificates(names: &[&str]) -> Vec<Vec<u8>> {
     names
         .iter()
@@ -27,8 +28,8 @@ fn parse(file: &[u8]) -> Vec<Vec<u8>> {
     text_of(file).split("-----BEGIN CERTIFICATE-----").skip(1).filter_map(certificate).collect()
 }
 
-/// Describes each of the variables `names` that is set, but does not name a file with a certificate. Each description
-/// starts with `; `, for appending to an error about an untrusted server.
+/// Describes each of the variables `names` that is set, but does not name a file with a certificate. Each
+/// description starts with `; `, for appending to an error about an untrusted server.
 ///
 /// Such a variable is no error by itself, because the server may be trusted through another one.
 pub fn problems(names: &[&str]) -> String {

@@ -233,7 +233,8 @@ pub struct JoinAnswer {
     /// The new membership.
     #[serde(flatten)]
     pub membership: MembershipAnswer,
-    /// The peer addresses that must not be dialled, because they may lead to the cluster that this one was copied from.
+    /// The peer addresses that must not be dialled, because they may lead to the cluster that this one was
+    /// copied from.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_addresses: Vec<String>,
 }

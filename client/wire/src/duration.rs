@@ -1,7 +1,8 @@
-//! Parsing and formatting of durations: `500ms`, `30s`, `5m`, `2h`, `90d`, and Go-style forms such as `1m30s` and `1.5s`.
+//! Parsing and formatting of durations: `500ms`, `30s`, `5m`, `2h`, `90d`, and Go-style forms such as `1m30s`
+//! and `1.5s`.
 
-/// Parses a duration into milliseconds. Returns `None` if the duration is invalid, overflows, or is not a whole number
-/// of milliseconds.
+/// Parses a duration into milliseconds. Returns `None` if the duration is invalid, overflows, or is not a
+/// whole number of milliseconds.
 pub fn parse_ms(text: &str) -> Option<u64> {
     let (mut rest, mut total_ms) = (text, 0u64);
     loop {

@@ -1,14 +1,14 @@
 //! Detection of misspelled `BALSA_…` environment variables.
 //!
-//! The node and the CLI often share an environment, so this module lists the variables of both. A variable that neither
-//! binary uses is probably a typo.
+//! The node and the CLI often share an environment, so this module lists the variables of both. A variable
+//! that neither binary uses is probably a typo.
 
 use std::ffi::OsString;
 
 const PREFIX: &str = "BALSA_";
 
-/// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the CLI's. A
-/// test in the node compares its settings with this list.
+/// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the
+/// CLI's. A test in the node compares its settings with this list.
 const KNOWN: [&str; 87] = [
     "ADVERTISE",
     "ALLOWED_ORIGINS",
@@ -100,9 +100,9 @@ const KNOWN: [&str; 87] = [
     "TOKEN_FILE",
 ];
 
-/// Known environment variables that are not settings, without the `BALSA_` prefix: first those that the CLI sets for
-/// child processes, then those that the test suite uses. An entry that ends in `_` matches every name that starts with
-/// the entry.
+/// Known environment variables that are not settings, without the `BALSA_` prefix: first those that the CLI
+/// sets for child processes, then those that the test suite uses. An entry that ends in `_` matches every
+/// name that starts with the entry.
 const OTHERS: &str = "LEADER_ LOCK_TOKEN PARENT_CONNECTION \
     AGE BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
     PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_ WEED";
@@ -111,8 +111,8 @@ const OTHERS: &str = "LEADER_ LOCK_TOKEN PARENT_CONNECTION \
 const FOREIGN_NAMES: [(&str, &str); 3] =
     [("LOG_LEVEL", "LOG_FILTER"), ("NODE_ID", "SLOT"), ("PORT", "LISTEN")];
 
-/// Returns a warning that lists the unknown `BALSA_…` variables in the environment `variables`, or `None` if there are
-/// none.
+/// Returns a warning that lists the unknown `BALSA_…` variables in the environment `variables`, or `None` if
+/// there are none.
 pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Option<String> {
     let mut unknown: Vec<String> = variables
         .into_iter()
@@ -134,8 +134,8 @@ pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Opt
     (!unknown.is_empty()).then(|| format!("unknown environment variables: {}", unknown.join(", ")))
 }
 
-/// Returns whether Kubernetes injects this variable into Pods for a Service whose name starts with `balsa`. Examples
-/// are `BALSA_SERVICE_HOST`, `BALSA_SERVICE_PORT_HTTP`, `BALSA_PORT=tcp://10.0.0.1:3000` and
+/// Returns whether Kubernetes injects this variable into Pods for a Service whose name starts with `balsa`.
+/// Examples are `BALSA_SERVICE_HOST`, `BALSA_SERVICE_PORT_HTTP`, `BALSA_PORT=tcp://10.0.0.1:3000` and
 /// `BALSA_PORT_3000_TCP_ADDR`.
 fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
     name.ends_with("_SERVICE_HOST")
@@ -146,8 +146,8 @@ fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
 
 /// Suggests the setting that the unknown `name` was probably meant to be. Both names are without the prefix.
 ///
-/// A setting matches if it differs only by extra or missing words, such as a unit, if `name` is another server's name
-/// for it, or if the edit distance is small.
+/// A setting matches if it differs only by extra or missing words, such as a unit, if `name` is another
+/// server's name for it, or if the edit distance is small.
 pub fn similar(name: &str) -> Option<&'static str> {
     let has = |whole: &str, words: &str| format!("_{whole}_").contains(&format!("_{words}_"));
     let common =

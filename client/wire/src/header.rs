@@ -2,10 +2,11 @@
 
 /// The header with the cluster's ID. Every response from a cluster member has this header.
 pub const CLUSTER: &str = "balsa-cluster";
-/// The query parameter that names the only cluster that may serve a request. It is not a header, because nodes before 0.5 would
-/// ignore that, whereas they reject an unknown parameter.
+/// The query parameter that names the only cluster that may serve a request. It is not a header, because
+/// nodes before 0.5 would ignore that, whereas they reject an unknown parameter.
 pub const EXPECTED_CLUSTER_PARAMETER: &str = "expected_cluster";
-/// The header with the responding node's latest revision, which is at least the revision in the response body.
+/// The header with the responding node's latest revision, which is at least the revision in the response
+/// body.
 pub const REVISION: &str = "balsa-revision";
 /// The responding node's current Raft term.
 pub const TERM: &str = "balsa-term";
@@ -13,11 +14,11 @@ pub const TERM: &str = "balsa-term";
 pub const LEADER: &str = "balsa-leader";
 /// For stale reads: an upper bound on the age of the returned data, in milliseconds.
 pub const APPLIED_AGE_MS: &str = "balsa-applied-age-ms";
-/// The session header, `NUMBER:SEQ:LOWEST_UNFINISHED`: the session ID, the request's sequence number, and the lowest
-/// sequence number that has no response yet.
+/// The session header, `NUMBER:SEQ:LOWEST_UNFINISHED`: the session ID, the request's sequence number, and the
+/// lowest sequence number that has no response yet.
 pub const SESSION: &str = "balsa-session";
-/// The client's timeout in milliseconds, at least [`TIMEOUT_MS_MIN`]. The node responds before the timeout, so that the
-/// client learns the request's outcome.
+/// The client's timeout in milliseconds, at least [`TIMEOUT_MS_MIN`]. The node responds before the timeout,
+/// so that the client learns the request's outcome.
 pub const TIMEOUT_MS: &str = "balsa-timeout-ms";
 /// The minimum value of the [`TIMEOUT_MS`] header, in milliseconds.
 pub const TIMEOUT_MS_MIN: u64 = 1_000;
@@ -27,8 +28,8 @@ pub const TIMEOUT_MS_MAX: u64 = 9_999_999;
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// `true` if the response was replayed from an earlier, identical request.
 pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
-/// A human-readable label for the client that acquires a lock: percent-encoded text of at most [`OWNER_BYTES_MAX`]
-/// bytes.
+/// A human-readable label for the client that acquires a lock: percent-encoded text of at most
+/// [`OWNER_BYTES_MAX`] bytes.
 pub const OWNER: &str = "balsa-owner";
 /// The maximum length of the [`OWNER`] header, in bytes.
 pub const OWNER_BYTES_MAX: usize = 256;
@@ -36,5 +37,6 @@ pub const OWNER_BYTES_MAX: usize = 256;
 pub const BACKUP_REVISION: &str = "balsa-backup-revision";
 /// How long a client may rely on the cluster to remember an idempotency key, in milliseconds.
 pub const IDEMPOTENCY_KEY_MS: u64 = 9 * 60_000;
-/// `import` or `apply` if a write belongs to that command. The node then records its revision in the audit log.
+/// `import` or `apply` if a write belongs to that command. The node then records its revision in the audit
+/// log.
 pub const OPERATION: &str = "balsa-operation";

@@ -153,7 +153,8 @@ pub struct Denial {
 pub struct UndoRequest {
     /// The revision to revert.
     pub revision: u64,
-    /// Earlier revisions that are reverted too. A key that they also changed returns to its state before them.
+    /// Earlier revisions that are reverted too. A key that they also changed returns to its state before
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub along_with: Vec<u64>,
     /// Reverts only the keys with this prefix.

@@ -36,8 +36,8 @@ pub struct Item {
 }
 
 impl Item {
-    /// Deserializes the value as JSON. A raw value is treated as a JSON string if it is valid UTF-8, and is an error
-    /// otherwise.
+    /// Deserializes the value as JSON. A raw value is treated as a JSON string if it is valid UTF-8, and is
+    /// an error otherwise.
     pub fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         match &self.value {
             Some(value) => serde_json::from_str(value.get()),
@@ -104,8 +104,8 @@ pub struct SessionAnswer {
     pub session: u64,
 }
 
-/// Deserializes an optional field without treating `null` as absent. `null` becomes a value if `T` accepts any JSON,
-/// and is an error otherwise.
+/// Deserializes an optional field without treating `null` as absent. `null` becomes a value if `T` accepts
+/// any JSON, and is an error otherwise.
 pub(crate) fn present<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

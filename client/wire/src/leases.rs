@@ -192,8 +192,8 @@ pub struct ListedLock {
     pub details: HolderDetails,
 }
 
-/// An already published API type `T`, extended with [`HolderDetails`]. Adding the fields to `T` itself would break code
-/// that constructs `T`.
+/// An already published API type `T`, extended with [`HolderDetails`]. Adding the fields to `T` itself would
+/// break code that constructs `T`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Detailed<T> {
     /// The fields of the already published API type `T`.

@@ -1,6 +1,7 @@
 //! The request and response types of Balsa's HTTP API, shared by the node and the client.
 //!
-//! This crate contains only types, constants and formats. It does no network I/O and has no retry or store logic.
+//! This crate contains only types, constants and formats. It does no network I/O and has no retry or store
+//! logic.
 //!
 //! - [`kv`]: responses for single keys and sessions
 //! - [`txn`]: transactions and range reads
@@ -26,8 +27,8 @@
 //! - [`setting`]: cleaning of setting values
 //! - [`secrets`]: reading tokens from files, and masking secrets in messages
 //!
-//! Clients ignore unknown fields and error codes, so that an old client works with a new node. The node rejects unknown
-//! fields, so that no part of a request is silently ignored.
+//! Clients ignore unknown fields and error codes, so that an old client works with a new node. The node
+//! rejects unknown fields, so that no part of a request is silently ignored.
 
 pub mod access;
 pub mod address;

@@ -1,12 +1,13 @@
 //! Percent-encoding for keys in paths and for query components (RFC 3986 section 2.1).
 //!
-//! Keys are not normalized, so decoding an encoded key returns the same key. Encoded text never contains a `+`, because
-//! a `+` in a query means a space.
+//! Keys are not normalized, so decoding an encoded key returns the same key. Encoded text never contains a
+//! `+`, because a `+` in a query means a space.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::borrow::Cow;
 
-/// The characters to percent-encode in a URL path segment: all but the unreserved characters (RFC 3986 section 2.3).
+/// The characters to percent-encode in a URL path segment: all but the unreserved characters (RFC 3986
+/// section 2.3).
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The characters to percent-encode in a URL path of several segments, where `/` stays literal.
 const PATH: &AsciiSet = &SEGMENT.remove(b'/');
@@ -39,7 +40,8 @@ impl std::fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// Decodes a name or value in a query, where `+` is a space: HTML forms and most URL libraries encode spaces that way.
+/// Decodes a name or value in a query, where `+` is a space: HTML forms and most URL libraries encode spaces
+/// that way.
 pub fn decode_query(text: &str) -> Result<Cow<'_, str>, DecodeError> {
     if !text.contains('+') {
         return decode(text);
@@ -49,7 +51,8 @@ pub fn decode_query(text: &str) -> Result<Cow<'_, str>, DecodeError> {
 
 /// Percent-decodes part of a URL path, where `+` is literal. Borrows `text` if there is nothing to decode.
 pub fn decode(text: &str) -> Result<Cow<'_, str>, DecodeError> {
-    // The `percent_encoding` crate passes malformed escapes through, which would silently address a different key.
+    // The `percent_encoding` crate passes malformed escapes through, which would silently address a different
+    // key.
     for (at, _) in text.match_indices('%') {
         let digits = text.as_bytes().get(at + 1..at + 3);
         if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
@@ -66,9 +69,9 @@ pub fn encode_segment(key: &str) -> String {
 
 /// Encodes `key` as the rest of a path (`/v1/kv/{key}`), without encoding its slashes.
 ///
-/// If a part between slashes is `.` or `..`, the slashes are encoded too. Otherwise URL libraries would treat these parts as
-/// relative and rewrite the path, even if they are percent-encoded. The keys `.` and `..` themselves cannot be encoded in a
-/// way that such libraries leave alone.
+/// If a part between slashes is `.` or `..`, the slashes are encoded too. Otherwise URL libraries would treat
+/// these parts as relative and rewrite the path, even if they are percent-encoded. The keys `.` and `..`
+/// themselves cannot be encoded in a way that such libraries leave alone.
 pub fn encode_path(key: &str) -> String {
     if key.split('/').any(|segment| segment == "." || segment == "..") {
         encode_segment(key)

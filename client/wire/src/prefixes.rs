@@ -1,4 +1,5 @@
-//! Prefix rules, which give a prefix a quota or keep its history. The node and the Kubernetes tooling share their validation.
+//! Prefix rules, which give a prefix a quota or keep its history. The node and the Kubernetes tooling share
+//! their validation.
 
 use crate::size;
 use serde::de::Error as _;

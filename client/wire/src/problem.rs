@@ -189,13 +189,15 @@ codes! {
     /// The caller is authenticated but lacks a required permission.
     Forbidden = 403, "forbidden", "Permission denied",
         "Grant the permission in `needs` through one of the caller's roles";
-    /// The node cannot verify a service account token, because it does not have the Kubernetes signing keys yet.
+    /// The node cannot verify a service account token, because it does not have the Kubernetes signing keys
+    /// yet.
     CredentialsUnchecked = 503, "credentials_unchecked", "The token cannot be verified yet",
         "Retry. If the error persists, check the node's log for why it cannot reach the Kubernetes API server";
 }
 
 codes! {
-    /// Error codes that are newer than [`Code`] and [`AccessCode`]. A [`Problem`] parses them as [`Code::Other`].
+    /// Error codes that are newer than [`Code`] and [`AccessCode`]. A [`Problem`] parses them as
+    /// [`Code::Other`].
     #[non_exhaustive]
     enum ExtraCode;
 
@@ -208,7 +210,8 @@ codes! {
 }
 
 codes! {
-    /// Stable error codes. Existing codes keep their meaning; later additions are in [`AccessCode`] and [`ExtraCode`].
+    /// Stable error codes. Existing codes keep their meaning; later additions are in [`AccessCode`] and
+    /// [`ExtraCode`].
     enum Code [
         /// A code that this build does not know. Handle the error by its HTTP status.
         #[serde(other, rename = "other")]
@@ -266,7 +269,8 @@ codes! {
     /// The cluster has no such member.
     NoSuchMember = 404, "no_such_member", "The member does not exist",
         "`GET /v1/cluster` lists the members";
-    /// The URL path does not support the request's HTTP method; the `Allow` header lists the supported methods.
+    /// The URL path does not support the request's HTTP method; the `Allow` header lists the supported
+    /// methods.
     MethodNotAllowed = 405, "method_not_allowed", "The method is not allowed here",
         "Use one of the methods in `Allow`";
     /// The node did not receive the complete request in time.
@@ -278,7 +282,8 @@ codes! {
     /// Another client held the lock until the wait timed out.
     LockBusy = 409, "lock_busy", "The lock is held",
         "Retry later, or with a longer `wait`";
-    /// The request's entry in the lock's queue was released, its lease expired, its token was revoked, or its wait timed out.
+    /// The request's entry in the lock's queue was released, its lease expired, its token was revoked, or its
+    /// wait timed out.
     LockLost = 409, "lock_lost", "The request is no longer in the lock's queue",
         "Acquire the lock again; the lost request may have held it in the meantime";
     /// Another membership change is in progress.
@@ -320,11 +325,12 @@ codes! {
     /// The table of responses that are kept for deduplicating retries is full.
     ReplyTableFull = 503, "reply_table_full", "The reply table is full",
         "Use fewer idempotency keys, or sessions; entries expire automatically";
-    /// The cluster has reached a limit, such as the number of leases, keys with leases, or lock queue entries.
+    /// The cluster has reached a limit, such as the number of leases, keys with leases, or lock queue
+    /// entries.
     TableFull = 503, "table_full", "A cluster-wide limit has been reached",
         "Revoke unused leases and release unused locks";
-    /// The request needs a higher feature level than the cluster can use, usually because some members run an older
-    /// build.
+    /// The request needs a higher feature level than the cluster can use, usually because some members run an
+    /// older build.
     FeatureLevel = 503, "feature_level", "The cluster's feature level is too low",
         "Upgrade the members named in `detail`, or run `balsa feature-level` if it says so; see [Upgrades](../operating/upgrades.md)";
     /// The node is stopping.

@@ -2,14 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The output of `balsa-node recover --json`, a dry run that reports the contents of a data directory. If the contents
-/// cannot be determined, for example because the log is damaged, the command fails instead.
+/// The output of `balsa-node recover --json`, a dry run that reports the contents of a data directory. If the
+/// contents cannot be determined, for example because the log is damaged, the command fails instead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "holds", rename_all = "snake_case")]
 pub enum RecoveryLook {
     /// The data directory holds a member's data, which can be recovered.
     Member(RecoveryAnswer),
-    /// The data directory holds an unfinished recovery. The fields describe the data from before that recovery.
+    /// The data directory holds an unfinished recovery. The fields describe the data from before that
+    /// recovery.
     Begun(RecoveryAnswer),
     /// The data directory holds an unfinished restore from a backup, and no other data.
     Restoring,
@@ -20,8 +21,8 @@ pub enum RecoveryLook {
     },
 }
 
-/// The output of `balsa-node recover --json --yes`: the surviving data, and the new cluster created from it. IDs are
-/// hexadecimal.
+/// The output of `balsa-node recover --json --yes`: the surviving data, and the new cluster created from it.
+/// IDs are hexadecimal.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecoveryAnswer {
     /// The ID of the cluster that lost its quorum.
@@ -30,22 +31,22 @@ pub struct RecoveryAnswer {
     pub node: String,
     /// The member's slot: its stable number in the cluster.
     pub slot: u32,
-    /// The term of the member's last log entry. Among several surviving members, the one with the highest term, and
-    /// then the highest index, has the most recent data.
+    /// The term of the member's last log entry. Among several surviving members, the one with the highest
+    /// term, and then the highest index, has the most recent data.
     pub last_term: u64,
     /// The index of the member's last log entry.
     pub last_index: u64,
     /// The store revision of the member's data.
     pub revision: u64,
-    /// The cluster's generation, a counter that increases with every recovery or restore. A cluster with a higher
-    /// generation supersedes one with a lower generation, regardless of their Raft terms.
+    /// The cluster's generation, a counter that increases with every recovery or restore. A cluster with a
+    /// higher generation supersedes one with a lower generation, regardless of their Raft terms.
     #[serde(default)]
     pub generation: u64,
     /// The IDs of the voters in the latest configuration in the member's log.
     #[serde(default)]
     pub voters: Vec<String>,
-    /// During joint consensus: the IDs of the outgoing voters. A quorum then needs a majority of both `voters` and
-    /// `outgoing`.
+    /// During joint consensus: the IDs of the outgoing voters. A quorum then needs a majority of both
+    /// `voters` and `outgoing`.
     #[serde(default)]
     pub outgoing: Vec<String>,
     /// The ID of the cluster that the recovery created, or `None` after a dry run.
@@ -61,7 +62,8 @@ pub struct RestorationAnswer {
     pub backup: crate::backup::Header,
     /// The length of the backup, in bytes.
     pub bytes: u64,
-    /// For each access token that restoring the backup makes valid again, the caller name that the token authenticates.
+    /// For each access token that restoring the backup makes valid again, the caller name that the token
+    /// authenticates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub token_owners: Vec<String>,
     /// The store revision at which the cluster restored from the backup begins.

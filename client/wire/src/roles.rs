@@ -1,4 +1,5 @@
-//! Validation of RBAC roles. The node and the Kubernetes tooling share it, so that both reject the same roles.
+//! Validation of RBAC roles. The node and the Kubernetes tooling share it, so that both reject the same
+//! roles.
 
 use crate::access::{END_OF_KEY, PutRole, Right, Rule};
 use std::collections::BTreeMap;
@@ -21,8 +22,8 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, PutRole>, String> {
 /// Validates a role. The error describes what is allowed.
 pub fn check(name: &str, role: &PutRole) -> Result<(), String> {
     check_name("the role's name", name)?;
-    // The rules of the `admin` role are fixed. Accept them unchanged, so that a client can read the role, edit its
-    // members and write it back.
+    // The rules of the `admin` role are fixed. Accept them unchanged, so that a client can read the role,
+    // edit its members and write it back.
     let is_everything = |rule: &Rule| rule.prefix.is_empty() && rule.can == [Right::Admin];
     if name == "admin" && !role.allow.iter().all(is_everything) {
         return Err(

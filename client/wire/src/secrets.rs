@@ -18,12 +18,12 @@ const PRIVATE: &str = "PRIVATE KEY";
 /// The prefix of a private key for age, the format of encrypted backups.
 const AGE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
 const DASHES: &str = "-----";
-/// The minimum number of alphanumeric characters after a token ID that are masked as a secret. Truncated tokens are
-/// masked too.
+/// The minimum number of alphanumeric characters after a token ID that are masked as a secret. Truncated
+/// tokens are masked too.
 const SECRET_LENGTH_MIN: usize = 16;
 
-/// The S3 secrets in the environment of this process. They have no recognizable form, so they are masked by value. Short
-/// ones are left out, because they would match ordinary words.
+/// The S3 secrets in the environment of this process. They have no recognizable form, so they are masked by
+/// value. Short ones are left out, because they would match ordinary words.
 static S3_SECRETS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let values = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].into_iter().flat_map(std::env::var);
     values.map(|value| bare(&value).to_owned()).filter(|value| value.len() >= SECRET_LENGTH_MIN).collect()
@@ -35,9 +35,9 @@ pub fn id_of(token: &str) -> Option<&str> {
     (!id.is_empty() && !secret.is_empty()).then_some(id)
 }
 
-/// Decodes a file that holds a token, keys or certificates. Removes every byte order mark, because the file may be a
-/// concatenation of several files. Invalid UTF-8 is replaced instead of rejected, because only the ASCII content
-/// matters.
+/// Decodes a file that holds a token, keys or certificates. Removes every byte order mark, because the file
+/// may be a concatenation of several files. Invalid UTF-8 is replaced instead of rejected, because only the
+/// ASCII content matters.
 pub fn text_of(file: &[u8]) -> String {
     let text = decoded(file.to_vec()).unwrap_or_else(|| String::from_utf8_lossy(file).into_owned());
     text.replace(BYTE_ORDER_MARK, "")
@@ -48,8 +48,8 @@ pub fn bare_token(saved: &[u8]) -> String {
     bare(&text_of(saved)).trim_start_matches("Bearer ").to_owned()
 }
 
-/// Extracts a token from the contents of a file or an environment variable. The error never quotes the input, which
-/// could be some other secret.
+/// Extracts a token from the contents of a file or an environment variable. The error never quotes the input,
+/// which could be some other secret.
 pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
     match bare_token(file).as_str() {
         "" => Err("it is empty"),
@@ -58,8 +58,8 @@ pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
     }
 }
 
-/// Masks the tokens, private keys, S3 credentials and passwords of URLs in a message. Users sometimes pass a secret where a path or an ID is expected, and
-/// error messages quote those arguments.
+/// Masks the tokens, private keys, S3 credentials and passwords of URLs in a message. Users sometimes pass a
+/// secret where a path or an ID is expected, and error messages quote those arguments.
 pub fn masked(message: &str) -> String {
     let message = S3_SECRETS.iter().fold(message.to_owned(), |message, secret| message.replace(secret, MASK));
     let parts = message.split(BEGIN).map(|part| match part.split_once(DASHES) {
@@ -71,7 +71,8 @@ pub fn masked(message: &str) -> String {
     without_tokens(&without_passwords(&parts.collect::<Vec<_>>().join(BEGIN)))
 }
 
-/// Masks the credentials in every URL of the form `SCHEME://USER:PASSWORD@HOST`. A password may contain slashes.
+/// Masks the credentials in every URL of the form `SCHEME://USER:PASSWORD@HOST`. A password may contain
+/// slashes.
 fn without_passwords(message: &str) -> String {
     let words = message.split_inclusive(char::is_whitespace).map(|word| {
         let parts = word.split_once("://").and_then(|(scheme, url)| Some((scheme, url.rsplit_once('@')?)));
@@ -83,7 +84,8 @@ fn without_passwords(message: &str) -> String {
     words.collect()
 }
 
-/// Returns whether the part of a URL between its scheme and an `@` is `USER:PASSWORD`, rather than `HOST:PORT/PATH`.
+/// Returns whether the part of a URL between its scheme and an `@` is `USER:PASSWORD`, rather than
+/// `HOST:PORT/PATH`.
 fn has_password(text: &str) -> bool {
     let (authority, path) = text.split_once('/').map_or((text, None), |(start, rest)| (start, Some(rest)));
     authority.split_once(':').is_some_and(|(_, after)| path.is_none() || after.parse::<u16>().is_err())
@@ -99,8 +101,8 @@ fn without_tokens(message: &str) -> String {
     pieces.collect()
 }
 
-/// Returns the secret suffix of `word`: the last part of `balsa_ID_SECRET` or of an age key, or the signature of a JWT.
-/// Returns an empty string if there is none.
+/// Returns the secret suffix of `word`: the last part of `balsa_ID_SECRET` or of an age key, or the signature
+/// of a JWT. Returns an empty string if there is none.
 fn secret_in(word: &str) -> &str {
     let own =
         word.split_once(TOKEN_PREFIX).and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {

@@ -1,5 +1,5 @@
-//! Cleaning of setting values, shared by the node and the CLI. Env files, crontabs and Secrets pass whitespace, quotes
-//! and `~` through unchanged.
+//! Cleaning of setting values, shared by the node and the CLI. Env files, crontabs and Secrets pass
+//! whitespace, quotes and `~` through unchanged.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -20,8 +20,8 @@ pub fn given(text: &OsStr) -> Result<&str, String> {
     }
 }
 
-/// Parses a path and expands `~`. A path that exists is used literally, however odd it looks, because it may hold a
-/// member's data.
+/// Parses a path and expands `~`. A path that exists is used literally, however odd it looks, because it may
+/// hold a member's data.
 pub fn path(text: &OsStr) -> Result<PathBuf, String> {
     let literal = PathBuf::from(text);
     if literal.exists() || text.to_str().is_none() {

@@ -1,12 +1,13 @@
 //! Parsers for numbers and sizes, as people write them.
 
-/// Parses a number of bytes, with or without a unit. An ambiguous unit, as in `16M`, is an error that gives both meanings.
+/// Parses a number of bytes, with or without a unit. An ambiguous unit, as in `16M`, is an error that gives
+/// both meanings.
 pub fn parse(text: &str) -> Result<u64, String> {
     number(text.trim()).map_or_else(|| with_unit(text.trim()), Ok)
 }
 
-/// Parses a number without a unit: `1000`, `1_000`, `1,000`, `0x3e8`, or `1.6777216e+07`, which is how Helm renders
-/// large numbers.
+/// Parses a number without a unit: `1000`, `1_000`, `1,000`, `0x3e8`, or `1.6777216e+07`, which is how Helm
+/// renders large numbers.
 pub fn number(text: &str) -> Option<u64> {
     let text = text.replace('_', "");
     if let Some(digits) = text.strip_prefix("0x") {

@@ -1,10 +1,11 @@
 //! Decoding of text files in UTF-8 and UTF-16.
 
-/// The Unicode byte order mark (BOM), which some editors write at the start of a file to indicate its encoding.
+/// The Unicode byte order mark (BOM), which some editors write at the start of a file to indicate its
+/// encoding.
 pub const BYTE_ORDER_MARK: char = '\u{FEFF}';
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, as some Windows editors write it. Returns `None` if the bytes are
-/// neither.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, as some Windows editors write it. Returns `None` if the
+/// bytes are neither.
 pub fn decoded(bytes: Vec<u8>) -> Option<String> {
     let unit = match bytes.get(..2) {
         Some([0xFF, 0xFE]) => u16::from_le_bytes,

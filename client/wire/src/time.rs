@@ -22,7 +22,8 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Parses a revision, a time of today, an age, or a date with an optional time. Without an offset, a time is in `zone`.
+    /// Parses a revision, a time of today, an age, or a date with an optional time. Without an offset, a time
+    /// is in `zone`.
     pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<Moment, String> {
         if let Ok(revision) = text.trim().parse() {
             return Ok(Moment::Revision(revision));
@@ -97,8 +98,8 @@ fn instant(text: &str, zone: &TimeZone) -> Option<u64> {
     u64::try_from(text.parse::<Timestamp>().ok().or_else(in_zone)?.as_millisecond()).ok()
 }
 
-/// Parses the time that selects a backup: a date and time, in UTC unless it has an offset. A time without a fraction means the end
-/// of its second, so that the time that is listed for a backup selects that backup.
+/// Parses the time that selects a backup: a date and time, in UTC unless it has an offset. A time without a
+/// fraction means the end of its second, so that the time that is listed for a backup selects that backup.
 pub fn parse(text: &str) -> Result<u64, String> {
     parse_in(text, &UTC)
 }

@@ -191,8 +191,8 @@ pub struct RangeAnswer {
 pub struct LevelAnswer {
     /// The keys directly under the requested prefix, which contain no further delimiter after it.
     pub items: Vec<RangeItem>,
-    /// The keys that contain a delimiter after the requested prefix, grouped into folders by their text up to that
-    /// delimiter.
+    /// The keys that contain a delimiter after the requested prefix, grouped into folders by their text up to
+    /// that delimiter.
     #[serde(default)]
     pub folders: Vec<Folder>,
     /// Whether more keys or folders follow in another page of results.

@@ -1,5 +1,5 @@
-//! Cluster health assessment: whether the cluster works, how many failures it can tolerate, and what an operator should
-//! do.
+//! Cluster health assessment: whether the cluster works, how many failures it can tolerate, and what an
+//! operator should do.
 //!
 //! [`assess_quorum`] is a pure function of one node's view of the cluster. Other sources, such as backups and
 //! quotas, add findings, and [`conclude`] derives the verdict from the whole list. The node includes both in
@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 pub use steps::plugin_command;
 use steps::{step_for_recovery, steps_for_unreachable, steps_to_enlarge, steps_to_free_space};
 
-/// The number of log entries by which a responsive member must trail to count as lagging. The alert `BalsaMemberLags`
-/// uses the same threshold.
+/// The number of log entries by which a responsive member must trail to count as lagging. The alert
+/// `BalsaMemberLags` uses the same threshold.
 pub const LAG_MAX: u64 = 10_000;
 /// The code of the health finding which warns that one more voter failure would stop writes.
 pub const AT_RISK: &str = "BalsaQuorumAtRisk";
@@ -101,7 +101,8 @@ impl Finding {
         Finding { code: code.to_owned(), tone, slots, for_ms: None, sentence, steps }
     }
 
-    /// Returns whether the finding says that the member in `slot` waits to heal. Its health is `unreachable` meanwhile.
+    /// Returns whether the finding says that the member in `slot` waits to heal. Its health is `unreachable`
+    /// meanwhile.
     pub fn is_healing(&self, slot: u32) -> bool {
         self.code == INTEGRITY && self.slots == [slot] && self.sentence.contains(LOST_DATA)
     }
@@ -181,8 +182,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Describes a member's fault as a phrase that follows the member's name, such as "has a full disk and acknowledges
-    /// no writes".
+    /// Describes a member's fault as a phrase that follows the member's name, such as "has a full disk and
+    /// acknowledges no writes".
     pub fn describe(self) -> &'static str {
         match self {
             Fault::DiskFull => "has a full disk and acknowledges no writes",
@@ -232,8 +233,8 @@ impl Verdict {
     }
 }
 
-/// Derives the health verdict and findings from a node's view of the cluster, without the fault diagnostics that
-/// [`assess`] takes. Every member that cannot be part of a quorum is therefore described as unreachable.
+/// Derives the health verdict and findings from a node's view of the cluster, without the fault diagnostics
+/// that [`assess`] takes. Every member that cannot be part of a quorum is therefore described as unreachable.
 pub fn judge(seen: &ClusterAnswer, standing: &[Standing], place: &Place) -> (Verdict, Vec<Finding>) {
     assess(seen, standing, &Diagnostics::default(), place)
 }
@@ -284,8 +285,8 @@ pub fn assess_quorum(
     (Verdict::new(Tone::Bad, title, text), Vec::new())
 }
 
-/// Predicts the cluster's health verdict after the member `id` is removed. The leader rejects a removal whose predicted
-/// severity is [`Tone::Bad`].
+/// Predicts the cluster's health verdict after the member `id` is removed. The leader rejects a removal whose
+/// predicted severity is [`Tone::Bad`].
 pub fn without_member(seen: &ClusterAnswer, id: &str) -> Verdict {
     // A lack of storage space does not prevent removing a member.
     let mut rest = ClusterAnswer { storage_full: None, ..seen.clone() };
@@ -368,8 +369,8 @@ fn without_leader(
     (Verdict::new(Tone::Bad, "Writes have stopped: this node cannot reach a quorum.", text), findings)
 }
 
-/// Builds the health verdict for a cluster that has no leader while the voters in `low` are short of disk space. A node
-/// that cannot write its log can neither lead nor vote.
+/// Builds the health verdict for a cluster that has no leader while the voters in `low` are short of disk
+/// space. A node that cannot write its log can neither lead nor vote.
 fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<Finding>) {
     let (disks, are) = if low.len() == 1 { ("disk", "is") } else { ("disks", "are") };
     let text = format!(
@@ -510,8 +511,8 @@ fn with_leader(
     (quorum_verdict(seen, &counts, silent.len()), findings)
 }
 
-/// Returns a health finding for each member that responds but has a fault. The severity `tone` and the alert name
-/// `code` apply to voters that the fault takes out of the quorum.
+/// Returns a health finding for each member that responds but has a fault. The severity `tone` and the alert
+/// name `code` apply to voters that the fault takes out of the quorum.
 fn fault_findings(
     seen: &ClusterAnswer,
     diagnostics: &Diagnostics,

@@ -1,7 +1,7 @@
 //! Times that are typed without a zone for a destructive command.
 //!
-//! Such a time is in UTC, but its author may have read it from a local clock. If the two readings differ, the command prompts on a
-//! terminal, and warns in a script.
+//! Such a time is in UTC, but its author may have read it from a local clock. If the two readings differ, the
+//! command prompts on a terminal, and warns in a script.
 
 use crate::time::{self, Moment};
 use jiff::tz::TimeZone;

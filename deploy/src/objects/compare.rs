@@ -4,7 +4,8 @@ use serde_json::Value;
 
 /// Returns the path of the first field of `desired` that has another value in `stored`.
 ///
-/// Kubernetes adds defaults, omits empty values and normalizes quantities. None of those counts as a difference.
+/// Kubernetes adds defaults, omits empty values and normalizes quantities. None of those counts as a
+/// difference.
 pub(crate) fn difference(desired: &Value, stored: &Value) -> Option<String> {
     let is_same = match (desired, stored) {
         (Value::Object(fields), _) => {

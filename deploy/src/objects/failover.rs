@@ -8,7 +8,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 impl Installation<'_> {
-    /// Builds the test's objects. Its Pod takes the image, the security settings and the hosts from the nodes' `template`.
+    /// Builds the test's objects. Its Pod takes the image, the security settings and the hosts from the
+    /// nodes' `template`.
     pub(super) fn failover_test(&self, template: &PodTemplateSpec) -> Vec<DynamicObject> {
         let (name, closed) = (self.name, self.spec.security.closed);
         let labels = self.spec.common_labels.clone().into_iter().chain(self.labels("failover-test"));

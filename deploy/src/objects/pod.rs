@@ -82,7 +82,8 @@ impl Installation<'_> {
         })))
     }
 
-    /// Merges `podTemplate` into `template`. The overlay cannot change a node's identity or the place of its data.
+    /// Merges `podTemplate` into `template`. The overlay cannot change a node's identity or the place of its
+    /// data.
     fn apply_overlay(&self, mut template: PodTemplateSpec) -> Outcome<PodTemplateSpec> {
         let mut overlay = json!(self.spec.pod_template);
         // `kubectl apply` would drop a null that is meant to remove a default.

@@ -1,8 +1,9 @@
 //! The declared RBAC roles.
 //!
-//! The leader follows an annotation of the StatefulSet, so a change of roles restarts nothing. The Pod template has only what
-//! a node must know at startup: whether it needs a cluster key, and whether a new cluster requires authentication. Versions
-//! before 0.5.0 do not read the annotation, so their template has all roles.
+//! The leader follows an annotation of the StatefulSet, so a change of roles restarts nothing. The Pod
+//! template has only what a node must know at startup: whether it needs a cluster key, and whether a new
+//! cluster requires authentication. Versions before 0.5.0 do not read the annotation, so their template has
+//! all roles.
 
 use super::{CONTAINER, Installation, split_image};
 use k8s_openapi::DeepMerge;
@@ -30,7 +31,8 @@ impl Installation<'_> {
         roles
     }
 
-    /// Returns whether `image` reads the annotation. If its tag is no version, that is assumed once the image changes.
+    /// Returns whether `image` reads the annotation. If its tag is no version, that is assumed once the image
+    /// changes.
     pub(super) fn follows_roles(&self, image: &str) -> bool {
         let tag = split_image(image).1.trim_start_matches([':', 'v']);
         version_follows(tag).unwrap_or(self.image_with_inline_roles != Some(image))

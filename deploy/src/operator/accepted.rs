@@ -19,7 +19,8 @@ pub(super) struct Accepted {
     pub(super) secrets: BTreeMap<String, String>,
     #[serde(default)]
     pub(super) pull_secrets: Vec<String>,
-    /// The rollout that led here, unless it has succeeded. It is not a field of the status, which an outdated CRD would drop.
+    /// The rollout that led here, unless it has succeeded. It is not a field of the status, which an outdated
+    /// CRD would drop.
     pub(super) rollout: Option<Rollout>,
 }
 
@@ -54,8 +55,8 @@ impl Accepted {
     }
 }
 
-/// Returns the Secrets that the Pods' variables come from, each with its keys. `None` stands for all keys. Mounted
-/// Secrets are not included, because the nodes reload them.
+/// Returns the Secrets that the Pods' variables come from, each with its keys. `None` stands for all keys.
+/// Mounted Secrets are not included, because the nodes reload them.
 pub(super) fn secret_references(template: &PodTemplateSpec) -> BTreeMap<String, Vec<Option<&str>>> {
     let mut references: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for container in template.spec.iter().flat_map(|spec| &spec.containers) {

@@ -12,8 +12,8 @@ const SECRETS_HASH: &str = "balsa.kv/secrets-hash";
 impl Accepted {
     /// Builds the configuration that the resource asks for.
     ///
-    /// The stored template is kept unless the spec or a Secret has changed in a way that affects Pods. A newer operator
-    /// that builds a different template therefore restarts nothing.
+    /// The stored template is kept unless the spec or a Secret has changed in a way that affects Pods. A
+    /// newer operator that builds a different template therefore restarts nothing.
     pub(super) fn candidate(snapshot: &Snapshot) -> Outcome<Accepted> {
         let (spec, old) = (&snapshot.cluster.spec, snapshot.accepted.as_ref());
         let installation = snapshot.installation(spec);

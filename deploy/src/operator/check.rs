@@ -1,5 +1,6 @@
-//! The settings check: a Pod that runs a new template's image with its settings and mounts, but without a member's data.
-//! Like the chart's hook, it runs `pre-stop`, which validates the settings in every released image.
+//! The settings check: a Pod that runs a new template's image with its settings and mounts, but without a
+//! member's data. Like the chart's hook, it runs `pre-stop`, which validates the settings in every released
+//! image.
 
 use super::accepted::hash;
 use super::snapshot::{Snapshot, check_pod_name};
@@ -78,8 +79,8 @@ pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
     pod
 }
 
-/// Returns the settings that the spec adds to `config`, as flags. A node rejects an unknown flag, but only warns about
-/// an unknown variable. A misspelled setting that the cluster already has blocks no other change.
+/// Returns the settings that the spec adds to `config`, as flags. A node rejects an unknown flag, but only
+/// warns about an unknown variable. A misspelled setting that the cluster already has blocks no other change.
 fn added_settings(snapshot: &Snapshot) -> Vec<String> {
     let old = snapshot.accepted.iter().flat_map(|accepted| accepted.spec.config.keys());
     let old: Vec<String> = old.map(|setting| setting_variable(setting)).collect();
@@ -95,7 +96,8 @@ pub(super) fn verdict(snapshot: &Snapshot, pod: &Pod, template: &PodTemplateSpec
     if pod.annotations().get(TEMPLATE_HASH) != Some(&hash(json!(template))) {
         return Verdict::Outdated;
     }
-    // The limits for a Pod count from the time at which it got a machine, which an autoscaler may have to start first.
+    // The limits for a Pod count from the time at which it got a machine, which an autoscaler may have to
+    // start first.
     let started = pod.status.as_ref().and_then(|status| status.start_time.clone());
     let is_scheduled = started.is_some() || pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     let since = started.or(pod.creation_timestamp());

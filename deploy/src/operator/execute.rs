@@ -48,7 +48,8 @@ pub(super) async fn execute(
                     .push(State { reason: Reason::StepFailed, message: format!("{what} failed: {why}") });
             }
             Err(StepError::Kubernetes(error)) => return Err(failed("write to the API server", &error)),
-            // The leader rejects the deletion of a role until it has seen that the role is no longer declared.
+            // The leader rejects the deletion of a role until it has seen that the role is no longer
+            // declared.
             Err(StepError::Node(why)) => {
                 plan.states
                     .insert(0, State { reason: Reason::Updating, message: format!("{what} failed: {why}") });
@@ -72,7 +73,8 @@ pub(super) async fn execute(
     Ok(Some(state))
 }
 
-/// Replaces the conditions after a failed reconciliation, so that none claims a state that the operator cannot see.
+/// Replaces the conditions after a failed reconciliation, so that none claims a state that the operator
+/// cannot see.
 pub(super) async fn report_failure(context: &Context, Failure(why): &Failure) -> Outcome<()> {
     let Some(mut cluster) = context.get::<BalsaCluster>(&context.name).await? else { return Ok(()) };
     let mut status = cluster.status.clone().unwrap_or_default();

@@ -18,10 +18,11 @@ use kube::{Resource, ResourceExt};
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// The annotation with a hash of the object as the operator applied it. It reveals fields that are no longer wanted.
+/// The annotation with a hash of the object as the operator applied it. It reveals fields that are no longer
+/// wanted.
 const APPLIED_HASH: &str = "balsa.kv/applied-hash";
-/// The annotation with the name of the resource that an object belongs to. Unlike the owner reference, it survives
-/// `kubectl delete --cascade=orphan`.
+/// The annotation with the name of the resource that an object belongs to. Unlike the owner reference, it
+/// survives `kubectl delete --cascade=orphan`.
 const OWNER: &str = "balsa.kv/cluster";
 
 #[derive(Debug, Default)]
@@ -97,7 +98,8 @@ impl Plan {
         self.states.push(State { reason, message: message.into() });
     }
 
-    /// Accepts the resource's spec if it does not affect running Pods, or once it has passed the settings check.
+    /// Accepts the resource's spec if it does not affect running Pods, or once it has passed the settings
+    /// check.
     fn validate(&mut self, snapshot: &Snapshot) -> Outcome<()> {
         let candidate = Accepted::candidate(snapshot)?;
         let installation = snapshot.installation(&candidate.spec);
@@ -179,7 +181,8 @@ impl Plan {
     fn converge(&mut self, snapshot: &Snapshot) -> Outcome<()> {
         let Some(accepted) = self.accepted.clone() else { return Ok(()) };
         let Accepted { mut spec, template, .. } = accepted.clone();
-        // A rollout pauses while a newer spec is unchecked or invalid, because that spec may be meant to undo it.
+        // A rollout pauses while a newer spec is unchecked or invalid, because that spec may be meant to undo
+        // it.
         let is_superseded = self
             .states
             .iter()
@@ -257,8 +260,8 @@ impl Plan {
         set.replicas
     }
 
-    /// Applies `object` if it differs from the existing one. Returns whether the desired object itself is new, as
-    /// opposed to configuration drift that is being corrected.
+    /// Applies `object` if it differs from the existing one. Returns whether the desired object itself is
+    /// new, as opposed to configuration drift that is being corrected.
     fn apply(&mut self, snapshot: &Snapshot, mut object: DynamicObject) -> bool {
         object.owner_references_mut().extend(snapshot.cluster.controller_owner_ref(&()));
         object.annotations_mut().insert(OWNER.into(), snapshot.cluster.name_any());
@@ -273,14 +276,16 @@ impl Plan {
         is_new
     }
 
-    /// Restarts the next outdated Pod, or abandons a rollout that has failed. Returns whether no Pod is outdated.
+    /// Restarts the next outdated Pod, or abandons a rollout that has failed. Returns whether no Pod is
+    /// outdated.
     fn roll_out(&mut self, snapshot: &Snapshot, set: &Set, is_superseded: bool) -> bool {
         let observed = &snapshot.observed;
         if let Some(change) = &snapshot.foreign_change {
             let next = "No running Pod is restarted until you undo that change, or add it to the resource.";
             self.report(Reason::ForeignChange, format!("The StatefulSet was changed in {change}. {next}"));
         }
-        // Failed Pods are still replaced, and a failed rollout is still abandoned, because the quorum may depend on it.
+        // Failed Pods are still replaced, and a failed rollout is still abandoned, because the quorum may
+        // depend on it.
         let is_paused = is_superseded || snapshot.foreign_change.is_some();
         if set.is_current && self.accepted.as_mut().is_some_and(|it| it.supervise(snapshot, set)) {
             self.report(Reason::Updating, "Returning to the previous configuration.");
@@ -305,8 +310,8 @@ impl Plan {
         false
     }
 
-    /// Deletes the `retired` roles that still exist, and removes the others from the set. A leader that follows the
-    /// StatefulSet's annotation deletes them without waiting for a rollout.
+    /// Deletes the `retired` roles that still exist, and removes the others from the set. A leader that
+    /// follows the StatefulSet's annotation deletes them without waiting for a rollout.
     fn delete_roles(&mut self, snapshot: &Snapshot, retired: &mut BTreeSet<String>) {
         let Some(leader) = snapshot.observed.leader().filter(|_| !retired.is_empty()) else { return };
         let names = Vec::from_iter(retired.clone()).join(", ");
@@ -377,7 +382,8 @@ fn reject_foreign(snapshot: &Snapshot, object: &DynamicObject) -> Outcome<()> {
     }
 }
 
-/// Fails if an object that the nodes would write belongs to another application. The user may have restored a cluster key.
+/// Fails if an object that the nodes would write belongs to another application. The user may have restored a
+/// cluster key.
 fn reject_foreign_data(snapshot: &Snapshot, object: &DynamicObject) -> Outcome<()> {
     let is_for_nodes = |live: &DynamicObject| {
         live.labels().get("app.kubernetes.io/name").is_some_and(|name| name == "balsa")
@@ -391,7 +397,8 @@ fn reject_foreign_data(snapshot: &Snapshot, object: &DynamicObject) -> Outcome<(
 }
 
 impl Step {
-    /// Returns whether the step updates the StatefulSet. The later steps of a plan assume that it changes nothing.
+    /// Returns whether the step updates the StatefulSet. The later steps of a plan assume that it changes
+    /// nothing.
     pub(super) fn updates_stateful_set(&self) -> bool {
         matches!(self, Step::Apply(object) if kind(object).kind == "StatefulSet")
     }

@@ -1,8 +1,8 @@
-//! The annotations that the operator keeps on the objects that outlive a resource: the bootstrap mark, the CA certificate,
-//! the cluster key and the volume claims.
+//! The annotations that the operator keeps on the objects that outlive a resource: the bootstrap mark, the CA
+//! certificate, the cluster key and the volume claims.
 //!
-//! All of them are protected from pruning. The bootstrap mark also records the cluster's image and the roles that a
-//! resource has declared, so that both are known when a deleted resource is applied again.
+//! All of them are protected from pruning. The bootstrap mark also records the cluster's image and the roles
+//! that a resource has declared, so that both are known when a deleted resource is applied again.
 
 use super::accepted::Accepted;
 use super::snapshot::{Snapshot, describe};
@@ -43,7 +43,8 @@ impl Snapshot {
         self.recorded_image().filter(|_| !follows).map(String::as_str)
     }
 
-    /// Returns the names of the roles that the StatefulSet declares, in its annotation or in its Pod template.
+    /// Returns the names of the roles that the StatefulSet declares, in its annotation or in its Pod
+    /// template.
     fn current_roles(&self, accepted: &Accepted) -> BTreeSet<String> {
         &roles::names(&self.declared_roles(accepted)) | &roles::in_template(&accepted.template)
     }
@@ -57,7 +58,8 @@ impl Snapshot {
         &roles - &self.current_roles(accepted)
     }
 
-    /// Returns merge patches for the annotations that are missing or outdated. `retired` are the roles yet to be deleted.
+    /// Returns merge patches for the annotations that are missing or outdated. `retired` are the roles yet to
+    /// be deleted.
     pub(super) fn annotation_patches(
         &self,
         accepted: &Accepted,

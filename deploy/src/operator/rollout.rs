@@ -1,7 +1,7 @@
 //! The return to the last good configuration when an updated Pod does not start.
 //!
-//! The settings check cannot find every mistake, such as a memory request that no machine satisfies. While the
-//! StatefulSet has such a template, every Pod that is lost stays down, so the template must not stay.
+//! The settings check cannot find every mistake, such as a memory request that no machine satisfies. While
+//! the StatefulSet has such a template, every Pod that is lost stays down, so the template must not stay.
 
 use super::accepted::{Accepted, Rollout, hash};
 use super::snapshot::Snapshot;
@@ -33,7 +33,8 @@ impl Accepted {
         Accepted { rollout: can_return.then_some(Rollout::Running { last_good, down_since_s: None }), ..next }
     }
 
-    /// Returns why the template of `candidate` was rolled back, unless the annotation `retry` has been set since.
+    /// Returns why the template of `candidate` was rolled back, unless the annotation `retry` has been set
+    /// since.
     pub(super) fn rejection_of(&self, candidate: &Accepted, retry: Option<&str>) -> Option<&str> {
         match &self.rollout {
             Some(Rollout::RolledBack { template_hash, why, retry: before })
@@ -61,8 +62,8 @@ impl Accepted {
         }
     }
 
-    /// Follows a running rollout, and ends it if it has succeeded or failed. `set` must have the accepted template.
-    /// Returns whether the configuration was rolled back.
+    /// Follows a running rollout, and ends it if it has succeeded or failed. `set` must have the accepted
+    /// template. Returns whether the configuration was rolled back.
     pub(super) fn supervise(&mut self, snapshot: &Snapshot, set: &Set) -> bool {
         let (observed, now) = (&snapshot.observed, snapshot.now);
         let Some(Rollout::Running { last_good, down_since_s }) = &mut self.rollout else { return false };
@@ -73,7 +74,8 @@ impl Accepted {
         }
         let is_down = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| is_updated(pod) && !pod.ready);
         let down: Vec<u32> = (0..set.replicas).filter(is_down).collect();
-        // A Pod whose host is cordoned or lost would not start with the previous template either, so it has no deadline.
+        // A Pod whose host is cordoned or lost would not start with the previous template either, so it has
+        // no deadline.
         let has_host = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| pod.host_obstacle.is_none());
         *down_since_s = down.iter().any(has_host).then(|| down_since_s.unwrap_or(now.as_second()));
         let deadline_s = i64::from(self.spec.progress_deadline_seconds);
@@ -98,7 +100,8 @@ impl Accepted {
     }
 }
 
-/// Returns why an unready Pod does not count as started. A node that only lacks a leader, or is catching up, has started.
+/// Returns why an unready Pod does not count as started. A node that only lacks a leader, or is catching up,
+/// has started.
 fn obstacle<'a>(observed: &Observed, pod: &'a Pod) -> Option<&'a str> {
     let members = observed.leader().into_iter().flat_map(|view| &view.members);
     let is_unreachable = members.clone().any(|it| it.slot == pod.ordinal && it.health == Health::Unreachable);
@@ -110,7 +113,8 @@ fn obstacle<'a>(observed: &Observed, pod: &'a Pod) -> Option<&'a str> {
         .or(is_healthy.then_some("its member is healthy, but the Pod is not ready"))
 }
 
-/// Returns whether too few voters are left for a quorum, although the previous template evidently still works.
+/// Returns whether too few voters are left for a quorum, although the previous template evidently still
+/// works.
 fn is_quorum_at_stake(observed: &Observed, set: &Set) -> bool {
     let voters = observed.voters();
     let is_running =

@@ -1,5 +1,5 @@
-//! The input of one reconciliation. It is read from the API server and not from a cache, because a stale Pod could hide
-//! that a member is down.
+//! The input of one reconciliation. It is read from the API server and not from a cache, because a stale Pod
+//! could hide that a member is down.
 
 use super::MANAGER;
 use super::accepted::{Accepted, secret_references};
@@ -56,8 +56,8 @@ pub(super) fn check_pod_name(cluster: &str) -> String {
 }
 
 impl Snapshot {
-    /// Combines `spec` with the values that were fixed when the cluster was created. If the status was lost, as in a
-    /// copy of the namespace, they come from the StatefulSet or the bootstrap mark.
+    /// Combines `spec` with the values that were fixed when the cluster was created. If the status was lost,
+    /// as in a copy of the namespace, they come from the StatefulSet or the bootstrap mark.
     pub(super) fn installation<'a>(&'a self, spec: &'a ClusterSpec) -> Installation<'a> {
         let size = match spec.replica_count {
             0 => DEFAULT_INITIAL_SIZE,
@@ -95,8 +95,8 @@ impl Snapshot {
         Ok(text)
     }
 
-    /// Returns the roles that the StatefulSet should declare. They follow the resource even while another of its changes is
-    /// unchecked, invalid or rolled back, because a revocation must not wait.
+    /// Returns the roles that the StatefulSet should declare. They follow the resource even while another of
+    /// its changes is unchecked, invalid or rolled back, because a revocation must not wait.
     pub(super) fn declared_roles(&self, accepted: &Accepted) -> String {
         let set = self.objects.get(&format!("StatefulSet {}", self.observed.name));
         let current = || set?.annotations().get(roles::ANNOTATION).cloned();
@@ -107,9 +107,11 @@ impl Snapshot {
     }
 }
 
-/// Reads the snapshot, and gives `context` an admin token. Returns `None` if the resource is gone or being deleted.
+/// Reads the snapshot, and gives `context` an admin token. Returns `None` if the resource is gone or being
+/// deleted.
 pub(super) async fn read(context: &mut Context, defaults: &Defaults) -> Outcome<Option<Snapshot>> {
-    // The resource comes first, so that its compare-and-swap fails if another operator acts during the other reads.
+    // The resource comes first, so that its compare-and-swap fails if another operator acts during the other
+    // reads.
     let cluster = context.get::<BalsaCluster>(&context.name).await?;
     let Some(cluster) = cluster.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) else {
         return Ok(None);
@@ -173,7 +175,8 @@ pub(super) async fn read(context: &mut Context, defaults: &Defaults) -> Outcome<
     Ok(Some(snapshot))
 }
 
-/// Returns the StatefulSets that have the resource's selector. They count even without Pods, because they may be scaled up.
+/// Returns the StatefulSets that have the resource's selector. They count even without Pods, because they may
+/// be scaled up.
 async fn other_sets(context: &Context, snapshot: &Snapshot) -> Outcome<BTreeSet<String>> {
     let labels = snapshot.installation(&snapshot.cluster.spec).labels("node");
     let (sets, selection) =
@@ -182,8 +185,8 @@ async fn other_sets(context: &Context, snapshot: &Snapshot) -> Outcome<BTreeSet<
     Ok(found.iter().map(ResourceExt::name_any).filter(|name| *name != context.name).collect())
 }
 
-/// Describes the first field of the StatefulSet's Pod template that someone else has added or changed. Server-side apply
-/// cannot remove another manager's additions.
+/// Describes the first field of the StatefulSet's Pod template that someone else has added or changed.
+/// Server-side apply cannot remove another manager's additions.
 async fn foreign_change(
     context: &Context,
     set: &StatefulSet,

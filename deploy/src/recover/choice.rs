@@ -13,8 +13,8 @@ pub(super) struct Choice {
     pub(super) survivor: u32,
     /// The ID of the cluster that the surviving volume belongs to.
     pub(super) cluster: String,
-    /// Whether the chosen volume must be converted into a single-member cluster. If false, the surviving volumes form a
-    /// quorum and their Pods only need to be restarted.
+    /// Whether the chosen volume must be converted into a single-member cluster. If false, the surviving
+    /// volumes form a quorum and their Pods only need to be restarted.
     pub(super) needs_recovery: bool,
     /// The ID of the new cluster, if an interrupted recovery has already assigned that ID.
     pub(super) successor: Option<String>,
@@ -29,8 +29,8 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    /// Returns the number of Pods to start: `wanted` or the old cluster's size, but at least enough for the surviving
-    /// voters.
+    /// Returns the number of Pods to start: `wanted` or the old cluster's size, but at least enough for the
+    /// surviving voters.
     pub(super) fn replicas(&self, wanted: Option<u32>) -> u32 {
         wanted.unwrap_or(self.size).max(self.size_min)
     }
@@ -50,12 +50,12 @@ impl Volume<'_> {
     }
 }
 
-/// Chooses the volume to recover from. Volumes are ranked by, in order: belonging to a cluster that was not abandoned,
-/// the cluster's generation (which grows with each recovery), belonging to the cluster in the bootstrap ConfigMap, and
-/// the term and index of the last log entry.
+/// Chooses the volume to recover from. Volumes are ranked by, in order: belonging to a cluster that was not
+/// abandoned, the cluster's generation (which grows with each recovery), belonging to the cluster in the
+/// bootstrap ConfigMap, and the term and index of the last log entry.
 ///
-/// Fails if a volume could not be inspected, because it might hold the most recent data, or if the operator has to
-/// resolve a conflict.
+/// Fails if a volume could not be inspected, because it might hold the most recent data, or if the operator
+/// has to resolve a conflict.
 pub(super) fn choose(
     inspections: &[(u32, Outcome<RecoveryLook>)],
     mark: &BootstrapMark,
@@ -76,14 +76,15 @@ pub(super) fn choose(
     }
     let is_active = |volume: &&Volume<'_>| !mark.gave_up(&volume.found.cluster);
     let is_marked = |volume: &&Volume<'_>| mark.cluster.as_ref() == Some(&volume.found.cluster);
-    // Use the highest generation (recovery counter) on any volume of a cluster, because some members may not have
-    // reached that generation yet.
+    // Use the highest generation (recovery counter) on any volume of a cluster, because some members may not
+    // have reached that generation yet.
     let generation = |cluster: &String| {
         let of_it = volumes.iter().filter(|volume| volume.found.cluster == *cluster);
         of_it.map(|volume| volume.found.generation).max()
     };
-    // Among abandoned clusters, the cluster named in the bootstrap ConfigMap was active last. Among clusters that were
-    // not abandoned, the one with the higher generation (recovery counter) has all the data, regardless of Raft terms.
+    // Among abandoned clusters, the cluster named in the bootstrap ConfigMap was active last. Among clusters
+    // that were not abandoned, the one with the higher generation (recovery counter) has all the data,
+    // regardless of Raft terms.
     let rank = |volume: &&Volume<'_>| {
         let RecoveryAnswer { cluster, last_term, last_index, .. } = volume.found;
         let (is_active, is_marked) = (is_active(volume), is_marked(volume));
@@ -115,8 +116,8 @@ pub(super) fn choose(
     }
     let survivor = chosen.unwrap_or(best);
     let cluster = &survivor.found.cluster;
-    // The list of abandoned clusters, `given_up`, is in chronological order, so a later position means that the cluster
-    // was active more recently.
+    // The list of abandoned clusters, `given_up`, is in chronological order, so a later position means that
+    // the cluster was active more recently.
     let gave_up_at = |wanted: &String| mark.given_up.iter().position(|given_up| given_up == wanted);
     if let (Some(active), Some(at)) =
         (mark.cluster.as_ref().filter(|active| *active != cluster), gave_up_at(cluster))
@@ -139,8 +140,8 @@ pub(super) fn choose(
         voters.iter().filter(there).count() > voters.len() / 2
     };
     let RecoveryAnswer { voters, outgoing, .. } = survivor.found;
-    // Always finish an interrupted recovery, even if the surviving volumes form a quorum. The earlier checks ensure
-    // that no volume has more recent data than the one that the recovery chose.
+    // Always finish an interrupted recovery, even if the surviving volumes form a quorum. The earlier checks
+    // ensure that no volume has more recent data than the one that the recovery chose.
     let is_quorum = cause == Cause::QuorumLoss
         && !survivor.begun
         && is_majority(voters)
@@ -160,8 +161,8 @@ pub(super) fn choose(
     abandoned.extend(mark.cluster.iter().chain(&mark.successor).cloned());
     let successor = survivor.found.new_cluster.clone().filter(|_| survivor.begun);
     abandoned.retain(|other| (!is_quorum || other != cluster) && successor.as_ref() != Some(other));
-    // Sort the most recently active clusters last, to keep the bootstrap ConfigMap's list of abandoned clusters in
-    // chronological order.
+    // Sort the most recently active clusters last, to keep the bootstrap ConfigMap's list of abandoned
+    // clusters in chronological order.
     let is = |wanted: &Option<String>, id: &String| wanted.as_ref() == Some(id);
     abandoned.sort_by_key(|id| (is(&mark.successor, id), is(&mark.cluster, id), id.clone()));
     abandoned.dedup();
@@ -172,8 +173,8 @@ pub(super) fn choose(
         successor,
         abandoned,
         aside: slots().filter(|slot| !stays(*slot)).collect(),
-        // Infer the old cluster's size from its voters. A single voter may be the result of an interrupted recovery, so
-        // infer the size from the highest member slot in that case.
+        // Infer the old cluster's size from its voters. A single voter may be the result of an interrupted
+        // recovery, so infer the size from the highest member slot in that case.
         size: match volumes.iter().map(|volume| volume.found.voters.len()).max().map(u32::try_from) {
             Some(Ok(size @ 2..)) => size,
             _ => slots().max().map_or(1, |slot| slot + 1),
@@ -287,7 +288,8 @@ mod tests {
         assert_eq!((chosen.survivor, chosen.abandoned), (0, vec!["a".to_owned(), "b".to_owned()]));
         let (this, that) = (member("b", 0, 1, (6, 100)), member("c", 1, 1, (9, 200)));
         assert_eq!(choose(&[this, that], &mark("b", &[]), Cause::QuorumLoss).unwrap().survivor, 0);
-        // Among volumes of one cluster, the Raft term takes precedence over the generation (recovery counter).
+        // Among volumes of one cluster, the Raft term takes precedence over the generation (recovery
+        // counter).
         let (this, that) = (member("b", 0, 62, (6, 100)), member("b", 1, 63, (5, 200)));
         assert_eq!(choose(&[this, that], &mark("b", &[]), Cause::QuorumLoss).unwrap().survivor, 0);
         // A volume of an abandoned cluster ranks last for recovery, regardless of its data.
@@ -332,8 +334,8 @@ mod tests {
     #[test]
     fn resumes_an_interrupted_recovery() {
         let a = |slot| member("a", slot, 0, (4, 8));
-        // The first recovery attempt is interrupted before, during and after converting the chosen volume, and after
-        // archiving the data of the other volumes.
+        // The first recovery attempt is interrupted before, during and after converting the chosen volume,
+        // and after archiving the data of the other volumes.
         let given_up = mark("a", &["a"]);
         assert!(choose(&[a(0), a(1)], &given_up, Cause::QuorumLoss).unwrap().needs_recovery);
         let middle = choose(&[a(0), begun("a", 1, (4, 8))], &given_up, Cause::QuorumLoss).unwrap();
@@ -367,8 +369,8 @@ mod tests {
             left.new_cluster = Some("b".into());
         }
         assert_eq!(choose(&begun, &uninspected, Cause::QuorumLoss).unwrap().abandoned, ["a"]);
-        // An interrupted recovery is finished even if a quorum is available again, unless a volume has more recent
-        // data.
+        // An interrupted recovery is finished even if a quorum is available again, unless a volume has more
+        // recent data.
         let back = [a(0), a(1), a(2), a(3)];
         let [_, one, two, three] = back;
         let ended = choose(&[begun[1].clone(), one, two, three], &uninspected, Cause::QuorumLoss).unwrap();

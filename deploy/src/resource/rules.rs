@@ -1,5 +1,5 @@
-//! Schemas and CEL validation rules of the CRD. The API server enforces them, so the operator needs no webhook. Strings
-//! have a maximum length, because the API server rejects rules with an unbounded cost.
+//! Schemas and CEL validation rules of the CRD. The API server enforces them, so the operator needs no
+//! webhook. Strings have a maximum length, because the API server rejects rules with an unbounded cost.
 
 use kube::core::Rule;
 use schemars::transform::Transform;

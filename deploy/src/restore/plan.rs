@@ -16,12 +16,13 @@ pub struct Options {
     /// Number of replicas to start. Defaults to the chart's initialSize
     #[arg(long)]
     pub replicas: Option<u32>,
-    /// Do not restore the access tokens and passwords in the backup, which may have been revoked after it was taken
+    /// Do not restore the access tokens and passwords in the backup, which may have been revoked after it was
+    /// taken
     #[arg(long)]
     pub without_tokens: bool,
-    /// Whether the new cluster requires authentication; always `required` with the chart's security.closed. A backup
-    /// otherwise keeps its own roles. For an etcd snapshot, the default is `disabled`, and a choice is needed if etcd
-    /// required it
+    /// Whether the new cluster requires authentication; always `required` with the chart's security.closed. A
+    /// backup otherwise keeps its own roles. For an etcd snapshot, the default is `disabled`, and a choice is
+    /// needed if etcd required it
     #[arg(long, value_name = "MODE")]
     pub auth: Option<Authentication>,
 }
@@ -46,8 +47,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns the plan for an image that predates `--auth`. That is possible only for a backup that may have its own roles,
-    /// in an installation that sets the role of anonymous clients. Any other source is known to be open to them.
+    /// Returns the plan for an image that predates `--auth`. That is possible only for a backup that may have
+    /// its own roles, in an installation that sets the role of anonymous clients. Any other source is known
+    /// to be open to them.
     pub(super) fn for_older_image(&self) -> Outcome<Plan> {
         if self.may_have_tokens && self.declares_anonymous {
             return Ok(Plan { authentication: None, ..self.clone() });
@@ -129,7 +131,8 @@ pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outco
         return Err(Failure("--replicas 0: must be at least 1".into()));
     }
     let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
-    // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until then.
+    // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until
+    // then.
     let declares_anonymous = set.declared_roles.contains("anonymous");
     let required = declares_anonymous.then_some(Authentication::Required);
     let authentication = contents.authentication(required.or(auth))?;

@@ -1,7 +1,8 @@
 //! The source of a restore: finding, downloading and verifying it.
 //!
-//! A maintenance Pod reads a destination that the installation has access to, so the data and the Secrets stay in the
-//! Kubernetes cluster. This process reads any other source, and later uploads it to the maintenance Pod.
+//! A maintenance Pod reads a destination that the installation has access to, so the data and the Secrets
+//! stay in the Kubernetes cluster. This process reads any other source, and later uploads it to the
+//! maintenance Pod.
 
 use crate::backup::describe;
 use crate::backup_settings::BackupSettings;
@@ -26,23 +27,26 @@ use std::time::Duration;
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct SourceArgs {
     /// Backup file, snapshot written by `etcdctl snapshot save`, or destination of scheduled backups
-    /// (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. A file may be packed with gzip,
-    /// zip or tar
+    /// (s3://BUCKET/PREFIX/ or a directory), whose newest undamaged backup is used. A file may be packed with
+    /// gzip, zip or tar
     pub file: PathBuf,
-    /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30" (UTC)
+    /// Use the newest scheduled backup that was started at or before this time, such as "2026-03-01 14:30"
+    /// (UTC)
     #[arg(long = "at", value_name = "TIME", value_parser = balsa_wire::zone::choose_backup_time)]
     pub at_ms: Option<u64>,
-    /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the first backup after it
+    /// Restore the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago", from the
+    /// first backup after it
     #[arg(long, value_name = "WHEN", conflicts_with = "at_ms", value_parser = balsa_wire::zone::choose_moment)]
     pub rewind_to: Option<Moment>,
     /// Use the scheduled backups of this cluster, if the destination holds those of clusters that have forked
     #[arg(long, value_name = "ID", value_parser = balsa_backup::parse_cluster)]
     pub cluster: Option<u64>,
-    /// Accept an etcd database without a checksum, such as member/snap/db of a member that no longer starts. Implies --local
+    /// Accept an etcd database without a checksum, such as member/snap/db of a member that no longer starts.
+    /// Implies --local
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Read the backup on this machine, with your own AWS_… variables. By default, a Pod reads it if the chart has
-    /// backup.secret, or if it is on the volume of backup.existingClaim
+    /// Read the backup on this machine, with your own AWS_… variables. By default, a Pod reads it if the
+    /// chart has backup.secret, or if it is on the volume of backup.existingClaim
     #[arg(long)]
     pub local: bool,
     /// File with the keys that decrypt scheduled backups. Implies --local
@@ -110,14 +114,16 @@ impl Source {
         Ok(source)
     }
 
-    /// Returns the arguments that name this source for `balsa-node restore`, and the input that the command needs.
+    /// Returns the arguments that name this source for `balsa-node restore`, and the input that the command
+    /// needs.
     pub(super) fn for_pod(&self) -> (Vec<&str>, Input<'_>) {
         match &self.file {
             Some(file) => (
                 ["-"].into_iter().chain(self.rewind.as_deref()).collect(),
                 Input::Upload { file, name: &self.name },
             ),
-            // The Pod must skip damaged backups itself, so that the new cluster records them. They would look like a fork otherwise.
+            // The Pod must skip damaged backups itself, so that the new cluster records them. They would look
+            // like a fork otherwise.
             None if self.skipped > 0 || self.rewind.is_some() => {
                 (self.selection.iter().map(String::as_str).collect(), Input::Destination)
             }
@@ -127,8 +133,8 @@ impl Source {
 }
 
 impl Contents {
-    /// Validates the user's choice about authentication, and returns the one that applies. `None` keeps the roles of a
-    /// backup as they are.
+    /// Validates the user's choice about authentication, and returns the one that applies. `None` keeps the
+    /// roles of a backup as they are.
     pub(super) fn authentication(&self, chosen: Option<Authentication>) -> Outcome<Option<Authentication>> {
         match self {
             Contents::Etcd(summary) => {
@@ -168,7 +174,8 @@ impl fmt::Display for Source {
     }
 }
 
-/// Returns whether a maintenance Pod reads `location`. A file on this machine wins over one on the backup volume.
+/// Returns whether a maintenance Pod reads `location`. A file on this machine wins over one on the backup
+/// volume.
 fn is_read_by_pod(location: &Location, args: &SourceArgs, settings: &BackupSettings) -> bool {
     let has_access = match location {
         Location::S3 { .. } => settings.has_credentials,
@@ -249,8 +256,8 @@ fn verify_here(location: &Location, args: &SourceArgs) -> Outcome<Source> {
     verify_file(path.display().to_string(), File::open(path).map_err(|error| failure(&error))?)
 }
 
-/// Verifies a backup or an etcd snapshot. The sizes of a snapshot's keys and values are checked later, by the maintenance Pod,
-/// which has the nodes' settings.
+/// Verifies a backup or an etcd snapshot. The sizes of a snapshot's keys and values are checked later, by the
+/// maintenance Pod, which has the nodes' settings.
 fn verify_file(name: String, mut file: File) -> Outcome<Source> {
     let failure = |error: &dyn fmt::Display| Failure(format!("{name}: {error}"));
     let mut from_start = || file.rewind().and_then(|()| file.try_clone()).map_err(|error| failure(&error));
@@ -295,7 +302,8 @@ fn download(location: &Location, args: &SourceArgs) -> Outcome<Source> {
     Ok(Source { skipped, ..source })
 }
 
-/// Saves a download in a file without a name, which no other user can open and which never outlives this process.
+/// Saves a download in a file without a name, which no other user can open and which never outlives this
+/// process.
 fn save(download: &mut Download, args: &SourceArgs) -> Outcome<Source> {
     let name = download.location().to_string();
     let directory = std::env::temp_dir();

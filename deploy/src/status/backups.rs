@@ -31,8 +31,8 @@ pub(super) fn advice(what: &str, observed: &Observed) -> String {
     }
 }
 
-/// Describes an installation that has no cluster yet. A rolling update waits for each new Pod to be ready, so it never
-/// gets past the first one while the bootstrap is stuck.
+/// Describes an installation that has no cluster yet. A rolling update waits for each new Pod to be ready, so
+/// it never gets past the first one while the bootstrap is stuck.
 pub(super) fn bootstrap(observed: &Observed, set: &Set) -> Finding {
     let pods: Vec<String> =
         observed.pods.iter().map(|pod| format!("{}-{}", observed.name, pod.ordinal)).collect();

@@ -1,6 +1,6 @@
-//! Upgrades of a cluster that the operator manages. Its StatefulSet updates a Pod only when the Pod is deleted, which
-//! allows any order: broken Pods first, then the followers, and the leader last. The leader's preStop hook transfers
-//! leadership, so it moves only once.
+//! Upgrades of a cluster that the operator manages. Its StatefulSet updates a Pod only when the Pod is
+//! deleted, which allows any order: broken Pods first, then the followers, and the leader last. The leader's
+//! preStop hook transfers leadership, so it moves only once.
 
 use super::{obstacle, reject_bare_tag};
 use crate::context::Context;
@@ -24,8 +24,8 @@ pub enum Restart<'a> {
     Done,
 }
 
-/// Chooses the next Pod to restart. `chosen` is the UID of the previous choice, which stands until that Pod is gone,
-/// because the request that deletes it may still be on its way.
+/// Chooses the next Pod to restart. `chosen` is the UID of the previous choice, which stands until that Pod
+/// is gone, because the request that deletes it may still be on its way.
 pub fn next_restart<'a>(observed: &'a Observed, set: &Set, chosen: Option<&str>) -> Restart<'a> {
     if !set.is_current {
         return Restart::Wait("Kubernetes to notice the change".into());
@@ -47,8 +47,8 @@ pub fn next_restart<'a>(observed: &'a Observed, set: &Set, chosen: Option<&str>)
     }
 }
 
-/// Returns whether a Pod is out of service, and stopping it cannot cost the quorum. Readiness alone does not tell,
-/// because a Pod is also unready without a leader, or with a broken sidecar.
+/// Returns whether a Pod is out of service, and stopping it cannot cost the quorum. Readiness alone does not
+/// tell, because a Pod is also unready without a leader, or with a broken sidecar.
 fn is_broken(observed: &Observed, set: &Set, pod: &Pod) -> bool {
     let runs_member = |pod: &Pod| pod.view.as_ref().map(|view| view.phase == Phase::Running);
     let is_up = |member: &Member| {

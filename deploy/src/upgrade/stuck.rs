@@ -1,7 +1,8 @@
 //! The `restart-failed` command, which the chart runs in a Job if an upgrade finds no ready Pod.
 //!
-//! A rolling update replaces one Pod and waits until it is ready. That never happens while the others fail with the old
-//! template, because one node is no quorum. The command needs only to read the StatefulSet, and to read and delete its Pods.
+//! A rolling update replaces one Pod and waits until it is ready. That never happens while the others fail
+//! with the old template, because one node is no quorum. The command needs only to read the StatefulSet, and
+//! to read and delete its Pods.
 
 use crate::context::{Context, read_set};
 use crate::observed::{Pod, Set};

@@ -1,8 +1,10 @@
-//! The filter for the addresses in the membership, which keeps a copy of a cluster from dialling its original.
+//! The filter for the addresses in the membership, which keeps a copy of a cluster from dialling its
+//! original.
 //!
-//! A copy inherits the original's log, and with it the original's addresses. So does a node that joins the copy.
-//! The first membership that is certainly the copy's own is the one that records the node at its new address.
-//! Until that has committed, such a node dials a recorded address only if a peer has introduced itself with it.
+//! A copy inherits the original's log, and with it the original's addresses. So does a node that joins the
+//! copy. The first membership that is certainly the copy's own is the one that records the node at its new
+//! address. Until that has committed, such a node dials a recorded address only if a peer has introduced
+//! itself with it.
 //!
 //! Afterwards, the *former addresses* remain blocked: those of the members that have not followed. Each one
 //! expires when the membership no longer has it, so a member can move back later.
@@ -70,8 +72,9 @@ impl AddressFilter {
         let confirmed = std::mem::take(&mut self.confirmed);
         let recorded = BTreeSet::from_iter(directory.members.iter().map(|member| &member.peer_address));
 
-        // Another copy may have had a later snapshot, with members that this node did not know. Two nodes that
-        // join by URL cannot tell each other's new addresses from those, and would both wait to be dialled.
+        // Another copy may have had a later snapshot, with members that this node did not know. Two nodes
+        // that join by URL cannot tell each other's new addresses from those, and would both wait to be
+        // dialled.
         if kind == StartKind::Relocated && !config.fixed_addresses.is_empty() {
             let is_known = |address: &String| {
                 *address == config.peer_address

@@ -1,12 +1,14 @@
-//! Membership changes and leadership transfers. Operators and joining nodes request them, and the leader decides.
+//! Membership changes and leadership transfers. Operators and joining nodes request them, and the leader
+//! decides.
 //!
-//! The leader rejects changes that would lose the quorum ([`safety`](super::safety)). A new node joins as a learner,
-//! and is promoted once it has caught up. If it takes over another member's slot, that member is removed in the same
-//! joint consensus change, and only if it is silent: a responsive member is never displaced. A leader that is asked to
-//! remove itself first transfers leadership, and its successor makes the change.
+//! The leader rejects changes that would lose the quorum ([`safety`](super::safety)). A new node joins as a
+//! learner, and is promoted once it has caught up. If it takes over another member's slot, that member is
+//! removed in the same joint consensus change, and only if it is silent: a responsive member is never
+//! displaced. A leader that is asked to remove itself first transfers leadership, and its successor makes the
+//! change.
 //!
-//! Only one change runs at a time; other requests wait until their deadline. All requests except transfers are
-//! idempotent, so they are sent again after a connection breaks.
+//! Only one change runs at a time; other requests wait until their deadline. All requests except transfers
+//! are idempotent, so they are sent again after a connection breaks.
 
 use super::directory::Member;
 use super::event::{Effect, Tickets};
@@ -24,10 +26,11 @@ use std::collections::VecDeque;
 /// How long a leadership transfer waits for a node that was told to take over, in ms.
 const HANDOVER_WAIT_MS: u64 = 2_000;
 
-/// The sender of an administrative request (a membership change or leadership transfer), who receives the response.
+/// The sender of an administrative request (a membership change or leadership transfer), who receives the
+/// response.
 enum Requester<T: Tickets> {
-    /// A caller on this node. `failure` is the error to report if the administrative request times out while waiting
-    /// for a retry.
+    /// A caller on this node. `failure` is the error to report if the administrative request times out while
+    /// waiting for a retry.
     Local {
         ticket: T::Admin,
         deadline_ms: u64,
@@ -66,8 +69,8 @@ pub(super) struct AdminRequests<T: Tickets> {
     forwarded: ForwardedRequests<LocalRequest<T>>,
     /// Administrative requests that are waiting for their membership change to commit.
     appended: PendingEntries<Requester<T>>,
-    /// Administrative requests that are waiting for a leadership transfer. `Some` holds a request to submit to the new
-    /// leader afterwards.
+    /// Administrative requests that are waiting for a leadership transfer. `Some` holds a request to submit
+    /// to the new leader afterwards.
     transferring: Vec<(Requester<T>, Option<AdminRequest>)>,
     /// The time at which this node last told another to take over, until the outcome has been reported.
     handover_ms: Option<u64>,
@@ -76,11 +79,13 @@ pub(super) struct AdminRequests<T: Tickets> {
 /// The maximum number of pending administrative requests.
 const MAX_ADMIN_REQUESTS: usize = 64;
 
-/// The delay before retrying an administrative request that found another membership change in progress, in ms.
+/// The delay before retrying an administrative request that found another membership change in progress, in
+/// ms.
 const BUSY_RETRY_MS: u64 = 50;
 
-/// The catch-up target for members: the leader's commit index of one to two election timeouts ago. A member that has
-/// reached that index is keeping up with the write load, however heavy the load is (Raft thesis 4.2.1).
+/// The catch-up target for members: the leader's commit index of one to two election timeouts ago. A member
+/// that has reached that index is keeping up with the write load, however heavy the load is (Raft thesis
+/// 4.2.1).
 #[derive(Default)]
 pub(super) struct CatchUpTarget {
     /// The most recent sample of the leader's commit index, with the time at which it was taken.
@@ -115,7 +120,8 @@ enum Decision {
 }
 
 impl<T: Tickets> AdminRequests<T> {
-    /// Creates an empty set of administrative requests. IDs of requests forwarded to the leader start above `last_id`.
+    /// Creates an empty set of administrative requests. IDs of requests forwarded to the leader start above
+    /// `last_id`.
     pub(super) fn new(last_id: u64) -> AdminRequests<T> {
         AdminRequests {
             waiting: VecDeque::new(),
@@ -192,8 +198,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Retries the administrative requests that were forwarded over a connection that broke. Leadership transfers are
-    /// not idempotent, so they fail with an unknown outcome.
+    /// Retries the administrative requests that were forwarded over a connection that broke. Leadership
+    /// transfers are not idempotent, so they fail with an unknown outcome.
     pub(super) fn admins_broken(&mut self, peer: NodeId) {
         let why = "the connection to the leader broke after the request was sent";
         for pending in self.admins.forwarded.take_if(|leader, _| leader == peer) {
@@ -206,8 +212,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Fails the waiting administrative requests, because this node has been removed from the cluster. A request to
-    /// remove this node succeeds instead.
+    /// Fails the waiting administrative requests, because this node has been removed from the cluster. A
+    /// request to remove this node succeeds instead.
     pub(super) fn reject_admins_as_removed(&mut self, reason: &Unavailable) {
         for waiting in std::mem::take(&mut self.admins.waiting) {
             let removed = waiting.request == AdminRequest::Remove { id: self.config.id };
@@ -228,8 +234,8 @@ impl<T: Tickets> Engine<T> {
         if !self.raft.is_leader() {
             return self.reply_to_admin(requester, AdminResult::NotLeader);
         }
-        // An uncommitted membership change may still be rolled back, so no further membership request is decided or
-        // reported as done until that change commits.
+        // An uncommitted membership change may still be rolled back, so no further membership request is
+        // decided or reported as done until that change commits.
         let changes = !matches!(request, AdminRequest::TransferLeadership { .. });
         let outcome = match request.clone() {
             _ if changes && self.raft.is_changing_membership() => Decision::Rejected(AdminResult::Busy),
@@ -280,8 +286,8 @@ impl<T: Tickets> Engine<T> {
             );
             return Decision::Rejected(AdminResult::Rejected(why));
         }
-        // Unresponsive learners in the new node's member slot are removed immediately. An unresponsive voter is removed
-        // only when its replacement is promoted.
+        // Unresponsive learners in the new node's member slot are removed immediately. An unresponsive voter
+        // is removed only when its replacement is promoted.
         let mut changes = vec![Change::AddLearner(id)];
         for silent in holders.iter().filter(|holder| !self.raft.membership().is_voter(**holder)) {
             changes.push(Change::Remove(*silent));
@@ -301,8 +307,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader, returns whether a member could take part in a quorum now: it responds, has caught up, and has no
-    /// disabling fault such as a full disk.
+    /// As leader, returns whether a member could take part in a quorum now: it responds, has caught up, and
+    /// has no disabling fault such as a full disk.
     pub(super) fn is_fit(&self, id: NodeId) -> bool {
         self.acknowledges(id) && self.impairment(id) != Some(Impairment::StoreDamaged)
     }
@@ -310,7 +316,8 @@ impl<T: Tickets> Engine<T> {
     /// As leader, returns whether a member is [fit](Engine::is_fit), apart from any damage to its store.
     fn acknowledges(&self, id: NodeId) -> bool {
         let target = self.catch_up_target.index().unwrap_or(self.raft.last_index());
-        // The target may be older than a learner, which must also have everything that was written before it was added.
+        // The target may be older than a learner, which must also have everything that was written before it
+        // was added.
         let is_learner = self.raft.membership().learners.contains(&id);
         let target = if is_learner { target.max(self.raft.membership_index()) } else { target };
         let keeps_up = |peer: balsa_raft::PeerStatus| {
@@ -326,8 +333,8 @@ impl<T: Tickets> Engine<T> {
                 && self.raft.peer_status(id).is_some_and(keeps_up))
     }
 
-    /// Rejects a membership change as unsafe because of the health of other members. A newly elected leader does not
-    /// know their health yet, and has the request retried instead.
+    /// Rejects a membership change as unsafe because of the health of other members. A newly elected leader
+    /// does not know their health yet, and has the request retried instead.
     fn reject_unsafe_change(&self, reason: &UnsafeChange) -> Decision {
         Decision::Rejected(if self.has_led_long_enough() {
             AdminResult::Rejected(reason.to_string())
@@ -345,7 +352,8 @@ impl<T: Tickets> Engine<T> {
             return Decision::Rejected(AdminResult::NoSuchMember(id));
         }
         let old = self.directory.replaced_by(id).map(|m| NodeId(m.id));
-        // Damaged voters count towards the quorum, because the learner may have the only copy that can repair them.
+        // Damaged voters count towards the quorum, because the learner may have the only copy that can repair
+        // them.
         let counts = |member| if member == id { self.is_fit(id) } else { self.acknowledges(member) };
         let checked = may_promote(&membership.voters, id, old, counts, |id| self.is_silent(id));
         if let Err(reason) = checked {
@@ -443,14 +451,16 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Completes or resubmits the administrative requests that were waiting for this node to transfer leadership.
+    /// Completes or resubmits the administrative requests that were waiting for this node to transfer
+    /// leadership.
     pub(super) fn transfers_ended(&mut self) {
         if self.raft.is_leader() || self.admins.transferring.is_empty() {
             return;
         }
         for (requester, request) in std::mem::take(&mut self.admins.transferring) {
             match (request, requester) {
-                // Stepping down is not enough: a leadership transfer has succeeded only once another node leads.
+                // Stepping down is not enough: a leadership transfer has succeeded only once another node
+                // leads.
                 (None, requester) if self.raft.leader().is_none() => {
                     self.admins.transferring.push((requester, None));
                 }
@@ -509,8 +519,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Defers an administrative request while another membership change is in progress. A local request is queued, and
-    /// a peer that forwarded one is told to retry.
+    /// Defers an administrative request while another membership change is in progress. A local request is
+    /// queued, and a peer that forwarded one is told to retry.
     fn reply_busy(&mut self, requester: Requester<T>, request: AdminRequest) {
         match requester {
             Requester::Local { ticket, deadline_ms, failure } => {

@@ -1,8 +1,8 @@
 //! Jobs for the store's single writer: their scheduling order, their execution and their results.
 //!
-//! The driver only decides when a job runs, and delivers its results: with threads in production, and with scheduled
-//! events in the simulator. The ordering between applying entries, flushes and snapshots is therefore implemented once,
-//! and the simulator tests it.
+//! The driver only decides when a job runs, and delivers its results: with threads in production, and with
+//! scheduled events in the simulator. The ordering between applying entries, flushes and snapshots is
+//! therefore implemented once, and the simulator tests it.
 
 use super::apply_stage::{Applied, ApplyStage, InstallError};
 use super::event::{Committed, Event, Replay, Tickets};
@@ -17,11 +17,11 @@ use balsa_store::{ApplyError, FlushJob, StagedSnapshot, Store, StoreError};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The interval between garbage collection sweeps of the store, in ms. Sweeps matter under light load; under heavy
-/// load, regular flushes collect the garbage.
+/// The interval between garbage collection sweeps of the store, in ms. Sweeps matter under light load; under
+/// heavy load, regular flushes collect the garbage.
 pub const SWEEP_INTERVAL_MS: u64 = 5_000;
-/// The interval at which the store renews its read view, so that data files replaced by compaction can be deleted, in
-/// ms.
+/// The interval at which the store renews its read view, so that data files replaced by compaction can be
+/// deleted, in ms.
 pub const RENEWAL_INTERVAL_MS: u64 = 500;
 
 /// A job for the store's single writer.
@@ -30,10 +30,11 @@ pub enum ApplyJob<T: Tickets> {
     Apply(VecDeque<Committed<T>>),
     /// Record that a flush has made the store durable up to this index.
     Flushed(u64),
-    /// Start a flush of the store that deletes unreachable data (garbage collection), if there is any such data. Also report
-    /// the hints for the leader, which a flush may have changed.
+    /// Start a flush of the store that deletes unreachable data (garbage collection), if there is any such
+    /// data. Also report the hints for the leader, which a flush may have changed.
     Sweep,
-    /// Renew the store's read view, so that data files replaced by compaction can be deleted, and report its digests.
+    /// Renew the store's read view, so that data files replaced by compaction can be deleted, and report its
+    /// digests.
     RenewView,
     /// Flush all applied state for a backup or a repair, unless a flush is already running.
     FlushAll,
@@ -46,7 +47,8 @@ pub enum ApplyJob<T: Tickets> {
         /// The peer that needs the snapshot.
         to: NodeId,
     },
-    /// Start or resume receiving a snapshot. A new transfer replaces any incoming transfer that is in progress.
+    /// Start or resume receiving a snapshot. A new transfer replaces any incoming transfer that is in
+    /// progress.
     ReceiveSnapshot {
         /// The snapshot's sender.
         from: NodeId,
@@ -77,7 +79,8 @@ pub enum ApplyJob<T: Tickets> {
     },
 }
 
-/// The queue of jobs for the store's writer. Its length is bounded by the amount of work that the engine hands out.
+/// The queue of jobs for the store's writer. Its length is bounded by the amount of work that the engine
+/// hands out.
 pub struct ApplyQueue<T: Tickets> {
     /// Jobs that complete a flush or free disk space for a flush. These jobs run before all non-urgent jobs.
     urgent: VecDeque<ApplyJob<T>>,
@@ -94,8 +97,8 @@ impl<T: Tickets> ApplyQueue<T> {
     /// Queues a job for the store's writer.
     pub fn push(&mut self, job: ApplyJob<T>) {
         match job {
-            // Renewing the store's read view is urgent, because the old view pins data files that compaction replaced,
-            // and a flush may be waiting for their disk space.
+            // Renewing the store's read view is urgent, because the old view pins data files that compaction
+            // replaced, and a flush may be waiting for their disk space.
             ApplyJob::Flushed(_) | ApplyJob::RenewView => self.urgent.push_back(job),
             job => self.others.push_back(job),
         }
@@ -106,8 +109,8 @@ impl<T: Tickets> ApplyQueue<T> {
         self.urgent.is_empty() && self.others.is_empty()
     }
 
-    /// Returns the next job that can run. While both of the store's overlays (memtables) are full, applying entries
-    /// waits for a flush to finish, and so do the non-urgent jobs queued behind those entries.
+    /// Returns the next job that can run. While both of the store's overlays (memtables) are full, applying
+    /// entries waits for a flush to finish, and so do the non-urgent jobs queued behind those entries.
     pub fn next(&mut self, store: &Store) -> Option<ApplyJob<T>> {
         let waits = matches!(self.others.front(), Some(ApplyJob::Apply(_))) && store.must_wait();
         self.urgent.pop_front().or_else(|| if waits { None } else { self.others.pop_front() })
@@ -122,13 +125,13 @@ pub struct Outcome<T: Tickets> {
     pub messages: Vec<(NodeId, PeerMessage)>,
     /// The kind of change that the job made visible to the store's readers, if any.
     pub published: Option<Published>,
-    /// A memtable flush to run in the background. It replaces any older flush that is still waiting for disk space,
-    /// because a snapshot has superseded the older flush's state.
+    /// A memtable flush to run in the background. It replaces any older flush that is still waiting for disk
+    /// space, because a snapshot has superseded the older flush's state.
     pub flush: Option<FlushJob>,
     /// An event to deliver to the engine.
     pub event: Option<Event<T>>,
-    /// A response for a snapshot's sender. The response may be lost, in which case the sender offers the snapshot
-    /// again.
+    /// A response for a snapshot's sender. The response may be lost, in which case the sender offers the
+    /// snapshot again.
     pub receipt: Option<(NodeId, Response)>,
     /// The reason why a snapshot offer or chunk was rejected.
     pub rejected: Option<String>,
@@ -223,8 +226,8 @@ impl StoreWriter {
         self.incoming.is_under_way()
     }
 
-    /// Returns the event that reports a damaged store, once for each time that it is damaged. Every job checks for damage, and
-    /// the driver must do so at startup.
+    /// Returns the event that reports a damaged store, once for each time that it is damaged. Every job
+    /// checks for damage, and the driver must do so at startup.
     pub fn report_damage<T: Tickets>(&mut self) -> Option<Event<T>> {
         let damage = self.stage.store().damage().filter(|_| !self.is_damage_reported)?;
         tracing::error!(
@@ -235,8 +238,9 @@ impl StoreWriter {
         Some(Event::StoreDamaged { applied: Index(self.store().applied_index()) })
     }
 
-    /// Applies entries from the front of `committed` until one might need a disk read. Never blocks. Call this only
-    /// while no job is queued or running. Returns `None` if the store is waiting for a flush or receiving a snapshot.
+    /// Applies entries from the front of `committed` until one might need a disk read. Never blocks. Call
+    /// this only while no job is queued or running. Returns `None` if the store is waiting for a flush or
+    /// receiving a snapshot.
     pub fn apply_in_memory<T: Tickets>(
         &mut self,
         committed: &mut VecDeque<Committed<T>>,
@@ -248,8 +252,8 @@ impl StoreWriter {
         Ok(Some(self.applied(applied)))
     }
 
-    /// Executes a job. The callback `begin_snapshot` must open a snapshot for the peer, or reuse the one being sent to
-    /// it, and return the snapshot's index. After an error, the node must stop.
+    /// Executes a job. The callback `begin_snapshot` must open a snapshot for the peer, or reuse the one
+    /// being sent to it, and return the snapshot's index. After an error, the node must stop.
     pub fn carry_out<T: Tickets>(
         &mut self,
         job: ApplyJob<T>,

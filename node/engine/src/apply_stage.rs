@@ -1,8 +1,8 @@
-//! The apply stage: applies committed entries to the store in order, and pairs each result with the caller that is
-//! waiting for it.
+//! The apply stage: applies committed entries to the store in order, and pairs each result with the caller
+//! that is waiting for it.
 //!
-//! This stage is the store's only writer, and knows nothing about terms or votes. It also installs snapshots, so that
-//! an installation can never race with applying entries.
+//! This stage is the store's only writer, and knows nothing about terms or votes. It also installs snapshots,
+//! so that an installation can never race with applying entries.
 
 use super::event::{Committed, Origin, Replay, Tickets};
 use super::evidence::Digests;
@@ -17,18 +17,20 @@ use balsa_store::{ApplyError, StagedSnapshot, Store, StoreError};
 use std::collections::VecDeque;
 use std::io;
 
-/// The file in the data directory that records the log position of the last snapshot whose installation was started.
+/// The file in the data directory that records the log position of the last snapshot whose installation was
+/// started.
 const INSTALLING: &str = "installing.snapshot";
 /// The file that records the log position of the previously installed snapshot.
 const PREVIOUS: &str = "previous.snapshot";
 /// The names of the files that installing a snapshot leaves in the data directory.
 pub const INSTALLATION_RECORDS: [&str; 2] = [PREVIOUS, INSTALLING];
 
-/// The index intervals at which every node publishes a digest of its state, so that replicas can be compared. The
-/// digest is a hash chain: states that have diverged once differ at every later index.
+/// The index intervals at which every node publishes a digest of its state, so that replicas can be compared.
+/// The digest is a hash chain: states that have diverged once differ at every later index.
 ///
-/// Under light load, the short interval reveals a divergence quickly. Under heavy load, nodes pass its multiples too
-/// fast for an observer to see them at the same index, which is why there are longer intervals too.
+/// Under light load, the short interval reveals a divergence quickly. Under heavy load, nodes pass its
+/// multiples too fast for an observer to see them at the same index, which is why there are longer intervals
+/// too.
 pub const DIGEST_INTERVALS: [u64; 4] = [1 << 8, 1 << 16, 1 << 20, 1 << 24];
 
 /// The digest of the store's state at a log index that is a multiple of one of [`DIGEST_INTERVALS`].
@@ -47,7 +49,8 @@ pub struct ApplyStage {
     digests: Digests,
     folder: DiskDir,
     headroom_bytes: u64,
-    /// Committed entries that wait for the repair of the store. The Raft core limits the size of unapplied entries.
+    /// Committed entries that wait for the repair of the store. The Raft core limits the size of unapplied
+    /// entries.
     deferred: Vec<Entry>,
 }
 
@@ -81,7 +84,8 @@ pub struct Applied<T: Tickets> {
     pub messages: Vec<(NodeId, PeerMessage)>,
     /// The index of the last applied entry, or `None` if nothing was published because the store is damaged.
     pub index: Option<Index>,
-    /// The lock requests whose state changed in this batch of entries; see [`Store::take_changed_lock_requests`].
+    /// The lock requests whose state changed in this batch of entries; see
+    /// [`Store::take_changed_lock_requests`].
     pub moved_places: Vec<u64>,
 }
 
@@ -101,8 +105,9 @@ impl<T: Tickets> Applied<T> {
 }
 
 impl ApplyStage {
-    /// Creates the apply stage for an open store in the data directory `folder`. Snapshots are received only while the
-    /// disk has more than `headroom_bytes` free, so that they cannot use up the space that the log and flushes need.
+    /// Creates the apply stage for an open store in the data directory `folder`. Snapshots are received only
+    /// while the disk has more than `headroom_bytes` free, so that they cannot use up the space that the log
+    /// and flushes need.
     pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
         let digests = current_digest(&store);
         ApplyStage {
@@ -125,8 +130,8 @@ impl ApplyStage {
         self.folder.disk.free_bytes(&self.folder.path).unwrap_or(0)
     }
 
-    /// Returns the newest state digest for each of the [`DIGEST_INTERVALS`], or `None` for an interval that has not
-    /// been reached since startup.
+    /// Returns the newest state digest for each of the [`DIGEST_INTERVALS`], or `None` for an interval that
+    /// has not been reached since startup.
     pub fn checkpoints(&self) -> &[Option<Checkpoint>; DIGEST_INTERVALS.len()] {
         &self.checkpoints
     }
@@ -154,8 +159,8 @@ impl ApplyStage {
         self.apply_from(&mut committed, Reach::Disk)
     }
 
-    /// Applies committed entries to the store until one might need a disk read, and makes their effects visible to
-    /// readers. The remaining entries stay in `committed`.
+    /// Applies committed entries to the store until one might need a disk read, and makes their effects
+    /// visible to readers. The remaining entries stay in `committed`.
     pub fn apply_in_memory<T: Tickets>(
         &mut self,
         committed: &mut VecDeque<Committed<T>>,
@@ -174,8 +179,8 @@ impl ApplyStage {
             && let Some(Committed { entry, origin }) = committed.pop_front()
         {
             if entry.index.0 <= self.store.applied_index() {
-                // A snapshot or a repair has included this log entry while it was queued, so this node does not know
-                // the result of the entry's write.
+                // A snapshot or a repair has included this log entry while it was queued, so this node does
+                // not know the result of the entry's write.
                 applied.fail(origin, "a snapshot was installed in place of the write's entry");
                 continue;
             }
@@ -225,8 +230,8 @@ impl ApplyStage {
         Ok(applied)
     }
 
-    /// Repairs the damaged store by reloading it, or else by rebuilding it if `replay` allows that. Returns whether the store
-    /// has resumed. After an error the node must stop.
+    /// Repairs the damaged store by reloading it, or else by rebuilding it if `replay` allows that. Returns
+    /// whether the store has resumed. After an error the node must stop.
     pub fn recheck(&mut self, replay: &Replay) -> Result<bool, ApplyError> {
         let applied = Index(self.store.applied_index());
         if self.store.damage().is_none() || self.store.has_pending_flush() || applied > replay.last() {
@@ -250,8 +255,9 @@ impl ApplyStage {
     fn reload(&self, replay: &Replay) -> Result<Option<Store>, ApplyError> {
         let index = self.store.applied_index();
         let mut store = self.store.reload().map_err(|source| ApplyError::Store { index, source })?;
-        // The index of a store that could not be loaded at startup is new to the engine. It may not be committed yet as far as
-        // this node knows, or come from a snapshot whose log reset a crash has prevented.
+        // The index of a store that could not be loaded at startup is new to the engine. It may not be
+        // committed yet as far as this node knows, or come from a snapshot whose log reset a crash has
+        // prevented.
         if !(replay.after..=replay.last()).contains(&Index(store.applied_index())) {
             return Ok(None);
         }
@@ -294,19 +300,20 @@ impl ApplyStage {
         self.digests.add(index, digest);
         for (interval, checkpoint) in DIGEST_INTERVALS.iter().zip(&mut self.checkpoints) {
             if !index.0.is_multiple_of(*interval) {
-                // Longer digest intervals are multiples of this interval, so they cannot divide the log index either.
+                // Longer digest intervals are multiples of this interval, so they cannot divide the log index
+                // either.
                 break;
             }
             *checkpoint = Some(Checkpoint { index, digest });
         }
     }
 
-    /// Durably replaces the store's state with a snapshot. Returns `false`, and drops the snapshot, if it is not ahead
-    /// of the applied index.
+    /// Durably replaces the store's state with a snapshot. Returns `false`, and drops the snapshot, if it is
+    /// not ahead of the applied index.
     ///
-    /// The snapshot's log position is recorded first, so that startup can reset the log if the node crashes between
-    /// installing the state and resetting the log. The previous record is kept too: its log reset may still be pending,
-    /// and this installation may fail.
+    /// The snapshot's log position is recorded first, so that startup can reset the log if the node crashes
+    /// between installing the state and resetting the log. The previous record is kept too: its log reset may
+    /// still be pending, and this installation may fail.
     pub fn install(&mut self, meta: &SnapshotMeta, staged: StagedSnapshot) -> Result<bool, InstallError> {
         if meta.index.0 <= self.store.applied_index() {
             return Ok(false);
@@ -345,7 +352,8 @@ pub fn replay_entry(store: &mut Store, entry: &Entry) -> Result<(), ApplyError> 
     Ok(())
 }
 
-/// Returns the metadata of the newest recorded snapshot that was really installed, given the store's `applied` index.
+/// Returns the metadata of the newest recorded snapshot that was really installed, given the store's
+/// `applied` index.
 pub(super) fn newest_installed(
     folder: &DiskDir,
     applied: Index,
@@ -362,8 +370,8 @@ pub(super) fn newest_installed(
     Ok(newest)
 }
 
-/// Deletes the records of snapshot installations that cannot be decoded, and returns their names. A record is needed only
-/// until the log has been reset, but a damaged one would stop every start.
+/// Deletes the records of snapshot installations that cannot be decoded, and returns their names. A record is
+/// needed only until the log has been reset, but a damaged one would stop every start.
 pub fn remove_damaged_records(folder: &DiskDir) -> io::Result<Vec<&'static str>> {
     let mut removed = Vec::new();
     for name in INSTALLATION_RECORDS {

@@ -1,6 +1,8 @@
-//! Archive policy: which log entries the leader moves from memory to disk while a member catches up from a snapshot.
+//! Archive policy: which log entries the leader moves from memory to disk while a member catches up from a
+//! snapshot.
 //!
-//! The archive only avoids another snapshot, so it is dropped after a failed read, on low disk space, and on a leader change.
+//! The archive only avoids another snapshot, so it is dropped after a failed read, on low disk space, and on
+//! a leader change.
 
 use super::event::{ArchiveJob, ArchiveRead};
 use super::{Effect, Engine, LogJob, Tickets};
@@ -10,8 +12,8 @@ use std::collections::VecDeque;
 
 /// How long the archive waits for a member that has gone silent.
 const SILENCE_MAX_MS: u64 = 10_000;
-/// The maximum size of an archive file, which bounds the delay of log writes. A flush that releases more fills
-/// further files after the next log writes.
+/// The maximum size of an archive file, which bounds the delay of log writes. A flush that releases more
+/// fills further files after the next log writes.
 const FILE_BYTES_MAX: usize = 48 << 20;
 
 /// The engine's record of the archive's files.
@@ -19,7 +21,8 @@ const FILE_BYTES_MAX: usize = 48 << 20;
 pub(super) struct Archived {
     /// The files that are in use. They are consecutive, and end where the in-memory log begins.
     files: VecDeque<ArchiveFile>,
-    /// The files that wait to be deleted. One goes on each tick, so that log writes do not wait for all of them.
+    /// The files that wait to be deleted. One goes on each tick, so that log writes do not wait for all of
+    /// them.
     released: VecDeque<ArchiveFile>,
     /// The last time at which a live member needed the archive.
     needed_at_ms: u64,
@@ -41,8 +44,8 @@ struct ArchiveFile {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Archives entries up to `up_to` that peers still need. Returns the last archived index, or `None` if they have to stay
-    /// in memory.
+    /// Archives entries up to `up_to` that peers still need. Returns the last archived index, or `None` if
+    /// they have to stay in memory.
     pub(super) fn try_archive(&mut self, up_to: Index) -> Option<Index> {
         self.archived.backlog = None;
         let held = self.held_by_live_peers().filter(|_| self.has_snapshot_receiver())?;
@@ -73,7 +76,8 @@ impl<T: Tickets> Engine<T> {
         Some(last)
     }
 
-    /// Archives the next file of the entries that the last flush has left in memory. Call this after every log write.
+    /// Archives the next file of the entries that the last flush has left in memory. Call this after every
+    /// log write.
     pub(super) fn archive_backlog(&mut self) {
         if let Some(last) = self.archived.backlog.and_then(|up_to| self.try_archive(up_to)) {
             self.release_log(last);
@@ -122,8 +126,9 @@ impl<T: Tickets> Engine<T> {
         );
     }
 
-    /// Returns whether a follower drops this append to bound its memory, because the leader's archive can deliver entries faster
-    /// than they are applied. No client waits for entries that are already committed, and the leader sends them again.
+    /// Returns whether a follower drops this append to bound its memory, because the leader's archive can
+    /// deliver entries faster than they are applied. No client waits for entries that are already committed,
+    /// and the leader sends them again.
     pub(super) fn is_catching_up_too_fast(&self, message: &Message) -> bool {
         let Body::Append { entries, commit, .. } = &message.body else { return false };
         entries.last().is_some_and(|last| last.index <= *commit)

@@ -1,8 +1,8 @@
-//! Startup and crash recovery: opens the store and the log, checks that they are consistent, and builds the Raft core
-//! and the log and apply stages.
+//! Startup and crash recovery: opens the store and the log, checks that they are consistent, and builds the
+//! Raft core and the log and apply stages.
 //!
-//! Bootstrapping or joining a cluster initializes the data directory once ([`create`]). After that, every start takes
-//! the same path ([`open`]).
+//! Bootstrapping or joining a cluster initializes the data directory once ([`create`]). After that, every
+//! start takes the same path ([`open`]).
 
 use super::apply_stage::{ApplyStage, InstallingError, newest_installed};
 use super::clock::ClusterClock;
@@ -18,7 +18,8 @@ use balsa_store::row_store::RowStore;
 use balsa_store::{Store, StoreConfig, StoreError, command};
 use std::sync::Arc;
 
-/// Recovery instructions for a data directory that has lost data, to be appended to the description of the problem.
+/// Recovery instructions for a data directory that has lost data, to be appended to the description of the
+/// problem.
 pub const DATA_LOSS_ADVICE: &str = ". If a majority of the other members is healthy, discard this node's data: run `balsa-node set-aside \
                            --data DIR --yes` and start the node again; it then rejoins as a new member (on Kubernetes: delete its \
                            PersistentVolumeClaim and its Pod). Otherwise delete nothing, and restore a backup into \
@@ -105,8 +106,8 @@ pub struct BootConfig {
     pub log: LogConfig,
     /// The store's settings.
     pub store: StoreConfig,
-    /// The free disk space to keep in reserve, in bytes. With less free space than this, snapshots are not received;
-    /// with less than half of it, the log stops accepting entries.
+    /// The free disk space to keep in reserve, in bytes. With less free space than this, snapshots are not
+    /// received; with less than half of it, the log stops accepting entries.
     pub disk_headroom_bytes: u64,
 }
 
@@ -122,8 +123,8 @@ pub struct Booted {
     pub clock: ClusterClock,
     /// The log's mark, unless it is missing or torn.
     pub mark: Option<Mark>,
-    /// The store's durable index, if the log has lost committed entries and the Raft core starts before that index. The driver
-    /// reports it to the engine as [`Event::Flushed`](crate::Event::Flushed).
+    /// The store's durable index, if the log has lost committed entries and the Raft core starts before that
+    /// index. The driver reports it to the engine as [`Event::Flushed`](crate::Event::Flushed).
     pub store_ahead: Option<Index>,
     /// The writer of later marks.
     pub mark_file: MarkFile,
@@ -131,9 +132,9 @@ pub struct Booted {
     pub torn_tail_bytes: u64,
 }
 
-/// Creates the log of a node that bootstraps or joins a cluster. An initial member's log starts with the first
-/// membership entry ([`Raft::bootstrap_entry`]). Any other node starts with an empty log, and learns the membership
-/// from the leader.
+/// Creates the log of a node that bootstraps or joins a cluster. An initial member's log starts with the
+/// first membership entry ([`Raft::bootstrap_entry`]). Any other node starts with an empty log, and learns
+/// the membership from the leader.
 pub fn create(
     folder: &DiskDir,
     config: LogConfig,
@@ -187,7 +188,8 @@ pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> 
     let snapshot = to_meta(&start)?;
     let last = entries.last().map_or(snapshot.index, |entry| entry.index);
     let (mark_file, mark) = MarkFile::open(folder, identity(config));
-    // If the mark's history covers the store, the lost entries can safely come from a leader again. The store then skips them.
+    // If the mark's history covers the store, the lost entries can safely come from a leader again. The store
+    // then skips them.
     if applied > last && mark.as_ref().is_none_or(|mark| mark.history.last().index < applied) {
         return Err(BootError::LogMissing { store: applied, log: last });
     }
@@ -195,10 +197,12 @@ pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> 
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
         clock.logged(0, entry.index, command::stamp_of(&entry.data));
     }
-    // The seed differs for every process, and so tells apart two leaders that got the same term from restored disks.
+    // The seed differs for every process, and so tells apart two leaders that got the same term from restored
+    // disks.
     let term_stamp = config.raft.seed.to_le_bytes().to_vec().into();
     let raft_config = balsa_raft::Config { term_stamp, ..config.raft.clone() };
-    // After a loss, the log may end in entries that a leader has replaced, so the store does not show that they are committed.
+    // After a loss, the log may end in entries that a leader has replaced, so the store does not show that
+    // they are committed.
     let lacks_marked = |mark: &Mark| {
         let committed = mark.history.last();
         committed.index > snapshot.index
@@ -225,10 +229,11 @@ pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> 
     })
 }
 
-/// Completes a snapshot installation that a crash interrupted between installing the state and resetting the log.
+/// Completes a snapshot installation that a crash interrupted between installing the state and resetting the
+/// log.
 ///
-/// Returns whether `recovered` was reset to start after the snapshot. If so, the log on disk still has to be reset.
-/// Fails if the store is missing state that the log has already released.
+/// Returns whether `recovered` was reset to start after the snapshot. If so, the log on disk still has to be
+/// reset. Fails if the store is missing state that the log has already released.
 pub fn reset_log_to_installed_snapshot(
     folder: &DiskDir,
     applied: Index,

@@ -1,18 +1,19 @@
 //! Cluster time: the milliseconds since bootstrap, which the leader stamps on every command.
 //!
-//! Cluster time advances only with the leader's monotonic clock. A new leader continues from the newest timestamp in
-//! its log, or from a later [`LeaderTime`], so cluster time pauses while there is no leader, and never decreases along the log.
+//! Cluster time advances only with the leader's monotonic clock. A new leader continues from the newest
+//! timestamp in its log, or from a later [`LeaderTime`], so cluster time pauses while there is no leader, and
+//! never decreases along the log.
 //!
-//! When uncommitted entries are overwritten, their timestamps are discarded too. A leader that was partitioned or
-//! paused may have stamped times that the rest of the cluster never reached.
+//! When uncommitted entries are overwritten, their timestamps are discarded too. A leader that was
+//! partitioned or paused may have stamped times that the rest of the cluster never reached.
 
 use balsa_raft::{Index, Term};
 use std::collections::VecDeque;
 
 /// The cluster time that a leader has announced, so that an idle cluster need not log it.
 ///
-/// It is valid only until the log gets a command of another term. That term's leader may have continued from an earlier time, so a
-/// jump to this one would shorten its leases.
+/// It is valid only until the log gets a command of another term. That term's leader may have continued from
+/// an earlier time, so a jump to this one would shorten its leases.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct LeaderTime {
     /// The leader's term.
@@ -26,8 +27,8 @@ pub struct LeaderTime {
 /// One node's view of cluster time.
 #[derive(Debug)]
 pub struct ClusterClock {
-    /// Log indexes with the cluster timestamps of their entries; indexes and timestamps are both strictly increasing.
-    /// Never empty: the first element comes from committed state or from startup.
+    /// Log indexes with the cluster timestamps of their entries; indexes and timestamps are both strictly
+    /// increasing. Never empty: the first element comes from committed state or from startup.
     logged: VecDeque<(Index, u64)>,
     /// The local monotonic time at which the newest cluster timestamp was appended to the log or announced.
     seen_ms: u64,
@@ -35,11 +36,12 @@ pub struct ClusterClock {
     leading: Option<Leading>,
 }
 
-/// The state that a leader needs to advance cluster time: when its leadership began, and the newest timestamp that it
-/// issued.
+/// The state that a leader needs to advance cluster time: when its leadership began, and the newest timestamp
+/// that it issued.
 #[derive(Debug)]
 struct Leading {
-    /// The local monotonic time at which this node became leader. `base_ms` is the cluster time at that moment.
+    /// The local monotonic time at which this node became leader. `base_ms` is the cluster time at that
+    /// moment.
     since_ms: u64,
     base_ms: u64,
     /// The newest cluster timestamp that this leader has issued.
@@ -89,7 +91,8 @@ impl ClusterClock {
         }
     }
 
-    /// Drops the cluster timestamps that no log rollback can return to, now that the log is committed up to `index`.
+    /// Drops the cluster timestamps that no log rollback can return to, now that the log is committed up to
+    /// `index`.
     pub fn committed(&mut self, index: Index) {
         while self.logged.get(1).is_some_and(|(at, _)| *at <= index) {
             self.logged.pop_front();
@@ -111,7 +114,8 @@ impl ClusterClock {
         }
     }
 
-    /// Estimates the current cluster time, for display. A follower extrapolates from the newest time that it knows.
+    /// Estimates the current cluster time, for display. A follower extrapolates from the newest time that it
+    /// knows.
     pub fn estimate(&self, now_ms: u64) -> u64 {
         match &self.leading {
             Some(leading) => leading.at(now_ms),
@@ -132,8 +136,8 @@ impl ClusterClock {
 
     /// Returns the cluster timestamp for a command that is proposed now.
     pub fn stamp(&mut self, now_ms: u64) -> u64 {
-        // Re-read the log's newest timestamp, because the timestamps of entries that follow a snapshot may be recorded
-        // only after this node has become leader.
+        // Re-read the log's newest timestamp, because the timestamps of entries that follow a snapshot may be
+        // recorded only after this node has become leader.
         let logged_ms = self.logged_ms();
         match &mut self.leading {
             Some(leading) => {
@@ -145,8 +149,8 @@ impl ClusterClock {
         }
     }
 
-    /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. Cluster time falls back by that
-    /// much if all members fail.
+    /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. Cluster time falls
+    /// back by that much if all members fail.
     pub fn unlogged_ms(&mut self, now_ms: u64) -> u64 {
         self.stamp(now_ms).saturating_sub(self.logged_ms())
     }

@@ -33,8 +33,8 @@ impl<T: Tickets> Engine<T> {
         self.report_lost_connection(peer);
     }
 
-    /// Tells Raft if a peer is disconnected. For the leader, that waits until both streams have closed, because a last message
-    /// would make a crashed leader seem alive until the election timeout.
+    /// Tells Raft if a peer is disconnected. For the leader, that waits until both streams have closed,
+    /// because a last message would make a crashed leader seem alive until the election timeout.
     fn report_lost_connection(&mut self, peer: NodeId) {
         let may_still_hear_leader = self.raft.leader() == Some(peer) && self.inbound.contains(&peer);
         if !self.connected.contains(&peer) && !may_still_hear_leader {

@@ -1,7 +1,7 @@
 //! The member directory: each member's slot and addresses, replicated together with the Raft membership.
 //!
-//! The core carries the directory as opaque bytes ([`balsa_raft::membership::Membership::context`]), so a membership
-//! and its addresses can never disagree.
+//! The core carries the directory as opaque bytes ([`balsa_raft::membership::Membership::context`]), so a
+//! membership and its addresses can never disagree.
 
 use balsa_raft::NodeId;
 use bytes::Bytes;
@@ -19,8 +19,8 @@ pub struct Member {
     /// The member's address for peers, `host:port`.
     #[prost(string, tag = "3")]
     pub peer_address: String,
-    /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a different
-    /// network.
+    /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a
+    /// different network.
     #[prost(string, tag = "4")]
     pub client_address: String,
     /// Whether the leader should promote this learner once it has caught up.
@@ -28,15 +28,16 @@ pub struct Member {
     pub promote: bool,
 }
 
-/// The maximum number of removed node IDs that are remembered; the oldest is dropped first. A node whose ID has been
-/// dropped is not told of its removal if it returns, and stays not ready until an operator moves its data away.
+/// The maximum number of removed node IDs that are remembered; the oldest is dropped first. A node whose ID
+/// has been dropped is not told of its removal if it returns, and stays not ready until an operator moves its
+/// data away.
 pub const REMOVED_MAX: usize = 1024;
 
 /// All members, sorted by slot and then by ID. A slot has two members only while one is replacing the other.
 ///
-/// The directory also records removed node IDs, so that any member can tell a returning node that it was removed, and
-/// an ID is never reused. Absence from the member list alone does not prove removal, because the list may be out of
-/// date.
+/// The directory also records removed node IDs, so that any member can tell a returning node that it was
+/// removed, and an ID is never reused. Absence from the member list alone does not prove removal, because the
+/// list may be out of date.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Directory {
     /// The current voters and learners.
@@ -45,8 +46,9 @@ pub struct Directory {
     /// The IDs of removed members, oldest first. Holds at most [`REMOVED_MAX`], and never a current member.
     #[prost(fixed64, repeated, tag = "2")]
     pub removed: Vec<u64>,
-    /// The IDs of the clusters that this one was restored or recovered from, oldest first. Only scheduled backups use
-    /// them. A build that does not know this field ignores it, and drops it when it changes the membership.
+    /// The IDs of the clusters that this one was restored or recovered from, oldest first. Only scheduled
+    /// backups use them. A build that does not know this field ignores it, and drops it when it changes the
+    /// membership.
     #[prost(fixed64, repeated, tag = "3")]
     pub ancestors: Vec<u64>,
     /// The backups that those restores used, encoded by the node. Older builds treat it like `ancestors`.
@@ -55,8 +57,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Decodes the member directory from the opaque context bytes of a Raft membership. An empty context gives an empty
-    /// directory.
+    /// Decodes the member directory from the opaque context bytes of a Raft membership. An empty context
+    /// gives an empty directory.
     pub fn from_context(context: &Bytes) -> Result<Directory, prost::DecodeError> {
         Directory::decode(context.clone())
     }

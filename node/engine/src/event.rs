@@ -1,5 +1,6 @@
-//! The engine's inputs ([`Event`]) and outputs ([`Effect`]). The engine does no I/O itself: its driver, either the
-//! production shell (tokio, threads and files) or the simulator, delivers the events and executes the effects.
+//! The engine's inputs ([`Event`]) and outputs ([`Effect`]). The engine does no I/O itself: its driver,
+//! either the production shell (tokio, threads and files) or the simulator, delivers the events and executes
+//! the effects.
 
 use super::evidence::{CommitHistory, Digests, Mark, NoticeKind};
 use super::message::PeerMessage;
@@ -13,8 +14,8 @@ use balsa_store::command::Reply;
 use bytes::Bytes;
 use std::fmt;
 
-/// The handle types that route a response back to its caller: channels in production, numbers in the simulator. The
-/// engine treats them as opaque.
+/// The handle types that route a response back to its caller: channels in production, numbers in the
+/// simulator. The engine treats them as opaque.
 pub trait Tickets: 'static {
     /// Identifies the caller of a write.
     type Write: Send;
@@ -24,7 +25,8 @@ pub trait Tickets: 'static {
     type Admin: Send;
 }
 
-/// An input to the engine. The driver passes each event with the current time, in ms on the process's monotonic clock.
+/// An input to the engine. The driver passes each event with the current time, in ms on the process's
+/// monotonic clock.
 #[derive(Debug)]
 pub enum Event<T: Tickets> {
     /// The tick interval (`tick_ms`) has elapsed.
@@ -75,8 +77,8 @@ pub enum Event<T: Tickets> {
     InboundClosed(NodeId),
     /// The member that this node's settings name is still at this recorded peer address.
     AddressConfirmed(String),
-    /// A member has rejected this node's peer connection, because that member's committed membership records this node
-    /// as removed.
+    /// A member has rejected this node's peer connection, because that member's committed membership records
+    /// this node as removed.
     ToldRemoved {
         /// The member that rejected this node's peer connection.
         by: NodeId,
@@ -96,10 +98,12 @@ pub enum Event<T: Tickets> {
     Applied {
         /// The index of the last applied entry.
         index: Index,
-        /// The store's hints about maintenance that a leader should propose, such as lease expiry and compaction.
+        /// The store's hints about maintenance that a leader should propose, such as lease expiry and
+        /// compaction.
         hints: LeaderHints,
     },
-    /// The store is durable up to this log index, so crash recovery no longer needs the log entries up to that index.
+    /// The store is durable up to this log index, so crash recovery no longer needs the log entries up to
+    /// that index.
     Flushed(Index),
     /// The store has opened a snapshot to send to a peer.
     SnapshotBegun {
@@ -130,7 +134,8 @@ pub enum Event<T: Tickets> {
         meta: SnapshotMeta,
         /// The cluster time in the snapshot, in ms.
         time_ms: u64,
-        /// The store's hints about maintenance that a leader should propose, computed from the installed snapshot.
+        /// The store's hints about maintenance that a leader should propose, computed from the installed
+        /// snapshot.
         hints: LeaderHints,
     },
     /// The store has a damaged file, and applies no more entries until it is repaired.
@@ -159,8 +164,8 @@ pub enum Event<T: Tickets> {
     Backups(crate::status::BackupTimes),
     /// The driver has measured disk usage.
     Space(Space),
-    /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or still be
-    /// in progress.
+    /// Reports the duration of a synced test write that probes the disk's health. The write may have ended or
+    /// still be in progress.
     DiskProbed {
         /// How long the test write to the disk has taken so far, in ms, or `u64::MAX` if it failed.
         took_ms: u64,
@@ -181,7 +186,8 @@ pub enum Effect<T: Tickets> {
     },
     /// Pass a job to the log stage, which writes the Raft log to disk.
     Log(LogJob),
-    /// Apply these contiguous committed entries to the store, then respond to the callers that are waiting for them.
+    /// Apply these contiguous committed entries to the store, then respond to the callers that are waiting
+    /// for them.
     Apply(Vec<Committed<T>>),
     /// Respond to a client's write request.
     ReplyWrite(T::Write, Result<Reply, WriteError>),
@@ -189,28 +195,31 @@ pub enum Effect<T: Tickets> {
     ReplyRead(T::Read, Result<(), ReadError>),
     /// Respond to a membership change or leadership transfer.
     ReplyAdmin(T::Admin, Result<AdminReply, AdminError>),
-    /// Keep connections to exactly these peers. Each address is `host:port`, or a comma-separated list of them to try
-    /// in order.
+    /// Keep connections to exactly these peers. Each address is `host:port`, or a comma-separated list of
+    /// them to try in order.
     SetPeers(Vec<(NodeId, String)>),
-    /// Reject peer connections from these nodes, telling them that they were removed from the cluster. Their removal is
-    /// committed.
+    /// Reject peer connections from these nodes, telling them that they were removed from the cluster. Their
+    /// removal is committed.
     SetRemoved(Vec<NodeId>),
-    /// This node's removal from the cluster is committed. The driver must record the removal before the node ID could
-    /// be used again.
+    /// This node's removal from the cluster is committed. The driver must record the removal before the node
+    /// ID could be used again.
     Removed {
-        /// Whether the node learned of its removal before this process had seen a leader, which means that it was
-        /// removed while offline.
+        /// Whether the node learned of its removal before this process had seen a leader, which means that it
+        /// was removed while offline.
         returned: bool,
     },
-    /// A majority contradicts this node's data. The driver must set the data aside, and rejoin under a new ID.
+    /// A majority contradicts this node's data. The driver must set the data aside, and rejoin under a new
+    /// ID.
     Diverged,
     /// Write the mark in the background. A newer mark replaces one that is not written yet.
     WriteMark(Mark),
     /// Flush all applied state, unless a flush is already running.
     Flush,
-    /// Run [`ApplyJob::ReleaseMemory`](crate::apply_jobs::ApplyJob::ReleaseMemory), and return unused memory to the system.
+    /// Run [`ApplyJob::ReleaseMemory`](crate::apply_jobs::ApplyJob::ReleaseMemory), and return unused memory
+    /// to the system.
     ReleaseMemory,
-    /// Try to repair the damaged store from this node's own files, and report a success with [`Event::StoreResumed`].
+    /// Try to repair the damaged store from this node's own files, and report a success with
+    /// [`Event::StoreResumed`].
     Recheck(Replay),
     /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.
     BeginSnapshot {
@@ -231,8 +240,8 @@ pub enum Effect<T: Tickets> {
         /// The peer for which the snapshot was opened.
         to: NodeId,
     },
-    /// Respond to a snapshot offer. If it is accepted, start or resume the transfer, install the snapshot, and report
-    /// [`Event::SnapshotInstalled`].
+    /// Respond to a snapshot offer. If it is accepted, start or resume the transfer, install the snapshot,
+    /// and report [`Event::SnapshotInstalled`].
     ReplyOffer {
         /// The peer that offered the snapshot.
         from: NodeId,
@@ -241,8 +250,8 @@ pub enum Effect<T: Tickets> {
         /// The engine's decision on the snapshot offer.
         decision: OfferDecision,
     },
-    /// The leadership transfer for a shutdown has finished, timed out or was not needed. The driver may now finish
-    /// pending requests and stop the node.
+    /// The leadership transfer for a shutdown has finished, timed out or was not needed. The driver may now
+    /// finish pending requests and stop the node.
     HandedOver,
 }
 
@@ -253,7 +262,8 @@ pub struct Replay {
     pub after: Index,
     /// All later entries that are committed, and durable on this node.
     pub entries: Vec<Entry>,
-    /// Whether the entries start with the cluster's first one, and may replace the store if its files are still damaged.
+    /// Whether the entries start with the cluster's first one, and may replace the store if its files are
+    /// still damaged.
     pub may_rebuild: bool,
 }
 
@@ -286,7 +296,8 @@ pub enum LogJob {
         hard_state: Option<HardState>,
         /// If set, discard the log and restart it after an installed snapshot.
         reset: Option<LogStart>,
-        /// The log entries to append. They replace any existing entries from the first new entry's index onwards.
+        /// The log entries to append. They replace any existing entries from the first new entry's index
+        /// onwards.
         entries: Vec<Entry>,
     },
     /// Drop the log's entries up to this position, because they are no longer needed.
@@ -366,7 +377,8 @@ where
 pub enum Origin<T: Tickets> {
     /// The write came from a client of this node.
     Local(T::Write),
-    /// The write came from a client of this node, which has already sent it to a previous leader without learning the outcome.
+    /// The write came from a client of this node, which has already sent it to a previous leader without
+    /// learning the outcome.
     Retried(T::Write),
     /// The write came from a client of a peer, which forwarded it to this node.
     Peer {
@@ -386,6 +398,7 @@ pub struct Space {
     pub store_bytes: u64,
     /// The size on disk of the entry batches in the Raft log, in bytes.
     pub log_bytes: u64,
-    /// Whether the store lacks the space to compact its files ([`balsa_store::row_store::RowStore::is_full`]).
+    /// Whether the store lacks the space to compact its files
+    /// ([`balsa_store::row_store::RowStore::is_full`]).
     pub is_store_full: bool,
 }

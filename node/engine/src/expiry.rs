@@ -1,15 +1,16 @@
-//! Expiry of leases and lock waits. The leader proposes an `Expire` command when cluster time reaches the next
-//! deadline.
+//! Expiry of leases and lock waits. The leader proposes an `Expire` command when cluster time reaches the
+//! next deadline.
 //!
-//! The store reports that deadline after each batch ([`balsa_store::LeaderHints`]). What actually expires is decided
-//! when the entry is applied, from its timestamp and the keepalives that precede it in the log. A deposed leader is
-//! therefore harmless: its entry either does not commit, or precedes everything that the next leader accepts. The next
-//! leader continues from the newest time that it knows, so a lease keeps its remaining time. Only the log's time survives a
-//! crash of all members, so an idle leader proposes the command now and then while anything can expire.
+//! The store reports that deadline after each batch ([`balsa_store::LeaderHints`]). What actually expires is
+//! decided when the entry is applied, from its timestamp and the keepalives that precede it in the log. A
+//! deposed leader is therefore harmless: its entry either does not commit, or precedes everything that the
+//! next leader accepts. The next leader continues from the newest time that it knows, so a lease keeps its
+//! remaining time. Only the log's time survives a crash of all members, so an idle leader proposes the
+//! command now and then while anything can expire.
 //!
 //! Nothing expires early. Expiry can be late by a tick, a commit and any backlog. Each tick expires at most
-//! [`EXPIRE_BATCH`] leases and keys of one owner, or 12,800 per second by default, so mass expiry leaves most of the capacity for
-//! writes. A leader change adds the time without a leader, plus at most [`UNLOGGED_MS`].
+//! [`EXPIRE_BATCH`] leases and keys of one owner, or 12,800 per second by default, so mass expiry leaves most
+//! of the capacity for writes. A leader change adds the time without a leader, plus at most [`UNLOGGED_MS`].
 
 use super::Engine;
 use super::clock::LeaderTime;
@@ -23,7 +24,8 @@ const EXPIRE_BATCH: u32 = 128;
 
 /// How far cluster time may run ahead of the log's newest timestamp while a deadline is near, in ms.
 const UNLOGGED_MS: u64 = 1_000;
-/// Before a distant deadline, the limit is the remaining time divided by this number, up to [`UNLOGGED_MS_MAX`].
+/// Before a distant deadline, the limit is the remaining time divided by this number, up to
+/// [`UNLOGGED_MS_MAX`].
 const UNLOGGED_DIVISOR: u64 = 100;
 const UNLOGGED_MS_MAX: u64 = 60_000;
 /// Every build that supports this feature level reads a [`LeaderTime`].
@@ -43,7 +45,8 @@ impl<T: Tickets> Engine<T> {
         self.expiry.proposed = self.expiry.proposed.filter(|proposed| *proposed > self.applied);
     }
 
-    /// Clears the pending `Expire` proposal after a change of term or leader, which may have discarded the proposal.
+    /// Clears the pending `Expire` proposal after a change of term or leader, which may have discarded the
+    /// proposal.
     pub(super) fn forget_expiry(&mut self) {
         self.expiry.proposed = None;
     }
@@ -70,8 +73,8 @@ impl<T: Tickets> Engine<T> {
                 || self.directory.members.iter().any(|member| is_older_build(member.id)))
     }
 
-    /// As leader, proposes an `Expire` command if the deadline of a lease or lock wait has passed, if the log's
-    /// newest timestamp is too old, or if an idle store keeps expired replies.
+    /// As leader, proposes an `Expire` command if the deadline of a lease or lock wait has passed, if the
+    /// log's newest timestamp is too old, or if an idle store keeps expired replies.
     pub(super) fn maybe_expire(&mut self) {
         if !self.raft.is_leader() || self.expiry.proposed.is_some() {
             return;

@@ -1,8 +1,8 @@
-//! The flush stage: writes the store's overlay (memtable) to disk, one [`FlushJob`] at a time. The driver decides when
-//! it runs.
+//! The flush stage: writes the store's overlay (memtable) to disk, one [`FlushJob`] at a time. The driver
+//! decides when it runs.
 //!
-//! A full disk is not fatal: the overlay stays in memory, and the flush is retried. To keep memory bounded, the log
-//! accepts no entries meanwhile ([`StoreFullFlag`]), which also makes a leader give up leadership.
+//! A full disk is not fatal: the overlay stays in memory, and the flush is retried. To keep memory bounded,
+//! the log accepts no entries meanwhile ([`StoreFullFlag`]), which also makes a leader give up leadership.
 
 use balsa_store::{FlushJob, StoreError};
 use std::sync::Arc;
@@ -42,15 +42,16 @@ impl FlushStage {
         FlushStage { job: None, room }
     }
 
-    /// Sets the next flush to run, and returns whether the stage was idle. An unfinished older flush is dropped: the
-    /// store starts a second flush only if a snapshot has superseded the first one's state.
+    /// Sets the next flush to run, and returns whether the stage was idle. An unfinished older flush is
+    /// dropped: the store starts a second flush only if a snapshot has superseded the first one's state.
     pub fn begin(&mut self, job: FlushJob) -> bool {
         self.job.replace(job).is_none()
     }
 
-    /// Runs the current flush, and returns the index up to which the store is now durable. Returns `None` if the disk
-    /// is full; call again after [`FLUSH_RETRY_MS`]. After an error, the node must stop, unless the store is damaged
-    /// ([`StoreError::is_damage`]): the flush is then dropped, and a repair replaces its state.
+    /// Runs the current flush, and returns the index up to which the store is now durable. Returns `None` if
+    /// the disk is full; call again after [`FLUSH_RETRY_MS`]. After an error, the node must stop, unless the
+    /// store is damaged ([`StoreError::is_damage`]): the flush is then dropped, and a repair replaces its
+    /// state.
     pub fn run(&mut self) -> Result<Option<u64>, StoreError> {
         let Some(job) = self.job.take() else { unreachable!("no flush was begun") };
         match job.run() {

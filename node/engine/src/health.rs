@@ -1,11 +1,13 @@
 //! Member health: detects members that respond, but cannot take part in a quorum.
 //!
 //! Answering heartbeats needs no disk, so liveness alone overstates fault tolerance. Two sources complete it:
-//! - Each node reports the state of its own disk, and the members to which it has no connection ([`SelfReport`]).
-//! - The leader checks that each member responds to Raft messages and acknowledges entries. This covers causes that a member
-//!   cannot see, and builds that send no report.
+//! - Each node reports the state of its own disk, and the members to which it has no connection
+//!   ([`SelfReport`]).
+//! - The leader checks that each member responds to Raft messages and acknowledges entries. This covers
+//!   causes that a member cannot see, and builds that send no report.
 //!
-//! The result is an [`Impairment`]. Status and the safety checks of membership changes use it; Raft itself does not.
+//! The result is an [`Impairment`]. Status and the safety checks of membership changes use it; Raft itself
+//! does not.
 
 use super::Engine;
 use super::event::Tickets;
@@ -21,10 +23,11 @@ pub const PROBE_INTERVAL_MS: u64 = 4_000;
 const SLOW_SYNC_MS: u64 = 100;
 /// The number of disk sync durations over which the median is taken.
 const SYNC_SAMPLES: usize = 5;
-/// The minimum time between two samples of the disk sync duration, in ms, so that one short stall cannot shift the
-/// median.
+/// The minimum time between two samples of the disk sync duration, in ms, so that one short stall cannot
+/// shift the median.
 const SAMPLE_INTERVAL_MS: u64 = 3_000;
-/// How long a member may be missing a log entry, a sync or a peer connection before it counts as impaired, in ms.
+/// How long a member may be missing a log entry, a sync or a peer connection before it counts as impaired, in
+/// ms.
 const GRACE_MS: u64 = 5_000;
 
 /// The health observations from which member faults (impairments) are derived.
@@ -56,11 +59,11 @@ struct LeaderView {
     responded_ms: BTreeMap<NodeId, u64>,
     /// The time since which each voter has been partitioned from some other voter.
     partitioned_since_ms: BTreeMap<NodeId, u64>,
-    /// The leader's last log index as of at least [`GRACE_MS`] ago. A member that has not reached this index counts as
-    /// behind.
+    /// The leader's last log index as of at least [`GRACE_MS`] ago. A member that has not reached this index
+    /// counts as behind.
     overdue: Index,
-    /// The log index that will replace `overdue` as the index that members must reach to not count as behind. The
-    /// replacement happens at `next_overdue_ms`.
+    /// The log index that will replace `overdue` as the index that members must reach to not count as behind.
+    /// The replacement happens at `next_overdue_ms`.
     next_overdue: Index,
     next_overdue_ms: u64,
 }
@@ -97,7 +100,8 @@ impl Health {
         self.syncs.busy_since_ms = has_more.then_some(now_ms);
     }
 
-    /// Records the result of a test write to the disk (a probe). A fast probe must not hide a log write that is stuck.
+    /// Records the result of a test write to the disk (a probe). A fast probe must not hide a log write that
+    /// is stuck.
     pub(super) fn disk_probed(&mut self, now_ms: u64, took_ms: u64) {
         if self.syncs.busy_since_ms.is_none() {
             self.syncs.sample(now_ms, took_ms);
@@ -139,7 +143,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Updates all health observations, and sends this node's health report to its peers if the report has changed.
+    /// Updates all health observations, and sends this node's health report to its peers if the report has
+    /// changed.
     pub(super) fn review_health(&mut self) {
         if let Some(since_ms) = self.health.syncs.busy_since_ms
             && self.now_ms - since_ms >= self.config.stalled_sync_ms
@@ -212,7 +217,8 @@ impl<T: Tickets> Engine<T> {
     fn own_disk_fault(&self) -> Option<Impairment> {
         // The log accepts entries until free disk space falls to half of the configured headroom.
         let reserve = self.config.disk_headroom_bytes / 2;
-        // The median takes up to three sample intervals to show a hung disk, during which the member would seem silent.
+        // The median takes up to three sample intervals to show a hung disk, during which the member would
+        // seem silent.
         let (syncs, limit_ms) = (&self.health.syncs, self.config.stalled_sync_ms);
         let is_hung =
             syncs.busy_since_ms.is_some_and(|since_ms| self.now_ms - since_ms >= GRACE_MS.max(limit_ms));
@@ -242,7 +248,8 @@ impl<T: Tickets> Engine<T> {
                 view.responded_ms.insert(id, now_ms);
             }
         }
-        // Greedily selects voters that are all connected to each other. Any quorum among them can elect a leader.
+        // Greedily selects voters that are all connected to each other. Any quorum among them can elect a
+        // leader.
         let mut connected: Vec<NodeId> = Vec::new();
         let mut partitioned = BTreeMap::new();
         for id in self.directory.members.iter().map(|member| NodeId(member.id)) {

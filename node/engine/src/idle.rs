@@ -1,4 +1,5 @@
-//! The behaviour of a quiet node: it sleeps through the ticks at which nothing is due, and releases the memory that a load has left.
+//! The behaviour of a quiet node: it sleeps through the ticks at which nothing is due, and releases the
+//! memory that a load has left.
 
 use super::Engine;
 use super::event::{Effect, Tickets};
@@ -28,7 +29,8 @@ impl Load {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Returns the number of ticks of `tick_ms` that the driver may collect before it delivers them, which is at least 1.
+    /// Returns the number of ticks of `tick_ms` that the driver may collect before it delivers them, which is
+    /// at least 1.
     pub fn ticks_until_due(&self, tick_ms: u64) -> u64 {
         if self.writes.len() > 0
             || self.reads.count() > 0

@@ -1,12 +1,13 @@
 //! Feature levels: the replicated version number that determines which commands may appear in the log.
 //!
-//! Each node reports the highest level that it supports in its first message on a connection. The leader raises the
-//! level of a new cluster at once, and later only when a write first needs it. Every voter and learner must support the
-//! level, be connected, and have sent a message on that connection since the leader was elected. The level never
-//! decreases.
+//! Each node reports the highest level that it supports in its first message on a connection. The leader
+//! raises the level of a new cluster at once, and later only when a write first needs it. Every voter and
+//! learner must support the level, be connected, and have sent a message on that connection since the leader
+//! was elected. The level never decreases.
 //!
-//! A write that needs a higher level waits while the raise is still possible, and is rejected as soon as a member is
-//! known not to support it. An upgraded cluster that uses no new feature can therefore always roll back to an older build.
+//! A write that needs a higher level waits while the raise is still possible, and is rejected as soon as a
+//! member is known not to support it. An upgraded cluster that uses no new feature can therefore always roll
+//! back to an older build.
 
 use super::event::{Effect, Tickets};
 use super::request::{Unavailable, WriteError};
@@ -25,8 +26,8 @@ pub(super) struct Levels {
     raising: Option<Index>,
     /// On the leader, the highest feature level that a write has needed.
     wanted: u32,
-    /// On a follower, when it last forwarded a write that needs a higher feature level. Forwarding is how the leader
-    /// learns that the level is needed.
+    /// On a follower, when it last forwarded a write that needs a higher feature level. Forwarding is how the
+    /// leader learns that the level is needed.
     asked_ms: Option<u64>,
     initial: Option<InitialLevel>,
 }
@@ -61,13 +62,14 @@ impl<T: Tickets> Engine<T> {
         self.levels.hints.feature_level
     }
 
-    /// Returns the feature level that this node supports: the configured level, or the cluster's if that is higher.
+    /// Returns the feature level that this node supports: the configured level, or the cluster's if that is
+    /// higher.
     pub(super) fn own_level(&self) -> u32 {
         self.config.feature_level.max(self.level())
     }
 
-    /// Records the store's hints for the leader, such as the feature level, after the store has applied entries or
-    /// installed a snapshot.
+    /// Records the store's hints for the leader, such as the feature level, after the store has applied
+    /// entries or installed a snapshot.
     pub(super) fn note_hints(&mut self, hints: LeaderHints) {
         if hints.feature_level > self.level() {
             tracing::info!(node = %self.config.id, level = hints.feature_level, "the cluster's feature level was raised");
@@ -78,15 +80,16 @@ impl<T: Tickets> Engine<T> {
         self.levels.raising = self.levels.raising.filter(|proposed| *proposed > self.applied);
     }
 
-    /// Resets the attempt to raise the feature level after a change of term or leader, which may have discarded the
-    /// proposal.
+    /// Resets the attempt to raise the feature level after a change of term or leader, which may have
+    /// discarded the proposal.
     pub(super) fn forget_raising(&mut self) {
         self.levels.raising = None;
         self.levels.wanted = FIRST_LEVEL;
         self.levels.asked_ms = None;
     }
 
-    /// Declares that the cluster has just been bootstrapped, and should start at the highest level that all members support.
+    /// Declares that the cluster has just been bootstrapped, and should start at the highest level that all
+    /// members support.
     pub fn start_at_highest_level(&mut self) {
         self.levels.initial = Some(InitialLevel::Unknown);
     }
@@ -115,8 +118,8 @@ impl<T: Tickets> Engine<T> {
         self.maybe_raise_level();
     }
 
-    /// As leader, proposes the feature level that writes need, if all members support it. First waits until all entries
-    /// from earlier terms are applied, because one of them may already have raised the level.
+    /// As leader, proposes the feature level that writes need, if all members support it. First waits until
+    /// all entries from earlier terms are applied, because one of them may already have raised the level.
     pub(super) fn maybe_raise_level(&mut self) {
         self.propose_level(self.levels.wanted);
     }
@@ -137,8 +140,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the feature level that a member supports if the member is connected and its report is current. Otherwise
-    /// returns the lowest feature level.
+    /// Returns the feature level that a member supports if the member is connected and its report is current.
+    /// Otherwise returns the lowest feature level.
     fn confirmed_level(&self, id: NodeId) -> u32 {
         let is_here =
             id == self.config.id || (self.is_connected_both_ways(id) && self.was_heard_while_leading(id));
@@ -153,15 +156,15 @@ impl<T: Tickets> Engine<T> {
         self.reported_build(id).map(|build| build.feature_level.max(FIRST_LEVEL))
     }
 
-    /// Returns whether a command needs a higher feature level than the cluster has. A damaged store no longer follows the
-    /// level, so its node leaves the check to an intact leader.
+    /// Returns whether a command needs a higher feature level than the cluster has. A damaged store no longer
+    /// follows the level, so its node leaves the check to an intact leader.
     pub(super) fn lacks_level(&self, command: &[u8]) -> bool {
         command::level_of(command) > self.level() && !self.is_damaged()
     }
 
-    /// Handles a write that needs a higher feature level than the cluster has. Rejects it if a member is known not to
-    /// support that level. Otherwise queues it until the level is raised, or returns it to be forwarded so that the
-    /// leader learns of the need.
+    /// Handles a write that needs a higher feature level than the cluster has. Rejects it if a member is
+    /// known not to support that level. Otherwise queues it until the level is raised, or returns it to be
+    /// forwarded so that the leader learns of the need.
     pub(super) fn hold_for_level(&mut self, write: PendingWrite<T>) -> Option<PendingWrite<T>> {
         let needed = command::level_of(&write.command);
         let held_by = self.held_by(|told| told.is_some_and(|told| told < needed));
@@ -184,7 +187,8 @@ impl<T: Tickets> Engine<T> {
         None
     }
 
-    /// Returns the error for a write that was still waiting for a leader or for a higher feature level at its deadline.
+    /// Returns the error for a write that was still waiting for a leader or for a higher feature level at its
+    /// deadline.
     pub(super) fn timeout_error(&self, command: &[u8]) -> WriteError {
         let needed = command::level_of(command);
         if needed <= self.level() || self.raft.leader().is_none() {

@@ -1,18 +1,19 @@
 //! The engine: a whole node as one deterministic state machine that turns [`Event`]s into [`Effect`]s.
 //!
-//! The [`Engine`] owns the Raft core, the pending writes and reads, the member directory and the cluster clock. It does
-//! no I/O and reads no clock. A driver, either the shell (`node/src/shell`) or the simulator, feeds it events and
-//! executes its effects, so production and simulation run the same code. Disk work happens in three stages that are
-//! just as deterministic: [`log_stage`] persists entries, [`apply_stage`] applies them (scheduled by [`apply_jobs`]),
-//! and [`flush_stage`] writes applied state to disk in the background.
+//! The [`Engine`] owns the Raft core, the pending writes and reads, the member directory and the cluster
+//! clock. It does no I/O and reads no clock. A driver, either the shell (`node/src/shell`) or the simulator,
+//! feeds it events and executes its effects, so production and simulation run the same code. Disk work
+//! happens in three stages that are just as deterministic: [`log_stage`] persists entries, [`apply_stage`]
+//! applies them (scheduled by [`apply_jobs`]), and [`flush_stage`] writes applied state to disk in the
+//! background.
 //!
-//! A write arrives as [`Event::Write`] and is proposed. [`Effect::Log`] and [`Effect::Send`] persist and replicate its
-//! entry in parallel. Once [`Event::Persisted`] and the peers' acknowledgements form a quorum, [`Effect::Apply`]
-//! applies the entry and responds. For a linearizable read, the engine only runs ReadIndex (Raft thesis 6.4); the
-//! caller then reads from the store.
+//! A write arrives as [`Event::Write`] and is proposed. [`Effect::Log`] and [`Effect::Send`] persist and
+//! replicate its entry in parallel. Once [`Event::Persisted`] and the peers' acknowledgements form a quorum,
+//! [`Effect::Apply`] applies the entry and responds. For a linearizable read, the engine only runs ReadIndex
+//! (Raft thesis 6.4); the caller then reads from the store.
 //!
-//! Events are batched: the driver calls [`Engine::handle`] any number of times, then [`Engine::finish`] once to collect
-//! the effects. This lets the core combine a batch's entries into one message per peer.
+//! Events are batched: the driver calls [`Engine::handle`] any number of times, then [`Engine::finish`] once
+//! to collect the effects. This lets the core combine a batch's entries into one message per peer.
 //!
 //! Invariants:
 //! - Every ticket gets exactly one response.
@@ -97,23 +98,24 @@ pub struct EngineConfig {
     pub cluster: ClusterId,
     /// This node's slot, the stable member number that a replacement node takes over.
     pub slot: u32,
-    /// A counter that increases with every process start. The IDs of requests to other nodes start at a multiple of the
-    /// counter, so that a response meant for an earlier process is not matched to a request of the current process.
+    /// A counter that increases with every process start. The IDs of requests to other nodes start at a
+    /// multiple of the counter, so that a response meant for an earlier process is not matched to a request
+    /// of the current process.
     pub incarnation: u64,
     /// This node's configured peer address. The membership may still record an older address.
     pub peer_address: String,
     /// The address of this node's etcd API, which it reports to its peers.
     pub etcd_address: status::EtcdAddress,
-    /// Configured peer addresses by member slot, tried before the addresses in the membership. Host names are resolved
-    /// on every connection attempt.
+    /// Configured peer addresses by member slot, tried before the addresses in the membership. Host names are
+    /// resolved on every connection attempt.
     pub fixed_addresses: BTreeMap<u32, String>,
-    /// Addresses that are not dialled although the membership records them, until a peer introduces itself with one. They
-    /// may belong to the cluster that this node's data was copied from.
+    /// Addresses that are not dialled although the membership records them, until a peer introduces itself
+    /// with one. They may belong to the cluster that this node's data was copied from.
     pub former_addresses: BTreeSet<String>,
     /// Whether the log may still have the addresses of such a cluster.
     pub start_kind: StartKind,
-    /// The highest feature level that this node supports. Operators may set it below the build's maximum to keep a
-    /// rollback to an older build possible.
+    /// The highest feature level that this node supports. Operators may set it below the build's maximum to
+    /// keep a rollback to an older build possible.
     pub feature_level: u32,
     /// The maximum number of pending writes. Further writes are rejected as overloaded.
     pub max_writes: usize,
@@ -125,8 +127,8 @@ pub struct EngineConfig {
     pub forwarded_ttl_ms: u64,
     /// The number of ticks between checks for requests whose deadline has passed.
     pub deadline_ticks: u64,
-    /// The log size below which entries that some member lacks are kept, in bytes, so that it can catch up without a
-    /// snapshot.
+    /// The log size below which entries that some member lacks are kept, in bytes, so that it can catch up
+    /// without a snapshot.
     pub log_margin_bytes: usize,
     /// The log size up to which a leader retains entries that live followers still need, in bytes.
     pub log_hold_bytes: usize,
@@ -140,14 +142,15 @@ pub struct EngineConfig {
     pub max_snapshots: usize,
     /// A peer counts as alive for this long after its last message, in ms.
     pub alive_ms: u64,
-    /// The sync duration at which a disk counts as stalled, in ms. The value is at most half of the longest election
-    /// timeout, because an election waits for two syncs in a row.
+    /// The sync duration at which a disk counts as stalled, in ms. The value is at most half of the longest
+    /// election timeout, because an election waits for two syncs in a row.
     pub stalled_sync_ms: u64,
     /// How long a leader that is shutting down waits for its leadership transfer, in ms.
     pub handover_ms: u64,
     /// How long a starting node waits for reports from all other voters, in ms. 0 skips the roll call.
     pub voter_wait_ms: u64,
-    /// How long a starting node with no other voter in its log waits for voters that it may have forgotten, in ms.
+    /// How long a starting node with no other voter in its log waits for voters that it may have forgotten,
+    /// in ms.
     pub sole_voter_wait_ms: u64,
 }
 
@@ -172,21 +175,22 @@ pub struct Engine<T: Tickets> {
     now_ms: u64,
     ticks: u64,
     applied: Index,
-    /// The catch-up target: a leader's term, and its commit index when this node first heard from that leader. The node
-    /// has caught up once it has applied that index, and the target then changes only with a repair of the store.
+    /// The catch-up target: a leader's term, and its commit index when this node first heard from that
+    /// leader. The node has caught up once it has applied that index, and the target then changes only with a
+    /// repair of the store.
     catch_up_to: Option<(Term, Index)>,
-    /// The highest commit index that any leader has announced. It is ahead of the Raft core's commit index while this
-    /// node lags, but can be lower on a leader, which receives no announcements.
+    /// The highest commit index that any leader has announced. It is ahead of the Raft core's commit index
+    /// while this node lags, but can be lower on a leader, which receives no announcements.
     leader_commit: Index,
-    /// The term of the last leader that announced its commit index. A new leader's commit index is unknown until its
-    /// first append.
+    /// The term of the last leader that announced its commit index. A new leader's commit index is unknown
+    /// until its first append.
     leader_commit_term: Term,
     /// The last time at which the store was known to contain every committed entry, on the `now_ms` clock.
     fresh_ms: u64,
     /// The peers to which this node has an open connection.
     connected: BTreeSet<NodeId>,
-    /// Connected peers that have sent nothing since they connected. Such a peer may have restarted with a different
-    /// build.
+    /// Connected peers that have sent nothing since they connected. Such a peer may have restarted with a
+    /// different build.
     awaiting_first_message: BTreeSet<NodeId>,
     /// The peers whose streams to this node are open.
     inbound: BTreeSet<NodeId>,
@@ -201,7 +205,8 @@ pub struct Engine<T: Tickets> {
     repair: Repair,
     expiry: Expiry,
     load: idle::Load,
-    /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest first.
+    /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest
+    /// first.
     awaiting_persist: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
     writes: Writes<T>,
     reads: Reads<T>,
@@ -213,14 +218,16 @@ pub struct Engine<T: Tickets> {
     durable: Index,
     /// The log index of the store's newest flush since this node started.
     last_flush: Index,
-    /// The log index of the store's second-newest flush. Under load, only log entries up to this index are dropped.
+    /// The log index of the store's second-newest flush. Under load, only log entries up to this index are
+    /// dropped.
     flushed_before: Index,
     /// The log index of the pending proposal to compact the store's history. At most one is pending.
     compacting: Option<Index>,
     /// The wall clock, which only labels revisions.
     unix_ms: Option<u64>,
     leader_changes: u64,
-    /// The term in which this process has started, or has resumed after a loss. Only there does it campaign without a timeout.
+    /// The term in which this process has started, or has resumed after a loss. Only there does it campaign
+    /// without a timeout.
     first_term: Term,
     /// The most recent known leader, with its term.
     last_leader: Option<(Term, NodeId)>,
@@ -236,8 +243,8 @@ struct Stopping {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Creates an engine around a restored Raft core. `clock` is the cluster time recovered from the log and the store,
-    /// `hints` come from the store's applied state, and `mark` from the data directory.
+    /// Creates an engine around a restored Raft core. `clock` is the cluster time recovered from the log and
+    /// the store, `hints` come from the store's applied state, and `mark` from the data directory.
     pub fn new(
         config: EngineConfig,
         raft: Raft,
@@ -428,8 +435,8 @@ impl<T: Tickets> Engine<T> {
                     return;
                 }
                 let sender_term = message.term;
-                // Only an append message carries the leader's true commit index. In a heartbeat, the commit index is
-                // capped at this node's match index.
+                // Only an append message carries the leader's true commit index. In a heartbeat, the commit
+                // index is capped at this node's match index.
                 let told = match &message.body {
                     Body::Append { commit, .. } => Some(*commit),
                     _ => None,
@@ -470,8 +477,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Records a message from the leader. `told` is the commit index that the leader announced, which may be far beyond
-    /// this node's log.
+    /// Records a message from the leader. `told` is the commit index that the leader announced, which may be
+    /// far beyond this node's log.
     fn heard_from_leader(&mut self, told: Option<Index>) {
         if let Some(told) = told {
             self.leader_commit = self.leader_commit.max(told);
@@ -484,8 +491,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Sets the index that this node must apply to count as caught up: the first commit index that the newest leader
-    /// announces. Does nothing once the node has caught up.
+    /// Sets the index that this node must apply to count as caught up: the first commit index that the newest
+    /// leader announces. Does nothing once the node has caught up.
     fn catch_up_with(&mut self, index: Index) {
         let term = self.raft.term();
         if !self.is_caught_up() && self.catch_up_to.is_none_or(|(of, _)| of != term) {
@@ -503,8 +510,8 @@ impl<T: Tickets> Engine<T> {
         match message {
             PeerMessage::Raft(_) => self.raft.handle_unreachable(to),
             PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(to, id),
-            // Only Raft messages and forwarded writes need handling when they cannot be sent: read requests are retried
-            // on a timer, and if a response is lost, the requesting node times out.
+            // Only Raft messages and forwarded writes need handling when they cannot be sent: read requests
+            // are retried on a timer, and if a response is lost, the requesting node times out.
             _ => {}
         }
     }
@@ -521,8 +528,8 @@ impl<T: Tickets> Engine<T> {
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
         if index < self.applied {
-            // Ignore a late `Applied` event: later entries were already applied without going through the job queue,
-            // and the store's maintenance hints from those entries are newer.
+            // Ignore a late `Applied` event: later entries were already applied without going through the job
+            // queue, and the store's maintenance hints from those entries are newer.
             return;
         }
         self.applied = index;
@@ -536,9 +543,9 @@ impl<T: Tickets> Engine<T> {
         self.follow_space_policy();
     }
 
-    /// Drops old log entries after the store has become durable up to `index`. Normally dropping lags one flush behind,
-    /// and happens only if the log exceeds the size kept for slow followers. When disk space is low, neither delay
-    /// applies. Entries that live followers still need are retained.
+    /// Drops old log entries after the store has become durable up to `index`. Normally dropping lags one
+    /// flush behind, and happens only if the log exceeds the size kept for slow followers. When disk space is
+    /// low, neither delay applies. Entries that live followers still need are retained.
     fn handle_flushed(&mut self, index: Index) {
         self.flushed_before = std::mem::replace(&mut self.last_flush, index);
 
@@ -591,8 +598,8 @@ impl<T: Tickets> Engine<T> {
         self.stopping =
             Some(Stopping { deadline_ms: self.now_ms + self.config.handover_ms, handed_over: false });
         if self.raft.is_leader() {
-            // Ignore a failed leadership transfer: if no member can take over, the shutdown continues at the handover
-            // deadline.
+            // Ignore a failed leadership transfer: if no member can take over, the shutdown continues at the
+            // handover deadline.
             let _ = self.raft.transfer_leadership(self.successor());
         }
     }
@@ -730,8 +737,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns whether `peer` can both receive a request and respond. It responds on a connection of its own, and drops
-    /// responses while that is down.
+    /// Returns whether `peer` can both receive a request and respond. It responds on a connection of its own,
+    /// and drops responses while that is down.
     fn is_connected_both_ways(&self, peer: NodeId) -> bool {
         self.connected.contains(&peer) && !self.awaiting_first_message.contains(&peer)
     }
@@ -753,8 +760,8 @@ impl<T: Tickets> Engine<T> {
         &self.raft
     }
 
-    /// Returns the last time at which the store was known to contain every committed entry, in ms on the engine's
-    /// clock.
+    /// Returns the last time at which the store was known to contain every committed entry, in ms on the
+    /// engine's clock.
     pub fn fresh_ms(&self) -> u64 {
         self.fresh_ms
     }

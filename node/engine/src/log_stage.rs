@@ -1,7 +1,9 @@
-//! The log stage: executes the engine's [`LogJob`]s in order, with one `fdatasync` for all queued jobs (group commit).
+//! The log stage: executes the engine's [`LogJob`]s in order, with one `fdatasync` for all queued jobs (group
+//! commit).
 //!
-//! A full disk is not fatal. The write waits, nothing is acknowledged meanwhile, and writing resumes as soon as space
-//! is available. A leader in that state steps down, because its own append is not durable within an election timeout.
+//! A full disk is not fatal. The write waits, nothing is acknowledged meanwhile, and writing resumes as soon
+//! as space is available. A leader in that state steps down, because its own append is not durable within an
+//! election timeout.
 
 use super::event::{ArchiveJob, ArchiveRead, LogJob};
 use super::flush_stage::StoreFullFlag;
@@ -9,8 +11,8 @@ use balsa_log::{Archive, Log, LogError, LogWrite, NextSegment};
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
 
-/// The number of bytes appended to the log between checks of free disk space. A check costs a system call, and the
-/// reserved disk headroom is far larger than this interval.
+/// The number of bytes appended to the log between checks of free disk space. A check costs a system call,
+/// and the reserved disk headroom is far larger than this interval.
 const SPACE_CHECK_INTERVAL_BYTES: usize = 64 << 10;
 
 /// The result of one call to [`LogStage::run`].
@@ -31,15 +33,15 @@ pub struct LogStage {
     store_full_flag: StoreFullFlag,
     /// The number of bytes that may be appended before free disk space is checked again.
     bytes_until_space_check: usize,
-    /// Whether the disk had no space to preallocate the next log segment. Preallocation is retried once the log is
-    /// idle.
+    /// Whether the disk had no space to preallocate the next log segment. Preallocation is retried once the
+    /// log is idle.
     is_preallocation_paused: bool,
 }
 
 impl LogStage {
-    /// Creates the log stage for an open log. Entries are appended only while the disk has more than `headroom_bytes`
-    /// free. The headroom is reserved for store flushes and for persisting Raft votes, although a vote still waits
-    /// behind entries that were queued before it.
+    /// Creates the log stage for an open log. Entries are appended only while the disk has more than
+    /// `headroom_bytes` free. The headroom is reserved for store flushes and for persisting Raft votes,
+    /// although a vote still waits behind entries that were queued before it.
     pub fn new(log: Log, archive: Archive, headroom_bytes: u64) -> LogStage {
         LogStage {
             log,
@@ -57,14 +59,15 @@ impl LogStage {
         self.log.verifier()
     }
 
-    /// Returns the flag with which the flush stage reports that it is waiting for disk space. While the flag is set,
-    /// the log accepts no entries, because applied state that cannot be flushed would grow in memory without bound.
+    /// Returns the flag with which the flush stage reports that it is waiting for disk space. While the flag
+    /// is set, the log accepts no entries, because applied state that cannot be flushed would grow in memory
+    /// without bound.
     pub fn store_full_flag(&self) -> StoreFullFlag {
         self.store_full_flag.clone()
     }
 
-    /// Executes jobs in order, and removes the completed ones from `jobs`. Jobs that remain did not fit on the disk,
-    /// and must be retried; later writes never overtake them. After an error, the node must stop.
+    /// Executes jobs in order, and removes the completed ones from `jobs`. Jobs that remain did not fit on
+    /// the disk, and must be retried; later writes never overtake them. After an error, the node must stop.
     pub fn run(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<Progress, LogError> {
         let mut durable = None;
         let mut full = false;
@@ -94,7 +97,8 @@ impl LogStage {
         Ok(Progress { durable, full })
     }
 
-    /// Returns whether `bytes` of entries may be appended, which requires more free disk space than the headroom.
+    /// Returns whether `bytes` of entries may be appended, which requires more free disk space than the
+    /// headroom.
     fn has_headroom(&mut self, bytes: usize) -> Result<bool, LogError> {
         if bytes > self.bytes_until_space_check {
             if self.log.free_bytes()? <= self.headroom_bytes {
@@ -153,14 +157,15 @@ impl LogStage {
         self.archive.clear();
     }
 
-    /// Returns the archived entries that were read since the last call, which the driver passes to the engine.
+    /// Returns the archived entries that were read since the last call, which the driver passes to the
+    /// engine.
     pub fn take_archive_reads(&mut self) -> Vec<ArchiveRead> {
         std::mem::take(&mut self.archive_reads)
     }
 
-    /// Runs the queued jobs that drop old log entries ahead of a write that does not fit on the disk, since they may
-    /// free the space that the write needs. Reordering is safe because those jobs only affect entries that have long
-    /// been durable.
+    /// Runs the queued jobs that drop old log entries ahead of a write that does not fit on the disk, since
+    /// they may free the space that the write needs. Reordering is safe because those jobs only affect
+    /// entries that have long been durable.
     fn make_room(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<(), LogError> {
         let mut left = VecDeque::with_capacity(jobs.len());
         for job in jobs.drain(..) {
@@ -174,23 +179,23 @@ impl LogStage {
         Ok(())
     }
 
-    /// Writes a marker at the end of the log's durable data. The driver calls this method when no log job has arrived
-    /// for a while.
+    /// Writes a marker at the end of the log's durable data. The driver calls this method when no log job has
+    /// arrived for a while.
     pub fn idle(&mut self) -> Result<(), LogError> {
         self.is_preallocation_paused = false;
         self.log.mark()
     }
 
-    /// Returns the task of preallocating the next log segment, if a segment is needed. Run the task concurrently with
-    /// log writes so that no write waits for preallocation.
+    /// Returns the task of preallocating the next log segment, if a segment is needed. Run the task
+    /// concurrently with log writes so that no write waits for preallocation.
     pub fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
         if self.is_preallocation_paused {
             return Ok(None);
         }
         match self.log.next_segment() {
             Err(LogError::Full { .. }) => {
-                // A full disk only pauses preallocation. The next log write reports the full disk if that write does
-                // not fit.
+                // A full disk only pauses preallocation. The next log write reports the full disk if that
+                // write does not fit.
                 self.is_preallocation_paused = true;
                 Ok(None)
             }

@@ -1,12 +1,12 @@
-//! Tracking of the other members: their liveness and addresses, the set of peers to connect to, and this node's own
-//! removal.
+//! Tracking of the other members: their liveness and addresses, the set of peers to connect to, and this
+//! node's own removal.
 //!
-//! Removing a node takes three steps. While the entry is only appended, the node may still be needed and stays
-//! connected. Once the entry commits, the node is told. After a grace period, it is disconnected. A node that missed
-//! the entry learns of its removal when a member rejects its next stream.
+//! Removing a node takes three steps. While the entry is only appended, the node may still be needed and
+//! stays connected. Once the entry commits, the node is told. After a grace period, it is disconnected. A
+//! node that missed the entry learns of its removal when a member rejects its next stream.
 //!
-//! A node never infers its removal from silence, failed elections or a member list that may be out of date. It trusts
-//! only the committed record of removed nodes ([`Directory::removed`]).
+//! A node never infers its removal from silence, failed elections or a member list that may be out of date.
+//! It trusts only the committed record of removed nodes ([`Directory::removed`]).
 
 use super::Engine;
 use super::clock::LeaderTime;
@@ -19,17 +19,17 @@ use crate::request::Unavailable;
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of remembered addresses that nodes reported for themselves and that differ from the membership.
-/// At the limit, only the addresses of members and the leader are kept.
+/// The maximum number of remembered addresses that nodes reported for themselves and that differ from the
+/// membership. At the limit, only the addresses of members and the leader are kept.
 const MAX_INTRODUCED: usize = 16;
-/// How long to stay connected to an election candidate that is not in this node's membership, in ms. This is long
-/// enough to connect and receive the candidate's next vote request.
+/// How long to stay connected to an election candidate that is not in this node's membership, in ms. This is
+/// long enough to connect and receive the candidate's next vote request.
 const CANDIDATE_TTL_MS: u64 = 10_000;
-/// The limit on remembered software versions and etcd addresses of other nodes. Beyond the limit, only those of members
-/// are added.
+/// The limit on remembered software versions and etcd addresses of other nodes. Beyond the limit, only those
+/// of members are added.
 const BUILDS_MAX: usize = 64;
-/// How long the leader and a removed node stay connected after the removal commits, in ms. In that time the node learns
-/// of the commit, and gets responses to the requests that it forwarded.
+/// How long the leader and a removed node stay connected after the removal commits, in ms. In that time the
+/// node learns of the commit, and gets responses to the requests that it forwarded.
 const REMOVAL_GRACE_MS: u64 = 2_000;
 /// The interval at which the leader broadcasts each member's progress and health, in ms.
 const PROGRESS_INTERVAL_MS: u64 = 500;
@@ -43,7 +43,8 @@ pub(super) struct Members {
     heard_ms: BTreeMap<NodeId, u64>,
     /// The time at which each member first appeared in this node's membership.
     known_since_ms: BTreeMap<NodeId, u64>,
-    /// The software build that each node reported. The map's size is bounded by the membership and [`BUILDS_MAX`].
+    /// The software build that each node reported. The map's size is bounded by the membership and
+    /// [`BUILDS_MAX`].
     builds: BTreeMap<NodeId, Build>,
     /// The etcd address that each node reported. Bounded by the membership and [`BUILDS_MAX`].
     etcd_addresses: BTreeMap<NodeId, EtcdAddress>,
@@ -55,7 +56,8 @@ pub(super) struct Members {
     settled: Index,
     /// The time at which this node became leader, if it is the leader.
     leading_since_ms: Option<u64>,
-    /// The leader's last broadcast of the members' replication progress: its sender, time of arrival and contents.
+    /// The leader's last broadcast of the members' replication progress: its sender, time of arrival and
+    /// contents.
     standing: Option<(NodeId, u64, Vec<MemberProgress>)>,
     progress_sent_ms: u64,
     removal: Option<Removal>,
@@ -63,14 +65,15 @@ pub(super) struct Members {
 
 /// A node that reported an address which this node's membership does not contain.
 ///
-/// While that node is the leader or a candidate, it is dialled at the reported address, because the local membership
-/// may be out of date. A leader that gets no responses could never replicate the newer membership, and a candidate may
-/// need this node's vote.
+/// While that node is the leader or a candidate, it is dialled at the reported address, because the local
+/// membership may be out of date. A leader that gets no responses could never replicate the newer membership,
+/// and a candidate may need this node's vote.
 #[derive(Debug)]
 struct Introduced {
     /// The peer address that the node reported.
     address: String,
-    /// The time until which the node is dialled, because it has requested a vote or needs this node's reports.
+    /// The time until which the node is dialled, because it has requested a vote or needs this node's
+    /// reports.
     candidate_until_ms: Option<u64>,
 }
 
@@ -109,8 +112,8 @@ impl Members {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Updates the directory, the per-member state and the peer connections after a membership entry was appended or
-    /// rolled back.
+    /// Updates the directory, the per-member state and the peer connections after a membership entry was
+    /// appended or rolled back.
     pub(super) fn membership_changed(&mut self) {
         self.status_changed = true;
         let membership = self.raft.membership();
@@ -132,8 +135,8 @@ impl<T: Tickets> Engine<T> {
         }
         members.leaving.retain(|id, _| self.directory.get(*id).is_none());
         members.heard_ms.retain(|id, _| ids.contains(id));
-        // Keep the build, disk and health reports of connected nodes that are not members too: such nodes report their
-        // software build only once, and may be about to join.
+        // Keep the build, disk and health reports of connected nodes that are not members too: such nodes
+        // report their software build only once, and may be about to join.
         let known: BTreeSet<NodeId> = ids.union(&self.connected).copied().collect();
         members.builds.retain(|id, _| known.contains(id));
         members.etcd_addresses.retain(|id, _| known.contains(id));
@@ -151,8 +154,8 @@ impl<T: Tickets> Engine<T> {
         self.set_peers();
     }
 
-    /// Processes a newly committed membership: notifies removed nodes, possibly including this one, and schedules their
-    /// disconnection.
+    /// Processes a newly committed membership: notifies removed nodes, possibly including this one, and
+    /// schedules their disconnection.
     pub(super) fn maybe_settle_membership(&mut self) {
         if self.is_removed() {
             return self.reject_all_as_removed();
@@ -181,7 +184,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Marks this node as removed from the cluster, because a member rejected its peer connection for that reason.
+    /// Marks this node as removed from the cluster, because a member rejected its peer connection for that
+    /// reason.
     pub(super) fn handle_told_removed(&mut self, by: NodeId) {
         if !self.is_removed() {
             tracing::info!(node = %self.config.id, %by, "a member reports that this node was removed");
@@ -189,7 +193,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Stops serving requests, because a majority contradicts this node's data. The node keeps sending its reports.
+    /// Stops serving requests, because a majority contradicts this node's data. The node keeps sending its
+    /// reports.
     pub(super) fn leave_as_diverged(&mut self) {
         tracing::error!(node = %self.config.id, "this node has diverged from a majority of the voters, and stops serving requests");
         let advice = "its data to be set aside: a majority of the voters has other data";
@@ -244,8 +249,8 @@ impl<T: Tickets> Engine<T> {
         self.members.removal.as_ref()
     }
 
-    /// Closes connections to removed members, and to election candidates that are not in the membership, once their
-    /// grace period has passed.
+    /// Closes connections to removed members, and to election candidates that are not in the membership, once
+    /// their grace period has passed.
     pub(super) fn expire_leaving(&mut self) {
         let now = self.now_ms;
         if let Some(removal) = &mut self.members.removal
@@ -270,8 +275,8 @@ impl<T: Tickets> Engine<T> {
         known
     }
 
-    /// Tells the driver which peers to connect to: the members, recently removed members, the leader and any election
-    /// candidates. The leader and the candidates may be missing from an outdated membership.
+    /// Tells the driver which peers to connect to: the members, recently removed members, the leader and any
+    /// election candidates. The leader and the candidates may be missing from an outdated membership.
     fn set_peers(&mut self) {
         if self.is_removed() {
             return; // a removed node keeps its peer connections until its grace period ends
@@ -300,8 +305,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Recomputes the set of peers to connect to after a leader change, because the new leader may be known only by its
-    /// self-reported address.
+    /// Recomputes the set of peers to connect to after a leader change, because the new leader may be known
+    /// only by its self-reported address.
     pub(super) fn leader_may_be_introduced(&mut self) {
         if !self.members.introduced.is_empty() {
             self.set_peers();
@@ -312,8 +317,8 @@ impl<T: Tickets> Engine<T> {
         let peer_address = self.config.peer_address.clone();
         let build = Build { feature_level: self.own_level(), ..BUILD.clone() };
         let is_low_on_disk = self.is_low_on_disk(self.config.id);
-        // Report at least 1 free byte: on the wire, 0 means "not measured", so peers would keep showing the previous
-        // free space for a full disk.
+        // Report at least 1 free byte: on the wire, 0 means "not measured", so peers would keep showing the
+        // previous free space for a full disk.
         let free_bytes = self.free_bytes(self.config.id).map_or(0, |free_bytes| free_bytes.max(1));
         let report = self.health.own_report().clone();
         let state = Some(Box::new(self.state_report(peer)));
@@ -348,7 +353,8 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_introduction(&mut self, from: NodeId, peer_address: String, build: Build) {
         let is_member = self.other_members().contains(&from);
         if is_member || self.members.builds.len() < BUILDS_MAX {
-            // Record the software builds of non-members too, because a node with an empty log knows no members yet.
+            // Record the software builds of non-members too, because a node with an empty log knows no
+            // members yet.
             self.members.builds.insert(from, build);
         }
         if peer_address.is_empty() || self.directory.was_removed(from) {
@@ -389,8 +395,8 @@ impl<T: Tickets> Engine<T> {
             .then(|| wait.to_owned())
     }
 
-    /// Connects for a while to a node whose self-reported address is not in the membership, so that it can get a vote or a
-    /// report.
+    /// Connects for a while to a node whose self-reported address is not in the membership, so that it can
+    /// get a vote or a report.
     pub(super) fn connect_back(&mut self, from: NodeId) {
         let until_ms = self.now_ms + CANDIDATE_TTL_MS;
         let Some(introduced) = self.members.introduced.get_mut(&from) else { return };
@@ -399,9 +405,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the addresses at which to dial a member, separated by commas: the address configured for its slot, the
-    /// one that it reported, and the one in the membership. The configured address is stale if another node has taken
-    /// over the slot, and the membership's is stale if the member has moved.
+    /// Returns the addresses at which to dial a member, separated by commas: the address configured for its
+    /// slot, the one that it reported, and the one in the membership. The configured address is stale if
+    /// another node has taken over the slot, and the membership's is stale if the member has moved.
     fn address_of(&self, id: NodeId, introduced: Option<String>) -> Option<String> {
         let member = self.directory.get(id);
         let fixed = member.and_then(|member| self.config.fixed_addresses.get(&member.slot));
@@ -441,15 +447,15 @@ impl<T: Tickets> Engine<T> {
         id == self.config.id || self.members.heard_ms.get(&id).is_some_and(lately)
     }
 
-    /// Returns whether this node has been leader long enough to have heard from every live member. Before that, a
-    /// member's silence means nothing.
+    /// Returns whether this node has been leader long enough to have heard from every live member. Before
+    /// that, a member's silence means nothing.
     pub(super) fn has_led_long_enough(&self) -> bool {
         self.members.leading_since_ms.is_some_and(|since_ms| self.is_long_ago(since_ms))
             || self.other_members().is_empty()
     }
 
-    /// As leader, returns whether a member has sent nothing recently, although this node has led long enough to have
-    /// heard from it.
+    /// As leader, returns whether a member has sent nothing recently, although this node has led long enough
+    /// to have heard from it.
     pub(super) fn is_silent(&self, id: NodeId) -> bool {
         let known_since_ms = self.members.known_since_ms.get(&id);
         !self.is_alive(id)
@@ -461,8 +467,8 @@ impl<T: Tickets> Engine<T> {
         since_ms + self.config.alive_ms < self.now_ms
     }
 
-    /// As leader, periodically broadcasts the commit index and each member's progress and health, so that any node can
-    /// report the cluster's status.
+    /// As leader, periodically broadcasts the commit index and each member's progress and health, so that any
+    /// node can report the cluster's status.
     pub(super) fn broadcast_progress(&mut self) {
         if !self.raft.is_leader() || self.now_ms < self.members.progress_sent_ms + PROGRESS_INTERVAL_MS {
             return;
@@ -484,8 +490,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As leader, returns a member's replication progress and health. Returns `None` for a connected member that has not had
-    /// time to respond to this leader.
+    /// As leader, returns a member's replication progress and health. Returns `None` for a connected member
+    /// that has not had time to respond to this leader.
     fn observed_progress(&self, id: NodeId) -> Option<MemberProgress> {
         if self.connected.contains(&id) && !self.is_alive(id) && !self.is_silent(id) {
             return None;
@@ -496,7 +502,8 @@ impl<T: Tickets> Engine<T> {
             self.raft.peer_status(id).map(|peer| peer.matched).unwrap_or_default()
         };
         let is_responsive = self.is_responsive(id);
-        // A member that cannot store a new term answers no Raft message, but its reports still name the cause.
+        // A member that cannot store a new term answers no Raft message, but its reports still name the
+        // cause.
         let is_explained =
             |fault| matches!(fault, Impairment::DiskFull | Impairment::DiskStalled) && self.is_reporting(id);
         let impairment = self.impairment(id).filter(|fault| is_responsive || is_explained(*fault));
@@ -511,8 +518,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns a member's replication progress from the current leader's last broadcast, unless the broadcast is too
-    /// old.
+    /// Returns a member's replication progress from the current leader's last broadcast, unless the broadcast
+    /// is too old.
     fn reported_progress(&self, id: NodeId) -> Option<&MemberProgress> {
         let (by, at_ms, members) = self.members.standing.as_ref()?;
         if self.raft.leader() != Some(*by) || at_ms + PROGRESS_TTL_MS < self.now_ms {
@@ -530,8 +537,8 @@ impl<T: Tickets> Engine<T> {
         } else {
             self.reported_progress(id).copied()
         };
-        // Fall back to the member's own health report: there may be no leader, or a leader of an older build that
-        // ignores health reports.
+        // Fall back to the member's own health report: there may be no leader, or a leader of an older build
+        // that ignores health reports.
         let reported = || self.impairment(id).filter(|_| own || standing.is_none_or(|it| it.alive));
         let impairment = standing.and_then(|it| it.impairment).or_else(reported);
         let is_disabled = impairment.is_some_and(Impairment::is_disabling);

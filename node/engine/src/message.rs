@@ -1,9 +1,9 @@
 //! Messages between engines, and their encoding.
 //!
-//! Besides the Raft messages of [`balsa_raft`], nodes exchange forwarded requests and status reports. Each frame is one
-//! protobuf message. [`decode`] fails on a message kind that this build does not know, and the stream is then closed; a
-//! message is never skipped. A new kind may therefore be sent only to nodes that have reported support for it
-//! ([`Build::feature_level`]).
+//! Besides the Raft messages of [`balsa_raft`], nodes exchange forwarded requests and status reports. Each
+//! frame is one protobuf message. [`decode`] fails on a message kind that this build does not know, and the
+//! stream is then closed; a message is never skipped. A new kind may therefore be sent only to nodes that
+//! have reported support for it ([`Build::feature_level`]).
 
 mod wire;
 
@@ -53,8 +53,8 @@ pub enum PeerMessage {
     ReadIndexReply {
         /// The ID of the batch of reads.
         id: u64,
-        /// The index that the follower must apply before it reads. `None` means that leadership was not confirmed, and
-        /// the follower should retry.
+        /// The index that the follower must apply before it reads. `None` means that leadership was not
+        /// confirmed, and the follower should retry.
         index: Option<Index>,
     },
     /// An administrative request that a follower forwards to the leader.
@@ -64,8 +64,8 @@ pub enum PeerMessage {
         /// The requested membership change or leadership transfer.
         request: AdminRequest,
     },
-    /// The first message on each connection: the sender's address, build and disk state. Without the address, a node
-    /// that is far behind might know only former members, and could not respond to the leader.
+    /// The first message on each connection: the sender's address, build and disk state. Without the address,
+    /// a node that is far behind might know only former members, and could not respond to the leader.
     Introduce {
         /// The sender's peer address, `host:port`, or empty if the sender does not know it yet.
         peer_address: String,
@@ -73,16 +73,17 @@ pub enum PeerMessage {
         etcd_address: EtcdAddress,
         /// The sender's version and feature level.
         build: Build,
-        /// Whether the sender's disk is nearly full. The sender resends its introduction message to its peers when this
-        /// flag changes.
+        /// Whether the sender's disk is nearly full. The sender resends its introduction message to its peers
+        /// when this flag changes.
         is_low_on_disk: bool,
-        /// The free space on the sender's disk, or 0 if not measured. The sender resends its introduction message
-        /// periodically to update this value.
+        /// The free space on the sender's disk, or 0 if not measured. The sender resends its introduction
+        /// message periodically to update this value.
         free_bytes: u64,
-        /// The sender's report of its own disk and connection faults. The sender resends its introduction message when
-        /// the faults change. Older builds neither send nor read this field.
+        /// The sender's report of its own disk and connection faults. The sender resends its introduction
+        /// message when the faults change. Older builds neither send nor read this field.
         report: SelfReport,
-        /// The state of the sender's log and store, which it resends every second. Older builds neither send nor read this field.
+        /// The state of the sender's log and store, which it resends every second. Older builds neither send
+        /// nor read this field.
         state: Option<Box<StateReport>>,
     },
     /// The leader's periodic broadcast of each member's progress and health.
@@ -102,8 +103,9 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Returns whether this message is a forwarded write or the response to one. Such messages can be large and
-    /// numerous, so the transport queues them separately. The response to a renewal must not wait behind them.
+    /// Returns whether this message is a forwarded write or the response to one. Such messages can be large
+    /// and numerous, so the transport queues them separately. The response to a renewal must not wait behind
+    /// them.
     pub fn is_request(&self) -> bool {
         match self {
             PeerMessage::ForwardReply { result: ForwardResult::Applied(reply), .. } => {
@@ -114,8 +116,8 @@ impl PeerMessage {
         }
     }
 
-    /// Returns whether this is a forwarded write with priority, or a response small enough to belong to one. Such a message uses
-    /// the queue of the protocol messages if the queue of requests is full.
+    /// Returns whether this is a forwarded write with priority, or a response small enough to belong to one.
+    /// Such a message uses the queue of the protocol messages if the queue of requests is full.
     pub fn has_priority(&self) -> bool {
         match self {
             PeerMessage::Forward { command, .. } => command::priority_of(command).is_some(),
@@ -149,8 +151,8 @@ pub struct MemberProgress {
     pub matched: Index,
     /// Whether the member has responded recently and has no fault that excludes it from a quorum.
     pub alive: bool,
-    /// The member's fault, such as a full or slow disk, if it is responsive and has one. Older builds neither send nor
-    /// read this field.
+    /// The member's fault, such as a full or slow disk, if it is responsive and has one. Older builds neither
+    /// send nor read this field.
     pub impairment: Option<Impairment>,
 }
 
@@ -159,8 +161,8 @@ pub struct MemberProgress {
 pub enum ForwardResult {
     /// The write was applied, with this reply.
     Applied(Reply),
-    /// The forwarded write was not applied, and is safe to retry: the receiver is not the leader, the cluster's feature
-    /// level is still too low for the write, or the write's log entry was overwritten.
+    /// The forwarded write was not applied, and is safe to retry: the receiver is not the leader, the
+    /// cluster's feature level is still too low for the write, or the write's log entry was overwritten.
     Rejected,
     /// The write was not applied, because the leader has reached this limit.
     Overloaded(Limit),

@@ -1,7 +1,8 @@
 //! Linearizable reads using ReadIndex (Raft thesis 6.4).
 //!
-//! A node sends the leader one request for a whole batch of reads. The leader confirms with a quorum that it still
-//! leads, and returns its commit index. The node releases the reads once its own store has applied that index.
+//! A node sends the leader one request for a whole batch of reads. The leader confirms with a quorum that it
+//! still leads, and returns its commit index. The node releases the reads once its own store has applied that
+//! index.
 
 use super::event::{Effect, Tickets};
 use super::limit::Limit;
@@ -25,7 +26,8 @@ struct Batch<T: Tickets> {
     asked_ms: u64,
 }
 
-/// A ReadIndex request without reads. Its retries within a term keep the ID, so that a slow response still counts.
+/// A ReadIndex request without reads. Its retries within a term keep the ID, so that a slow response still
+/// counts.
 #[derive(Clone, Copy)]
 struct CatchUpRequest {
     id: u64,
@@ -39,17 +41,18 @@ pub(super) struct Reads<T: Tickets> {
     arrived: Vec<Read<T>>,
     /// Batches of linearizable reads that are waiting for the leader's ReadIndex response.
     asked: ForwardedRequests<Batch<T>>,
-    /// Linearizable reads that the leader has confirmed, keyed by the log index that the store must apply before they
-    /// may run.
+    /// Linearizable reads that the leader has confirmed, keyed by the log index that the store must apply
+    /// before they may run.
     confirmed: BTreeMap<Index, Vec<Read<T>>>,
-    /// Followers' pending ReadIndex requests. Maps the leader's local read ID to the follower and the follower's
-    /// request ID.
+    /// Followers' pending ReadIndex requests. Maps the leader's local read ID to the follower and the
+    /// follower's request ID.
     of_peers: BTreeMap<u64, (NodeId, u64)>,
     /// The ID and start time of the leader's pending check that it still leads.
     freshness: Option<(u64, u64)>,
     /// This follower's pending request for the commit index that it must apply to count as caught up.
     catch_up: Option<CatchUpRequest>,
-    /// The total number of pending linearizable reads: not yet sent to the leader, awaiting its response, or confirmed.
+    /// The total number of pending linearizable reads: not yet sent to the leader, awaiting its response, or
+    /// confirmed.
     count: usize,
 }
 
@@ -116,8 +119,9 @@ impl<T: Tickets> Engine<T> {
         self.reads.asked.insert(id, leader, Batch { reads, asked_ms: self.now_ms });
     }
 
-    /// As leader, confirms leadership with a quorum in order to bound the staleness of the local state. A leader that
-    /// was paused or partitioned may have been replaced without knowing it. The check shares the periodic heartbeat.
+    /// As leader, confirms leadership with a quorum in order to bound the staleness of the local state. A
+    /// leader that was paused or partitioned may have been replaced without knowing it. The check shares the
+    /// periodic heartbeat.
     pub(super) fn confirm_leadership(&mut self) {
         if self.reads.freshness.is_some() || !self.raft.is_heartbeat_due() {
             return;
@@ -128,8 +132,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// As follower, requests the leader's commit index until this node knows how far it must catch up. In an idle cluster, no
-    /// new entry would bring that index.
+    /// As follower, requests the leader's commit index until this node knows how far it must catch up. In an
+    /// idle cluster, no new entry would bring that index.
     pub(super) fn request_catch_up_index(&mut self) {
         let LeaderRoute::Peer(leader) = self.route_to_leader() else { return };
         let term = self.raft.term();
@@ -158,8 +162,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Handles the leader's ReadIndex response for a batch of reads. If the response has no index, leadership was not
-    /// confirmed, and the reads are retried.
+    /// Handles the leader's ReadIndex response for a batch of reads. If the response has no index, leadership
+    /// was not confirmed, and the reads are retried.
     pub(super) fn handle_read_index_reply(&mut self, from: NodeId, id: u64, index: Option<Index>) {
         let term = self.raft.term();
         let is_answered = |request: &mut CatchUpRequest| (request.id, request.term) == (id, term);
@@ -176,8 +180,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Completes a ReadIndex request that the Raft core has confirmed: a leadership check, a follower's request or a
-    /// batch of local reads.
+    /// Completes a ReadIndex request that the Raft core has confirmed: a leadership check, a follower's
+    /// request or a batch of local reads.
     pub(super) fn read_confirmed(&mut self, confirmed: ReadConfirmed) {
         if let Some((_, asked_ms)) = self.reads.freshness.take_if(|(id, _)| *id == confirmed.id.0) {
             if confirmed.index <= self.applied {
@@ -204,7 +208,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Unblocks linearizable reads once the store has applied the log up to `index`, or immediately if it already has.
+    /// Unblocks linearizable reads once the store has applied the log up to `index`, or immediately if it
+    /// already has.
     fn release_reads(&mut self, reads: Vec<Read<T>>, index: Index) {
         if index <= self.applied {
             self.reads.count -= reads.len();
@@ -243,7 +248,8 @@ impl<T: Tickets> Engine<T> {
         let no_leader = self.raft.leader().is_none();
         let mut rejected: Vec<Read<T>> = self.reads.arrived.extract_if(.., |read| late(read)).collect();
         for (id, leader, batch) in self.reads.asked.iter_mut() {
-            // The retry keeps its ID, because the first response may only be slow. Both requests follow all reads of the batch.
+            // The retry keeps its ID, because the first response may only be slow. Both requests follow all
+            // reads of the batch.
             if is_overdue(leader, batch) {
                 batch.asked_ms = now;
                 self.effects.push(Effect::Send { to: leader, message: PeerMessage::ReadIndex { id, term } });

@@ -1,19 +1,21 @@
 //! Repair of a damaged store or log.
 //!
-//! A member with a damaged store has an intact log, vote and identity, so it keeps voting, acknowledging entries and
-//! forwarding writes. It applies nothing and serves no reads until one of three repairs succeeds:
-//! - **Reload.** The member reads the file again, with exponential backoff. If the fault has passed, it loads its durable state
-//!   and replays its log.
-//! - **Snapshot.** Its health report names the lowest index of a snapshot that it can install, which is above its applied
-//!   index so that its state never moves backwards. The leader flushes up to that index, and sends an ordinary snapshot.
-//! - **Rebuild.** If the fault lasts, no snapshot arrives and the log still has its first entry, the member replays the whole
-//!   log into a new store.
+//! A member with a damaged store has an intact log, vote and identity, so it keeps voting, acknowledging
+//! entries and forwarding writes. It applies nothing and serves no reads until one of three repairs succeeds:
+//! - **Reload.** The member reads the file again, with exponential backoff. If the fault has passed, it loads
+//!   its durable state and replays its log.
+//! - **Snapshot.** Its health report names the lowest index of a snapshot that it can install, which is above
+//!   its applied index so that its state never moves backwards. The leader flushes up to that index, and
+//!   sends an ordinary snapshot.
+//! - **Rebuild.** If the fault lasts, no snapshot arrives and the log still has its first entry, the member
+//!   replays the whole log into a new store.
 //!
-//! A damaged leader proposes no commands, sends no snapshots, and transfers leadership to an intact voter. A damaged follower
-//! campaigns only as a last resort, in order to pass on entries that no other reachable voter has.
+//! A damaged leader proposes no commands, sends no snapshots, and transfers leadership to an intact voter. A
+//! damaged follower campaigns only as a last resort, in order to pass on entries that no other reachable
+//! voter has.
 //!
-//! The log on disk is read only at startup, so its damage does not affect service. The member continues in a new file, flushes
-//! its store, and releases the old files.
+//! The log on disk is read only at startup, so its damage does not affect service. The member continues in a
+//! new file, flushes its store, and releases the old files.
 
 use super::Engine;
 use super::event::{Effect, LogJob, Replay, Tickets};
@@ -29,8 +31,8 @@ const RECHECK_DELAY_MS: u64 = 500;
 const RECHECK_DELAY_MAX_MS: u64 = 8_000;
 /// The number of rechecks before a fault counts as lasting, so that the store may be rebuilt.
 const RECHECKS_BEFORE_REBUILD: u32 = 3;
-/// Damage within this time of a repair continues the backoff, in ms. A file that only some reads fail on then leaves the
-/// leader time to send a snapshot.
+/// Damage within this time of a repair continues the backoff, in ms. A file that only some reads fail on then
+/// leaves the leader time to send a snapshot.
 const RELAPSE_MS: u64 = 60_000;
 
 /// This node's part in repairs, as a damaged member or as the leader.
@@ -92,7 +94,8 @@ impl<T: Tickets> Engine<T> {
         self.effects.push(Effect::Flush);
     }
 
-    /// Resumes service if the store was damaged, now that it has the state at `index` with cluster time `time_ms`.
+    /// Resumes service if the store was damaged, now that it has the state at `index` with cluster time
+    /// `time_ms`.
     pub(super) fn finish_repair(&mut self, index: Index, time_ms: u64) {
         if self.repair.needed.take().is_none() {
             return;
@@ -118,7 +121,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Flushes the entries of the log's abandoned files, and then releases those files. The entries stay in memory.
+    /// Flushes the entries of the log's abandoned files, and then releases those files. The entries stay in
+    /// memory.
     pub(super) fn advance_log_repair(&mut self) {
         let Some(last) = self.repair.abandoned_up_to.filter(|_| !self.is_damaged()) else { return };
         let last = last.min(self.raft.last_index());
@@ -131,7 +135,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the lowest index of a snapshot that repairs a member's store, or `None` if it is not known to be damaged.
+    /// Returns the lowest index of a snapshot that repairs a member's store, or `None` if it is not known to
+    /// be damaged.
     pub(super) fn repair_index(&self, id: NodeId) -> Option<Index> {
         if id == self.config.id { self.repair.needed } else { self.report_of(id)?.repair_index }
     }
@@ -158,8 +163,9 @@ impl<T: Tickets> Engine<T> {
         })
     }
 
-    /// Returns whether a damaged member drops this message to bound its log, which it cannot release. A new leader must
-    /// commit in its term before it can take a recent snapshot, so its entries are accepted until then.
+    /// Returns whether a damaged member drops this message to bound its log, which it cannot release. A new
+    /// leader must commit in its term before it can take a recent snapshot, so its entries are accepted until
+    /// then.
     pub(super) fn must_drop(&self, message: &Message) -> bool {
         let (Some(needed), Body::Append { entries, .. }) = (self.repair.needed, &message.body) else {
             return false;
@@ -171,8 +177,8 @@ impl<T: Tickets> Engine<T> {
             && self.raft.term_at(commit) == Some(message.term)
     }
 
-    /// As leader, hands over if this node is damaged, and otherwise takes the next step towards a snapshot for each damaged
-    /// member.
+    /// As leader, hands over if this node is damaged, and otherwise takes the next step towards a snapshot
+    /// for each damaged member.
     pub(super) fn advance_repairs(&mut self) {
         if !self.raft.is_leader() {
             return;

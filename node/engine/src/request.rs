@@ -8,13 +8,13 @@ use balsa_store::command::{self, CommandResult, Priority, Reply};
 /// A membership change or leadership transfer, requested by an operator or a joining node.
 #[derive(Clone, PartialEq, Debug)]
 pub enum AdminRequest {
-    /// Add a new node as a learner (non-voting member), which the leader promotes to a voter once its log has caught
-    /// up.
+    /// Add a new node as a learner (non-voting member), which the leader promotes to a voter once its log has
+    /// caught up.
     AddMember {
         /// The new node's ID, which it generated and stored on its disk.
         id: NodeId,
-        /// The member slot (a stable number that a member's replacement takes over) for the new node, or `None` for the
-        /// lowest free slot.
+        /// The member slot (a stable number that a member's replacement takes over) for the new node, or
+        /// `None` for the lowest free slot.
         slot: Option<u32>,
         /// The new node's address for peers.
         peer_address: String,
@@ -158,10 +158,12 @@ pub enum AdminError {
     },
 }
 
-/// Converts the reply to a retried write into its response, given that an earlier attempt may have been applied.
+/// Converts the reply to a retried write into its response, given that an earlier attempt may have been
+/// applied.
 ///
-/// A rejection says nothing about the earlier attempt, which may have succeeded before its session or permission ended, or may
-/// still arrive. The client has seen only one attempt, so it would conclude that the write was not applied.
+/// A rejection says nothing about the earlier attempt, which may have succeeded before its session or
+/// permission ended, or may still arrive. The client has seen only one attempt, so it would conclude that the
+/// write was not applied.
 pub(crate) fn response_to_retry(command: &[u8], reply: Reply) -> Result<Reply, WriteError> {
     match &reply.result {
         // No renewal brings a lease back, and the holder must learn of the loss at once.

@@ -1,12 +1,12 @@
 //! Safety checks for membership changes, as pure functions over sets of nodes.
 //!
-//! A membership entry, and every entry after it, must commit under the new membership (Raft thesis 4.1, 4.3). A change
-//! is therefore allowed only if a majority of the resulting voters is *fit*: responsive, caught up, and able to
-//! acknowledge more entries ([`health`](super::health)). A voter that responds but lags would block all writes until it
-//! had caught up.
+//! A membership entry, and every entry after it, must commit under the new membership (Raft thesis 4.1, 4.3).
+//! A change is therefore allowed only if a majority of the resulting voters is *fit*: responsive, caught up,
+//! and able to acknowledge more entries ([`health`](super::health)). A voter that responds but lags would
+//! block all writes until it had caught up.
 //!
-//! The caller determines which members are fit. The Raft core enforces the timing rules: one change at a time, and none
-//! before the leader has committed an entry in its own term.
+//! The caller determines which members are fit. The Raft core enforces the timing rules: one change at a
+//! time, and none before the leader has committed an entry in its own term.
 
 use balsa_raft::NodeId;
 use balsa_raft::quorum::majority_size;
@@ -46,8 +46,8 @@ pub enum UnsafeChange {
     },
 }
 
-/// Checks that the member `id` can be removed from the cluster without losing the quorum. Removing a learner is always
-/// safe.
+/// Checks that the member `id` can be removed from the cluster without losing the quorum. Removing a learner
+/// is always safe.
 pub fn may_remove(
     voters: &BTreeSet<NodeId>,
     id: NodeId,
@@ -63,8 +63,8 @@ pub fn may_remove(
     keeps_quorum(&rest, is_fit)
 }
 
-/// Checks that the learner `id` can be promoted, replacing the member `replaced` if one is given. `is_silent` tells
-/// whether a member has been unresponsive for long enough to be replaced.
+/// Checks that the learner `id` can be promoted, replacing the member `replaced` if one is given. `is_silent`
+/// tells whether a member has been unresponsive for long enough to be replaced.
 pub fn may_promote(
     voters: &BTreeSet<NodeId>,
     id: NodeId,
@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn promotions() {
         let silent = |id: NodeId| id == NodeId(3);
-        // Test table columns: voters, responsive and caught-up members, the member to replace, expected result.
+        // Test table columns: voters, responsive and caught-up members, the member to replace, expected
+        // result.
         let table: [Row<Option<u64>>; 8] = [
             (&[1], &[1, 9], None, Ok(())),
             (&[1], &[1], None, Err(UnsafeChange::NotFit(NodeId(9)))),

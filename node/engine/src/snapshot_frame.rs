@@ -9,8 +9,8 @@
 //!           ◀────────────── Rejected         the receiver rejects the snapshot
 //! ```
 //!
-//! After a connection breaks, the sender repeats `Ask`. A transfer's `id` identifies its exact sequence of chunks, so
-//! the receiver can keep those that it already has.
+//! After a connection breaks, the sender repeats `Ask`. A transfer's `id` identifies its exact sequence of
+//! chunks, so the receiver can keep those that it already has.
 
 use balsa_log::LogStart;
 use balsa_raft::membership::Membership;
@@ -141,7 +141,8 @@ pub fn decode_meta(bytes: &Bytes) -> Result<SnapshotMeta, FrameError> {
     to_meta(&from_wire(start))
 }
 
-/// Converts the position after which the write-ahead log starts (its last compacted entry) to snapshot metadata.
+/// Converts the position after which the write-ahead log starts (its last compacted entry) to snapshot
+/// metadata.
 pub fn to_meta(start: &LogStart) -> Result<SnapshotMeta, FrameError> {
     let membership = Membership::decode(&start.membership).map_err(|error| FrameError(error.to_string()))?;
     Ok(SnapshotMeta { index: start.index, term: start.term, membership: Arc::new(membership) })
@@ -155,8 +156,8 @@ fn from_wire(start: wire::Start) -> LogStart {
     LogStart { index: Index(start.index), term: Term(start.term), membership: start.membership }
 }
 
-/// The protobuf encoding of snapshot frames. Frame tags 1 and 2 belonged to an older, non-resumable protocol, and must
-/// not be reused.
+/// The protobuf encoding of snapshot frames. Frame tags 1 and 2 belonged to an older, non-resumable protocol,
+/// and must not be reused.
 mod wire {
     use bytes::Bytes;
 

@@ -1,9 +1,10 @@
-//! The receiving side of a snapshot transfer: accepts chunks in order, and produces the responses for the sender.
+//! The receiving side of a snapshot transfer: accepts chunks in order, and produces the responses for the
+//! sender.
 //!
-//! The store's single writer owns this state, so staging and installing never race with applying entries. Received
-//! chunks survive broken connections, and are kept until the transfer finishes or another one replaces it. After a
-//! restart, the staged data is deleted. Only one snapshot is received at a time, which limits the staged data to one
-//! copy of the store.
+//! The store's single writer owns this state, so staging and installing never race with applying entries.
+//! Received chunks survive broken connections, and are kept until the transfer finishes or another one
+//! replaces it. After a restart, the staged data is deleted. Only one snapshot is received at a time, which
+//! limits the staged data to one copy of the store.
 //!
 //! The Raft core decides whether a snapshot is wanted before [`IncomingSnapshot::begin`] is called.
 
@@ -15,12 +16,14 @@ use bytes::Bytes;
 
 /// The number of checks without a new chunk after which a transfer counts as stalled.
 const IDLE_CHECKS_MAX: u32 = 4;
-/// The bounds on the number of offers that are rejected after a snapshot did not fit. A leader makes about one per second.
+/// The bounds on the number of offers that are rejected after a snapshot did not fit. A leader makes about
+/// one per second.
 const SKIPPED_OFFERS_MIN: u32 = 8;
 const SKIPPED_OFFERS_MAX: u32 = 128;
 
-/// The pause after a snapshot did not fit on the disk. Each attempt fills the disk for a while, so the next one waits until
-/// there is more free space. It is also repeated with exponential backoff, because the snapshot may have become smaller.
+/// The pause after a snapshot did not fit on the disk. Each attempt fills the disk for a while, so the next
+/// one waits until there is more free space. It is also repeated with exponential backoff, because the
+/// snapshot may have become smaller.
 #[derive(Default)]
 pub struct SpaceBackoff {
     /// The free space that was not enough, in bytes.
@@ -67,8 +70,8 @@ struct Transfer {
 pub enum ChunkOutcome {
     /// The received chunk was added to the partly received (staged) snapshot.
     Added,
-    /// The snapshot chunk was ignored, because it is a duplicate or the receiver is waiting for an earlier chunk to be
-    /// resent.
+    /// The snapshot chunk was ignored, because it is a duplicate or the receiver is waiting for an earlier
+    /// chunk to be resent.
     Ignored,
     /// The snapshot chunk was rejected. Holds the response for the sender, and the reason.
     Rejected(Response, String),
@@ -79,8 +82,8 @@ pub enum ChunkOutcome {
 }
 
 impl IncomingSnapshot {
-    /// Starts or resumes receiving a snapshot whose offer the Raft core has accepted. Returns the response for the
-    /// sender.
+    /// Starts or resumes receiving a snapshot whose offer the Raft core has accepted. Returns the response
+    /// for the sender.
     pub fn begin(&mut self, store: &Store, from: NodeId, offer: Offer) -> Result<Response, StoreError> {
         let Offer { id, ask, meta } = offer;
         match &mut self.transfer {
@@ -106,8 +109,8 @@ impl IncomingSnapshot {
         self.transfer.is_some()
     }
 
-    /// Returns whether a snapshot is being received. Abandons a transfer that has had no chunk for several calls, because its
-    /// sender may never come back.
+    /// Returns whether a snapshot is being received. Abandons a transfer that has had no chunk for several
+    /// calls, because its sender may never come back.
     pub fn keep_if_advancing(&mut self) -> bool {
         self.transfer.take_if(|transfer| {
             transfer.idle_checks += 1;
@@ -116,8 +119,8 @@ impl IncomingSnapshot {
         self.is_under_way()
     }
 
-    /// Abandons the snapshot transfer, and deletes its staged data, if the store has already applied the snapshot's
-    /// index from the log.
+    /// Abandons the snapshot transfer, and deletes its staged data, if the store has already applied the
+    /// snapshot's index from the log.
     pub fn handle_applied(&mut self, index: Index) {
         self.transfer.take_if(|transfer| transfer.meta.index <= index);
     }
@@ -138,7 +141,8 @@ impl IncomingSnapshot {
         };
         let wanted = transfer.sink.wanted_sequence();
         if sequence < wanted || (sequence > wanted && transfer.told) {
-            // The snapshot chunk is a duplicate, or was sent before the sender was told to go back to an earlier chunk.
+            // The snapshot chunk is a duplicate, or was sent before the sender was told to go back to an
+            // earlier chunk.
             return ChunkOutcome::Ignored;
         }
         if sequence > wanted {
@@ -346,8 +350,9 @@ mod tests {
         assert!(!incoming.is_under_way());
     }
 
-    /// The sender repeats its snapshot offer on a timer. If the receiver's responses take longer than the timer's
-    /// interval, none matches the newest offer, so the sender must also accept responses to older offers.
+    /// The sender repeats its snapshot offer on a timer. If the receiver's responses take longer than the
+    /// timer's interval, none matches the newest offer, so the sender must also accept responses to older
+    /// offers.
     #[test]
     fn response_to_an_older_offer_is_accepted() {
         let (sender, mut receiver) = (store(KEYS), store(0));

@@ -1,8 +1,8 @@
 //! The sending side of a snapshot transfer, as a state machine without I/O.
 //!
-//! The driver decides how frames travel, at what rate, and when an unresponsive receiver times out. The snapshot stays
-//! open across broken connections and rewinds to whichever chunk the receiver needs, so chunks that have arrived are
-//! not sent again.
+//! The driver decides how frames travel, at what rate, and when an unresponsive receiver times out. The
+//! snapshot stays open across broken connections and rewinds to whichever chunk the receiver needs, so chunks
+//! that have arrived are not sent again.
 //!
 //! Invariants:
 //! - After an interruption, chunks are sent only once the receiver has responded to an offer made since then.
@@ -14,7 +14,8 @@ use balsa_raft::{Index, Term};
 use balsa_store::{SnapshotSource, StoreError};
 use std::time::Duration;
 
-/// A snapshot transfer fails once the receiver has repeated its request for the same chunk this many times in a row.
+/// A snapshot transfer fails once the receiver has repeated its request for the same chunk this many times in
+/// a row.
 const SAME_CHUNK_MAX: u32 = 8;
 /// How long to wait for the receiver's response before repeating a snapshot offer.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,7 +35,8 @@ pub struct OutgoingSnapshot {
     phase: Phase,
     /// The snapshot chunk that the receiver requested last.
     wanted: Option<u32>,
-    /// How many times in a row the receiver has repeated its request for the same chunk on an unbroken connection.
+    /// How many times in a row the receiver has repeated its request for the same chunk on an unbroken
+    /// connection.
     again: u32,
 }
 
@@ -92,14 +94,14 @@ impl OutgoingSnapshot {
         self.broken();
     }
 
-    /// Returns the next frame to send: a snapshot chunk of about `bytes_max` bytes, or a snapshot offer. Returns `None`
-    /// before [`OutgoingSnapshot::start`].
+    /// Returns the next frame to send: a snapshot chunk of about `bytes_max` bytes, or a snapshot offer.
+    /// Returns `None` before [`OutgoingSnapshot::start`].
     pub fn next_frame(&mut self, bytes_max: usize) -> Result<Option<SnapshotFrame>, StoreError> {
         Ok(self.next_chunk(bytes_max)?.or_else(|| self.ask()))
     }
 
-    /// Records whether the connection accepted the last frame of the snapshot transfer. Returns how long to wait for
-    /// the receiver's response before sending the next frame.
+    /// Records whether the connection accepted the last frame of the snapshot transfer. Returns how long to
+    /// wait for the receiver's response before sending the next frame.
     pub fn sent(&mut self, was_taken: bool) -> Duration {
         match (was_taken, self.phase) {
             (true, Phase::Streaming) => Duration::ZERO,
@@ -112,8 +114,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Pauses the snapshot transfer until the receiver reports again which chunk it needs, because frames may have been
-    /// lost.
+    /// Pauses the snapshot transfer until the receiver reports again which chunk it needs, because frames may
+    /// have been lost.
     pub(super) fn broken(&mut self) {
         self.phase = Phase::Asking;
         self.open_from = self.ask + 1;
@@ -127,8 +129,8 @@ impl OutgoingSnapshot {
         Some(SnapshotFrame::Ask { term: self.term, offer: Offer { id: self.id, ask: self.ask, meta } })
     }
 
-    /// Returns the next chunk of about `bytes_max` bytes, or `None` if the transfer is paused or all chunks have been
-    /// sent.
+    /// Returns the next chunk of about `bytes_max` bytes, or `None` if the transfer is paused or all chunks
+    /// have been sent.
     pub(super) fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<SnapshotFrame>, StoreError> {
         if self.phase != Phase::Streaming {
             return Ok(None);

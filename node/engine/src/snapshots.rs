@@ -1,11 +1,11 @@
-//! Snapshot policy: when to send or accept a snapshot, and how much log to retain for it. The snapshot's data bypasses
-//! the engine, and streams from store to store.
+//! Snapshot policy: when to send or accept a snapshot, and how much log to retain for it. The snapshot's data
+//! bypasses the engine, and streams from store to store.
 //!
-//! A peer that installs a snapshot then needs the entries that follow it. If those were already released, it would need
-//! another snapshot, possibly forever. The leader therefore retains the entries that live peers need
-//! ([`Engine::log_release_limit`]), up to [`super::EngineConfig::log_hold_bytes`]. Beyond that limit it releases them
-//! anyway, to bound memory. While a peer catches up from a snapshot, it moves them to the [archive](super::archive),
-//! and throttles writes only if that is full
+//! A peer that installs a snapshot then needs the entries that follow it. If those were already released, it
+//! would need another snapshot, possibly forever. The leader therefore retains the entries that live peers
+//! need ([`Engine::log_release_limit`]), up to [`super::EngineConfig::log_hold_bytes`]. Beyond that limit it
+//! releases them anyway, to bound memory. While a peer catches up from a snapshot, it moves them to the
+//! [archive](super::archive), and throttles writes only if that is full
 //! ([`Engine::is_throttled_for_snapshots`]).
 
 use super::Engine;
@@ -17,33 +17,35 @@ use balsa_store::LeaderHints;
 use balsa_store::command::{self, Priority};
 use std::collections::BTreeMap;
 
-/// While a peer catches up from a snapshot and the log has reached half of its retention limit, writes are throttled to
-/// the rate that would fill the remaining space in this many seconds. The rate falls as that space shrinks.
+/// While a peer catches up from a snapshot and the log has reached half of its retention limit, writes are
+/// throttled to the rate that would fill the remaining space in this many seconds. The rate falls as that
+/// space shrinks.
 const REMAINING_LOG_FILL_S: usize = 30;
-/// Writes are never throttled below the rate that fills the log's whole retention limit in this many seconds, because
-/// writes ultimately have priority over a lagging peer.
+/// Writes are never throttled below the rate that fills the log's whole retention limit in this many seconds,
+/// because writes ultimately have priority over a lagging peer.
 const WHOLE_LOG_FILL_MAX_S: usize = 1_024;
 /// The burst allowance of the write throttle, expressed as microseconds of writing at the throttled rate.
 const BURST_US: u64 = 100_000;
-/// Writes up to this size are throttled separately, because one large write can use up the allowance of many seconds.
+/// Writes up to this size are throttled separately, because one large write can use up the allowance of many
+/// seconds.
 const SMALL_WRITE_BYTES: usize = 4 << 10;
 
 /// The outgoing snapshots, by peer. Empty unless this node is the leader.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingSnapshots {
     by_peer: BTreeMap<NodeId, SnapshotState>,
-    /// The write throttle's clock for each class of writes, in microseconds: the time at which the writes accepted so
-    /// far would finish at the throttled rate.
+    /// The write throttle's clock for each class of writes, in microseconds: the time at which the writes
+    /// accepted so far would finish at the throttled rate.
     paced_until_us: [u64; 4],
 }
 
 #[derive(Clone, Copy, Debug)]
 struct SnapshotState {
-    /// The last log index that the outgoing snapshot covers, known once the store has opened the snapshot. The
-    /// receiving peer will need the entries after this index.
+    /// The last log index that the outgoing snapshot covers, known once the store has opened the snapshot.
+    /// The receiving peer will need the entries after this index.
     index: Option<Index>,
-    /// Whether the snapshot transfer is complete. The peer may still be confirming the snapshot or catching up from the
-    /// log.
+    /// Whether the snapshot transfer is complete. The peer may still be confirming the snapshot or catching
+    /// up from the log.
     arrived: bool,
 }
 
@@ -54,8 +56,8 @@ impl OutgoingSnapshots {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Starts a snapshot that the Raft core has requested for a peer. If too many snapshots are in progress, the
-    /// request fails, and the core repeats it when it next hears from the peer.
+    /// Starts a snapshot that the Raft core has requested for a peer. If too many snapshots are in progress,
+    /// the request fails, and the core repeats it when it next hears from the peer.
     pub(super) fn begin_snapshot(&mut self, to: NodeId) {
         if self.is_damaged() || self.snapshots_out.under_way() >= self.config.max_snapshots {
             self.raft.handle_snapshot_sent(to, SnapshotOutcome::Failed);
@@ -72,8 +74,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Starts streaming to a peer the snapshot that the store has opened at log index `index`, or drops the snapshot if
-    /// it can no longer be used.
+    /// Starts streaming to a peer the snapshot that the store has opened at log index `index`, or drops the
+    /// snapshot if it can no longer be used.
     pub(super) fn handle_snapshot_begun(&mut self, to: NodeId, index: Index) {
         match (self.raft.snapshot_meta_at(index), self.snapshots_out.by_peer.get_mut(&to)) {
             (Some(meta), Some(out)) if self.raft.is_leader() => {
@@ -105,8 +107,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Cancels the snapshots for removed peers. If this node is no longer the leader, forgets all outgoing snapshots; a
-    /// receiver then continues its transfer until the next leader offers a snapshot.
+    /// Cancels the snapshots for removed peers. If this node is no longer the leader, forgets all outgoing
+    /// snapshots; a receiver then continues its transfer until the next leader offers a snapshot.
     pub(super) fn cancel_unneeded_snapshots(&mut self) {
         if !self.raft.is_leader() {
             self.snapshots_out.by_peer.clear();
@@ -118,13 +120,14 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the highest index up to which the log can be released (compacted) without forcing a live peer to fetch a
-    /// snapshot, or `None` if the peers impose no limit.
+    /// Returns the highest index up to which the log can be released (compacted) without forcing a live peer
+    /// to fetch a snapshot, or `None` if the peers impose no limit.
     pub(super) fn log_release_limit(&self) -> Option<Index> {
         self.held_by_live_peers().filter(|_| self.log_bytes() <= self.config.log_hold_bytes)
     }
 
-    /// Returns whether a peer is receiving a snapshot or catching up from one, and can still continue from the log.
+    /// Returns whether a peer is receiving a snapshot or catching up from one, and can still continue from
+    /// the log.
     pub(super) fn has_snapshot_receiver(&self) -> bool {
         self.snapshots_out.by_peer.keys().any(|id| self.held_by_receiver(*id).is_some())
     }
@@ -135,7 +138,8 @@ impl<T: Tickets> Engine<T> {
         (held.next() >= self.first_retained()).then_some(held)
     }
 
-    /// As leader, returns the highest index that all live peers have in their logs or are receiving in a snapshot.
+    /// As leader, returns the highest index that all live peers have in their logs or are receiving in a
+    /// snapshot.
     pub(super) fn held_by_live_peers(&self) -> Option<Index> {
         let peers = self.other_members().into_iter().filter_map(|id| self.raft.peer_status(id));
         let needed = peers.filter_map(|peer| match self.snapshots_out.by_peer.get(&peer.id) {
@@ -162,8 +166,9 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns whether a write must be rejected for now (backpressure), so that the log is not compacted before a snapshot's
-    /// receiver has caught up. Renewals always pass: a lost lease is worse than a repeated snapshot.
+    /// Returns whether a write must be rejected for now (backpressure), so that the log is not compacted
+    /// before a snapshot's receiver has caught up. Renewals always pass: a lost lease is worse than a
+    /// repeated snapshot.
     pub(super) fn is_throttled_for_snapshots(&mut self, command: &[u8]) -> bool {
         let hold = self.config.log_hold_bytes;
         let left = hold.saturating_sub(self.log_bytes());
@@ -216,8 +221,8 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn handle_snapshot_installed(&mut self, meta: SnapshotMeta, time_ms: u64, hints: LeaderHints) {
         let index = meta.index;
         if self.raft.install_snapshot(meta) {
-            // Reset the cluster clock from the snapshot, because this node will never see the timestamps of the entries
-            // that the snapshot covers.
+            // Reset the cluster clock from the snapshot, because this node will never see the timestamps of
+            // the entries that the snapshot covers.
             self.clock.reset_to_snapshot(self.now_ms, index, time_ms);
             self.applied = self.applied.max(index);
             self.note_hints(hints);

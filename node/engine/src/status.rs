@@ -31,7 +31,8 @@ pub enum Phase {
     Joining,
     /// The node is a voter or learner in a cluster.
     Running,
-    /// The node has been removed from the cluster. It serves no requests, and joins under a new ID after a restart.
+    /// The node has been removed from the cluster. It serves no requests, and joins under a new ID after a
+    /// restart.
     Removed,
     /// The node is transferring leadership, draining requests and shutting down.
     Stopping,
@@ -62,8 +63,8 @@ pub enum EtcdAddress {
     At(String),
 }
 
-/// A cluster member's replicated record (ID, addresses and role), combined with this node's observations of that
-/// member.
+/// A cluster member's replicated record (ID, addresses and role), combined with this node's observations of
+/// that member.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MemberStatus {
     /// The member's node ID.
@@ -72,8 +73,8 @@ pub struct MemberStatus {
     pub slot: u32,
     /// The member's address for peers, `host:port`.
     pub peer_address: String,
-    /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a different
-    /// network.
+    /// The member's address for clients, `host:port`. The address is only a hint, since a client may be on a
+    /// different network.
     pub client_address: String,
     /// The address of the etcd API that the member last reported.
     pub etcd_address: EtcdAddress,
@@ -81,10 +82,11 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether the leader will promote this learner once it has caught up.
     pub promote: bool,
-    /// The highest log index that the member has stored durably, according to the leader. `None` without a recent
-    /// report from a leader, and until the member has acknowledged an entry to that leader.
+    /// The highest log index that the member has stored durably, according to the leader. `None` without a
+    /// recent report from a leader, and until the member has acknowledged an entry to that leader.
     pub match_index: Option<Index>,
-    /// Whether the member responds to the leader and has no fault that excludes it from a quorum, or `None` if unknown.
+    /// Whether the member responds to the leader and has no fault that excludes it from a quorum, or `None`
+    /// if unknown.
     pub active: Option<bool>,
     /// The member's fault, such as a full or slow disk, if it has one and is not known to be unresponsive.
     pub impairment: Option<Impairment>,
@@ -96,8 +98,8 @@ pub struct MemberStatus {
     pub feature_level: Option<u32>,
     /// Whether the member last reported that its disk is nearly full.
     pub is_low_on_disk: bool,
-    /// The time since this node last received a message from the member, in ms. `None` if there has been none since
-    /// startup.
+    /// The time since this node last received a message from the member, in ms. `None` if there has been none
+    /// since startup.
     pub heard_ms_ago: Option<u64>,
     /// The free disk space that the member last reported, in bytes.
     pub free_bytes: Option<u64>,
@@ -134,8 +136,8 @@ pub struct Status {
     pub commit_index: Index,
     /// The highest index that this node's store has applied.
     pub applied_index: Index,
-    /// Whether this node has applied every entry that was committed when it first heard from a leader after startup.
-    /// Always `false` while its store is damaged.
+    /// Whether this node has applied every entry that was committed when it first heard from a leader after
+    /// startup. Always `false` while its store is damaged.
     pub caught_up: bool,
     /// The cluster's feature level as of this node's applied index.
     pub feature_level: u32,
@@ -149,7 +151,8 @@ pub struct Status {
     pub space: Option<SpaceStatus>,
     /// The cluster's members, sorted by member slot number.
     pub members: Vec<MemberStatus>,
-    /// The recorded peer addresses that this node does not dial, because they may lead to the original of a copy.
+    /// The recorded peer addresses that this node does not dial, because they may lead to the original of a
+    /// copy.
     pub former_addresses: std::collections::BTreeSet<String>,
     /// The other connected members' knowledge of scheduled backups.
     pub peer_backups: Vec<BackupTimes>,
@@ -157,7 +160,8 @@ pub struct Status {
     pub leader_changes: u64,
     /// The notices of this node and the other members, each with the slot of the node that has raised it.
     pub notices: Vec<(u32, Notice)>,
-    /// Whether the store may lack old keys, after a restart or a loss of data, so that it must not serve stale reads.
+    /// Whether the store may lack old keys, after a restart or a loss of data, so that it must not serve
+    /// stale reads.
     pub is_store_outdated: bool,
     /// Whether this node hears a leader, but has no stream to it, and so can neither read nor write.
     pub is_leader_disconnected: bool,
@@ -232,7 +236,8 @@ impl Status {
 /// A disk, replication or connection problem of a cluster member that still responds to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Impairment {
-    /// The member's store has a damaged file. The member still acknowledges entries, but cannot serve reads or lead.
+    /// The member's store has a damaged file. The member still acknowledges entries, but cannot serve reads
+    /// or lead.
     StoreDamaged,
     /// The member's disk has no space for log entries.
     DiskFull,
@@ -240,8 +245,8 @@ pub enum Impairment {
     DiskStalled,
     /// The member has not acknowledged entries that the leader appended several seconds ago.
     Behind,
-    /// The member reaches the leader but not some other voter, so the member and that voter cannot elect a leader
-    /// together.
+    /// The member reaches the leader but not some other voter, so the member and that voter cannot elect a
+    /// leader together.
     Partitioned,
     /// The member's disk syncs are slow, but the member can still be part of a quorum.
     DiskSlow,
@@ -261,15 +266,15 @@ pub struct SelfReport {
     pub disk: Option<Impairment>,
     /// The members to which the node has no connection.
     pub disconnected: BTreeSet<NodeId>,
-    /// Set if the node's store is damaged: the lowest index of a snapshot that repairs it. Older builds neither send nor read
-    /// this field.
+    /// Set if the node's store is damaged: the lowest index of a snapshot that repairs it. Older builds
+    /// neither send nor read this field.
     pub repair_index: Option<Index>,
     /// Set if the node takes scheduled backups. Builds before 0.6.0 neither send nor read this field.
     pub backups: Option<BackupTimes>,
 }
 
-/// A node's knowledge of scheduled backups, as Unix times in milliseconds. Members share it, so that they agree
-/// on whether backups are overdue even while the destination is unreadable.
+/// A node's knowledge of scheduled backups, as Unix times in milliseconds. Members share it, so that they
+/// agree on whether backups are overdue even while the destination is unreadable.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct BackupTimes {
     /// The time since which the node has expected backups.

@@ -1,9 +1,9 @@
 //! Disk space: nodes report their free space, and the leader decides which writes to accept.
 //!
-//! A node's disk is *low* if its free space is below the headroom. While a quorum is not low, the leader accepts all
-//! writes, but transfers leadership if its own disk is low. If no such quorum exists, or the store has reached its
-//! quota, the leader rejects writes that need space ([`command::needs_space`]) and accepts those that free it. This
-//! works because the log accepts entries until half of the headroom is left.
+//! A node's disk is *low* if its free space is below the headroom. While a quorum is not low, the leader
+//! accepts all writes, but transfers leadership if its own disk is low. If no such quorum exists, or the
+//! store has reached its quota, the leader rejects writes that need space ([`command::needs_space`]) and
+//! accepts those that free it. This works because the log accepts entries until half of the headroom is left.
 //!
 //! The [space policy](crate::space) drops history to prevent that condition. This module gives it the
 //! measurements, and carries out its decisions.
@@ -20,16 +20,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::event::Space;
 
-/// The limit on how many other nodes' free disk space reports this node remembers. Beyond this limit, only reports from
-/// cluster members are added.
+/// The limit on how many other nodes' free disk space reports this node remembers. Beyond this limit, only
+/// reports from cluster members are added.
 const NON_MEMBERS_MAX: usize = 64;
 /// The free space beyond the headroom below which a disk is scarce.
 const SCARCE_BYTES: u64 = 512 << 20;
 /// The step by which the log's files usually grow: one segment of the default size.
 const LOG_STEP_BYTES: u64 = 16 << 20;
 
-/// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block, however
-/// small its entries are.
+/// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block,
+/// however small its entries are.
 const LOG_FILES_TO_ENTRIES: u64 = 8;
 
 /// The interval at which a node reports its free disk space, in ms.
@@ -44,9 +44,11 @@ pub(super) struct Storage {
     own_free_bytes: Option<u64>,
     /// The part of the disk that was free or used by the store, at the last two measurements.
     disk_bytes: [u64; 2],
-    /// The free disk space that other nodes reported. Covers the members and at most [`NON_MEMBERS_MAX`] non-members.
+    /// The free disk space that other nodes reported. Covers the members and at most [`NON_MEMBERS_MAX`]
+    /// non-members.
     free_bytes: BTreeMap<NodeId, u64>,
-    /// For the same nodes, that space plus the size of this node's store at the time. Writes do not change the sum.
+    /// For the same nodes, that space plus the size of this node's store at the time. Writes do not change
+    /// the sum.
     reported_disk_bytes: BTreeMap<NodeId, u64>,
     reported_ms: u64,
     /// Whether this node's disk is low on space.
@@ -59,8 +61,8 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// Returns the size at which the store would leave `free_bytes` on the disk. A single low measurement does
-    /// not count, because merged files leave the store a moment before they leave the disk.
+    /// Returns the size at which the store would leave `free_bytes` on the disk. A single low measurement
+    /// does not count, because merged files leave the store a moment before they leave the disk.
     fn disk_capacity(&self, free_bytes: u64) -> u64 {
         self.disk_bytes[0].max(self.disk_bytes[1]).saturating_sub(free_bytes)
     }
@@ -77,8 +79,8 @@ impl<T: Tickets> Engine<T> {
     /// Handles a new measurement of this node's disk usage.
     pub(super) fn handle_space(&mut self, space: Space) {
         let headroom = self.config.disk_headroom_bytes;
-        // Hysteresis: a disk that is low on space needs extra free space to count as recovered, so that its state does
-        // not flap with each log segment.
+        // Hysteresis: a disk that is low on space needs extra free space to count as recovered, so that its
+        // state does not flap with each log segment.
         let enough = if self.storage.is_low { headroom.saturating_add(headroom / 8) } else { headroom };
         let is_low = space.free_bytes < enough || space.is_store_full;
         self.storage.store_bytes = space.store_bytes;
@@ -170,7 +172,8 @@ impl<T: Tickets> Engine<T> {
         })
     }
 
-    /// Returns the size that the space policy keeps the store below, so that the disk has `enough_bytes` free.
+    /// Returns the size that the space policy keeps the store below, so that the disk has `enough_bytes`
+    /// free.
     fn limit_bytes(&self, space: Space, enough_bytes: u64) -> Option<u64> {
         // The history is not to blame if the store is small, and need not go if another member can lead.
         let headroom = self.config.disk_headroom_bytes;
@@ -203,7 +206,8 @@ impl<T: Tickets> Engine<T> {
         (largest < own_bytes / 2).then_some(largest)
     }
 
-    /// Returns the space beyond the headroom on this node's disk. The archive is temporary, so it counts as free.
+    /// Returns the space beyond the headroom on this node's disk. The archive is temporary, so it counts as
+    /// free.
     fn usable_bytes(&self) -> Option<u64> {
         let free_bytes = self.storage.own_free_bytes?.saturating_add(self.archived.bytes());
         Some(free_bytes.saturating_sub(self.config.disk_headroom_bytes))
@@ -215,8 +219,8 @@ impl<T: Tickets> Engine<T> {
         others.chain(self.usable_bytes()).any(|usable| usable < SCARCE_BYTES)
     }
 
-    /// Returns the log size that counts against its limits, in bytes: the larger of its entries' size in memory and its
-    /// scaled-down size on disk.
+    /// Returns the log size that counts against its limits, in bytes: the larger of its entries' size in
+    /// memory and its scaled-down size on disk.
     pub(super) fn log_bytes(&self) -> usize {
         let files = self.storage.log_bytes / LOG_FILES_TO_ENTRIES;
         self.raft.log_bytes().max(usize::try_from(files).unwrap_or(usize::MAX))
@@ -245,7 +249,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Recomputes whether writes that need space must be rejected, after a change in membership or disk usage.
+    /// Recomputes whether writes that need space must be rejected, after a change in membership or disk
+    /// usage.
     pub(super) fn update_storage_full(&mut self) {
         let membership = self.raft.membership();
         let has_room = |id| Some(!self.is_low_on_disk(id));
@@ -314,8 +319,8 @@ impl<T: Tickets> Engine<T> {
         Some(format!("{full}. Deletes still work, unless they return the previous values"))
     }
 
-    /// If this node is the leader and is low on disk space, transfers leadership to the most up-to-date voter that has
-    /// enough space.
+    /// If this node is the leader and is low on disk space, transfers leadership to the most up-to-date voter
+    /// that has enough space.
     pub(super) fn maybe_transfer_for_disk_space(&mut self) {
         let leads = self.raft.is_leader() && self.stopping.is_none() && !self.raft.is_transferring();
         if !leads || !self.storage.is_low || self.storage.full.is_some() {

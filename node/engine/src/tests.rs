@@ -1,4 +1,5 @@
-//! Unit tests of a single engine. Each test plays the peers, the log and the store, and checks the engine's effects.
+//! Unit tests of a single engine. Each test plays the peers, the log and the store, and checks the engine's
+//! effects.
 
 mod address_filter;
 mod archive;
@@ -78,8 +79,8 @@ fn config() -> EngineConfig {
     }
 }
 
-/// Returns the summary of the applied state (`LeaderHints`) that the store would report after applying the `committed`
-/// entries.
+/// Returns the summary of the applied state (`LeaderHints`) that the store would report after applying the
+/// `committed` entries.
 fn after(before: LeaderHints, committed: &[Committed<Numbers>]) -> LeaderHints {
     let commands = committed.iter().filter_map(|committed| command::decode(&committed.entry.data).ok());
     let raised = commands.filter_map(|(_, command)| match command.operation {
@@ -171,8 +172,8 @@ fn a_write_that_never_left_was_not_applied() {
     assert_eq!(at_deadline(&mut engine), [WriteError::Unavailable(Unavailable::NoLeader)]);
 }
 
-/// The election timeout is a thousand ticks in this test, so only the broken connection to the leader can trigger the
-/// election.
+/// The election timeout is a thousand ticks in this test, so only the broken connection to the leader can
+/// trigger the election.
 #[test]
 fn a_follower_asks_for_votes_as_soon_as_its_connection_to_the_leader_breaks() {
     let mut engine = connected();
@@ -194,7 +195,8 @@ fn retried_write_keeps_its_unknown_outcome() {
         (engine, id)
     };
 
-    // The connection breaks after the write was forwarded, and no leader is reached before the write's deadline.
+    // The connection breaks after the write was forwarded, and no leader is reached before the write's
+    // deadline.
     let (mut engine, _) = forwarding();
     engine.handle(1, Event::Disconnected(LEADER));
     assert!(responses(engine.finish()).is_empty());
@@ -329,8 +331,8 @@ fn follower_connects_to_a_leader_missing_from_its_membership() {
     assert_eq!(peers.len(), 3);
 }
 
-/// A member's recorded address is stale if the member restarted elsewhere, or if this node's membership is old. A
-/// leader cannot record the new address until it can reach the member.
+/// A member's recorded address is stale if the member restarted elsewhere, or if this node's membership is
+/// old. A leader cannot record the new address until it can reach the member.
 #[test]
 fn member_is_dialled_at_its_self_reported_address() {
     let mut engine = follower();
@@ -358,8 +360,8 @@ fn member_is_dialled_at_its_self_reported_address() {
     let both = Some("moved:3300,node-1:3300");
     assert_eq!(peer_of(introduce(&mut engine, "moved:3300"), LEADER).as_deref(), both);
 
-    // The node installs a snapshot whose membership has the leader's old address, and then receives a log entry with
-    // the new address.
+    // The node installs a snapshot whose membership has the leader's old address, and then receives a log
+    // entry with the new address.
     let install = |engine: &mut Engine<Numbers>, index: u64, membership: Membership| {
         let meta = SnapshotMeta { index: Index(index), term: TERM, membership: Arc::new(membership) };
         engine.handle(3, Event::SnapshotInstalled { meta, time_ms: 1, hints: LeaderHints::default() });
@@ -375,8 +377,8 @@ fn member_is_dialled_at_its_self_reported_address() {
     assert_eq!(peer_of(introduce(&mut engine, "moved:3300"), LEADER), None, "that is known");
 }
 
-/// If the cluster has lost its leader and this node's membership is old, an election may need this node's vote for a
-/// candidate that is missing from that membership.
+/// If the cluster has lost its leader and this node's membership is old, an election may need this node's
+/// vote for a candidate that is missing from that membership.
 #[test]
 fn voter_connects_to_a_candidate_missing_from_its_membership() {
     let mut engine = follower();
@@ -442,8 +444,8 @@ fn leader_is_fresh_only_after_a_quorum_confirms() {
         let message = PeerMessage::Raft(Message { from, to: ME, term, body });
         Event::Message { from, message }
     };
-    // The leader transfers leadership to this node. One vote elects this node, and one acknowledgement commits the
-    // no-op entry that starts its term.
+    // The leader transfers leadership to this node. One vote elects this node, and one acknowledgement
+    // commits the no-op entry that starts its term.
     heartbeat(&mut engine, 0);
     let persist = |engine: &mut Engine<Numbers>, now_ms, events: Vec<Event<Numbers>>| {
         for event in events {
@@ -476,13 +478,13 @@ fn leader_is_fresh_only_after_a_quorum_confirms() {
     assert_eq!(engine.fresh_ms(), 10);
 }
 
-/// A test harness for a leader that is the sole voter and has one learner. Log writes complete and entries are applied
-/// immediately.
+/// A test harness for a leader that is the sole voter and has one learner. Log writes complete and entries
+/// are applied immediately.
 struct Leading {
     engine: Engine<Numbers>,
     now_ms: u64,
-    /// The summary of the applied state (feature level, next expiry, wanted compaction) that the simulated store
-    /// reports each time it applies entries.
+    /// The summary of the applied state (feature level, next expiry, wanted compaction) that the simulated
+    /// store reports each time it applies entries.
     hints: LeaderHints,
     /// The newest cluster timestamp of any entry in the Raft log, in milliseconds.
     stamp_ms: u64,
@@ -515,8 +517,8 @@ impl Leading {
         self.give(Event::Tick)
     }
 
-    /// Passes an event to the engine, and simulates the log writes and the applying of entries that the engine
-    /// requests. Returns the engine's other requested actions (effects).
+    /// Passes an event to the engine, and simulates the log writes and the applying of entries that the
+    /// engine requests. Returns the engine's other requested actions (effects).
     fn give(&mut self, event: Event<Numbers>) -> Vec<Effect<Numbers>> {
         self.engine.handle(self.now_ms, event);
         let mut left = Vec::new();
@@ -563,7 +565,8 @@ impl Leading {
         self.hears(from, Body::AppendAccepted { match_index })
     }
 
-    /// Flushes the store twice, because log compaction lags one flush behind. Returns the log's new first index.
+    /// Flushes the store twice, because log compaction lags one flush behind. Returns the log's new first
+    /// index.
     fn flush(&mut self) -> Index {
         for _ in 0..2 {
             self.give(Event::Flushed(self.engine.raft().applied_index()));
@@ -571,7 +574,8 @@ impl Leading {
         self.engine.raft().first_index()
     }
 
-    /// Delivers a response from a peer whose missing entries have been compacted, so that the peer needs a snapshot.
+    /// Delivers a response from a peer whose missing entries have been compacted, so that the peer needs a
+    /// snapshot.
     fn needs_snapshot(&mut self, peer: NodeId) -> Vec<Effect<Numbers>> {
         let mut all = Vec::new();
         for _ in 0..20 {
@@ -627,7 +631,8 @@ fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let effects = leading.give(Event::SnapshotBegun { to: OTHER, index: at });
     assert!(matches!(effects[..], [Effect::StreamSnapshot { to: OTHER, .. }]), "{effects:?}");
 
-    // The leader keeps the log entries that follow a snapshot while the snapshot is transferred and installed.
+    // The leader keeps the log entries that follow a snapshot while the snapshot is transferred and
+    // installed.
     leading.write(5);
     assert_eq!(leading.flush(), at.next());
     leading.give(Event::SnapshotSent { to: OTHER, index: Some(at) });
@@ -648,8 +653,8 @@ fn log_after_a_snapshot_is_retained_for_its_receiver() {
     assert_eq!(leading.flush(), last.next());
 }
 
-/// Under sustained load without write throttling, a peer catching up on a large store would need one snapshot after
-/// another.
+/// Under sustained load without write throttling, a peer catching up on a large store would need one snapshot
+/// after another.
 #[test]
 fn writes_are_throttled_while_a_peer_catches_up_from_a_snapshot() {
     let mut leading = Leading::new();
@@ -710,8 +715,8 @@ fn snapshot_that_fails_to_start_frees_its_capacity() {
     assert_eq!(begins(&leading.needs_snapshot(LEADER)), [LEADER]);
 }
 
-/// A leader that was paused for a minute stamps its next entries a minute later, and is then deposed. Once those
-/// entries are overwritten, their timestamps must not make leases expire early.
+/// A leader that was paused for a minute stamps its next entries a minute later, and is then deposed. Once
+/// those entries are overwritten, their timestamps must not make leases expire early.
 #[test]
 fn overwritten_timestamps_do_not_expire_leases_early() {
     let mut engine = follower();
@@ -740,8 +745,8 @@ fn stale_store_hints_do_not_hide_a_pending_expiry() {
     assert_eq!(leading.engine.raft().last_index(), last.next(), "nothing ends what is due");
 }
 
-/// An idle leader must keep logging the time while a lease can expire. The next leader continues from the newest
-/// timestamp in the log, so any unlogged time would extend every lease.
+/// An idle leader must keep logging the time while a lease can expire. The next leader continues from the
+/// newest timestamp in the log, so any unlogged time would extend every lease.
 #[test]
 fn idle_leader_logs_time_only_while_something_can_expire() {
     let mut leading = Leading::new();
@@ -761,8 +766,8 @@ fn idle_leader_logs_time_only_while_something_can_expire() {
     assert!((25..=31).contains(&entries), "{entries} entries in 30 s");
 }
 
-/// The cluster clock keeps one timestamp for each millisecond with a write, so it must drop committed timestamps to
-/// bound its memory.
+/// The cluster clock keeps one timestamp for each millisecond with a write, so it must drop committed
+/// timestamps to bound its memory.
 #[test]
 fn the_clock_forgets_the_stamps_of_what_is_committed() {
     let mut leading = Leading::new();

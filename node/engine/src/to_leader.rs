@@ -1,8 +1,8 @@
-//! Tracking of pending requests, shared by writes, reads and membership changes: requests sent to the leader, and
-//! proposed entries that have not committed yet.
+//! Tracking of pending requests, shared by writes, reads and membership changes: requests sent to the leader,
+//! and proposed entries that have not committed yet.
 //!
-//! A pending request is stored in exactly one collection and is removed from it to be completed, so it gets exactly one
-//! response.
+//! A pending request is stored in exactly one collection and is removed from it to be completed, so it gets
+//! exactly one response.
 
 use super::LeaderRoute;
 use balsa_raft::{Entry, Index, NodeId, Term};
@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 pub(super) struct ForwardedRequests<Q> {
     open: BTreeMap<u64, (NodeId, Q)>,
     last_id: u64,
-    /// The leader that rejected a request since the last tick. A deposed leader rejects at once, so immediate retries would
-    /// flood it until this node learns of its successor.
+    /// The leader that rejected a request since the last tick. A deposed leader rejects at once, so immediate
+    /// retries would flood it until this node learns of its successor.
     paused: Option<NodeId>,
 }
 
 impl<Q> ForwardedRequests<Q> {
-    /// Creates an empty table that allocates request IDs above `last_id`. No peer may still remember a higher request
-    /// ID from this node.
+    /// Creates an empty table that allocates request IDs above `last_id`. No peer may still remember a higher
+    /// request ID from this node.
     pub(super) fn new(last_id: u64) -> ForwardedRequests<Q> {
         ForwardedRequests { open: BTreeMap::new(), last_id, paused: None }
     }
@@ -54,8 +54,8 @@ impl<Q> ForwardedRequests<Q> {
         self.open.insert(id, (leader, request));
     }
 
-    /// Removes and returns the request that a response belongs to. Returns `None` if the request is no longer pending,
-    /// or was sent to a node other than `from`.
+    /// Removes and returns the request that a response belongs to. Returns `None` if the request is no longer
+    /// pending, or was sent to a node other than `from`.
     pub(super) fn responded(&mut self, from: NodeId, id: u64) -> Option<Q> {
         self.open.get(&id).filter(|(leader, _)| *leader == from)?;
         self.not_sent(id)
@@ -66,8 +66,8 @@ impl<Q> ForwardedRequests<Q> {
         self.open.remove(&id).map(|(_, request)| request)
     }
 
-    /// Removes and returns the pending requests that match the predicate `is_over`, which receives each request and the
-    /// leader it was sent to.
+    /// Removes and returns the pending requests that match the predicate `is_over`, which receives each
+    /// request and the leader it was sent to.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(NodeId, &Q) -> bool) -> Vec<Q> {
         let over = self.open.extract_if(.., |_, (leader, request)| is_over(*leader, request));
         over.map(|(_, (_, request))| request).collect()
@@ -108,8 +108,8 @@ impl<W> PendingEntries<W> {
         self.0.insert((index, term), waiter);
     }
 
-    /// Removes and returns the next waiting caller whose outcome is decided by the commit of the entry `committed`.
-    /// Call this method until it returns `None`.
+    /// Removes and returns the next waiting caller whose outcome is decided by the commit of the entry
+    /// `committed`. Call this method until it returns `None`.
     pub(super) fn take_settled(&mut self, committed: &Entry) -> Option<(EntryOutcome, W)> {
         let first = self.0.first_entry().filter(|first| first.key().0 <= committed.index)?;
         let (index, term) = *first.key();
@@ -123,7 +123,8 @@ impl<W> PendingEntries<W> {
         Some((fate, first.remove()))
     }
 
-    /// Removes and returns the callers that are waiting for an entry to commit and match the predicate `is_over`.
+    /// Removes and returns the callers that are waiting for an entry to commit and match the predicate
+    /// `is_over`.
     pub(super) fn take_if(&mut self, mut is_over: impl FnMut(&W) -> bool) -> Vec<W> {
         self.0.extract_if(.., |_, waiter| is_over(waiter)).map(|(_, waiter)| waiter).collect()
     }

@@ -1,11 +1,14 @@
-//! Flow control for the writes that this node forwards or proposes, which bounds the queues to the quorum by their delay.
+//! Flow control for the writes that this node forwards or proposes, which bounds the queues to the quorum by
+//! their delay.
 //!
-//! The log is one queue, so a lease renewal cannot overtake a write that has been proposed. Ordinary writes therefore wait here,
-//! where it can. The *window* is the number of bytes that may be in flight. It equals the bytes that were committed within the
-//! last target latency, so by Little's law it grows while writes are faster than that, and shrinks while they are slower.
+//! The log is one queue, so a lease renewal cannot overtake a write that has been proposed. Ordinary writes
+//! therefore wait here, where it can. The *window* is the number of bytes that may be in flight. It equals
+//! the bytes that were committed within the last target latency, so by Little's law it grows while writes are
+//! faster than that, and shrinks while they are slower.
 //!
-//! The target is a fixed delay above the *base latency*, that of a write with no queue ahead of it. Disks and links change, so each
-//! such write measures it again. If writes keep missing the target, the queue is drained once for that purpose, as in TCP BBR.
+//! The target is a fixed delay above the *base latency*, that of a write with no queue ahead of it. Disks and
+//! links change, so each such write measures it again. If writes keep missing the target, the queue is
+//! drained once for that purpose, as in TCP BBR.
 
 use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, VecDeque};
@@ -124,7 +127,8 @@ impl Window {
     }
 }
 
-/// The writes that wait for the window, in self-clocked fair queueing: each flow gets the same number of bytes.
+/// The writes that wait for the window, in self-clocked fair queueing: each flow gets the same number of
+/// bytes.
 pub(super) struct Backlog<W> {
     /// The writes by their virtual finish time, in bytes, and their order of arrival.
     writes: BTreeMap<(u64, u64), Waiting<W>>,
@@ -143,7 +147,8 @@ struct Waiting<W> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Flow {
     principal: String,
-    /// The node that received the writes. A follower forwards only a few at a time, which must not wait behind all of the leader's.
+    /// The node that received the writes. A follower forwards only a few at a time, which must not wait
+    /// behind all of the leader's.
     node: NodeId,
     is_small: bool,
 }
@@ -180,8 +185,8 @@ impl<W> Backlog<W> {
         Some(next.write)
     }
 
-    /// Removes and returns the writes that match a predicate. Their flows are not charged for them, because a flow whose writes
-    /// time out would otherwise fall ever further behind.
+    /// Removes and returns the writes that match a predicate. Their flows are not charged for them, because a
+    /// flow whose writes time out would otherwise fall ever further behind.
     pub(super) fn take_if(&mut self, is_over: impl Fn(&W) -> bool) -> Vec<W> {
         if !self.writes.values().any(|waiting| is_over(&waiting.write)) {
             return Vec::new();

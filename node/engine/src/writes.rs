@@ -1,10 +1,10 @@
-//! The write path: each pending write is waiting for a leader or the [window](super::write_window), proposed by this node, or
-//! forwarded to the leader.
+//! The write path: each pending write is waiting for a leader or the [window](super::write_window), proposed
+//! by this node, or forwarded to the leader.
 //!
-//! A write is in exactly one of those states, and gets exactly one response. If it fails, its state determines the
-//! outcome. A write that was still waiting was not applied, and neither was one whose entry a later leader overwrote. A
-//! proposed or forwarded write that times out has an unknown outcome, which stays unknown even if a retry is then
-//! rejected.
+//! A write is in exactly one of those states, and gets exactly one response. If it fails, its state
+//! determines the outcome. A write that was still waiting was not applied, and neither was one whose entry a
+//! later leader overwrote. A proposed or forwarded write that times out has an unknown outcome, which stays
+//! unknown even if a retry is then rejected.
 
 use super::event::{Effect, Origin, Tickets};
 use super::limit::Limit;
@@ -18,7 +18,8 @@ use balsa_store::command::{self, Command, Operation, Priority};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// How long a forwarded write waits for the leader's window, in ms. It is rejected before the follower's default timeout.
+/// How long a forwarded write waits for the leader's window, in ms. It is rejected before the follower's
+/// default timeout.
 const FORWARD_WAIT_MS: u64 = 3_000;
 
 /// A write from a local client that is waiting for a leader or has been forwarded to one.
@@ -27,14 +28,14 @@ pub(super) struct PendingWrite<T: Tickets> {
     pub(super) command: Bytes,
     repeatable: bool,
     deadline_ms: u64,
-    /// Whether an earlier attempt at this write may have been applied. If so, any later failure is reported as an
-    /// unknown outcome.
+    /// Whether an earlier attempt at this write may have been applied. If so, any later failure is reported
+    /// as an unknown outcome.
     maybe_applied: bool,
 }
 
 impl<T: Tickets> PendingWrite<T> {
-    /// Returns the error to report when the write's last attempt failed with `error`: an unknown outcome if an earlier
-    /// attempt may have been applied.
+    /// Returns the error to report when the write's last attempt failed with `error`: an unknown outcome if
+    /// an earlier attempt may have been applied.
     pub(super) fn failure(&self, error: WriteError) -> WriteError {
         if self.maybe_applied {
             WriteError::Unknown { why: "an earlier attempt may have been applied" }
@@ -64,7 +65,8 @@ struct Proposed<T: Tickets> {
     deadline_ms: u64,
 }
 
-/// The pending writes, grouped by state: waiting for a leader, proposed by this node, or forwarded to the leader.
+/// The pending writes, grouped by state: waiting for a leader, proposed by this node, or forwarded to the
+/// leader.
 pub(super) struct Writes<T: Tickets> {
     waiting: VecDeque<PendingWrite<T>>,
     proposed: PendingEntries<Proposed<T>>,
@@ -95,16 +97,16 @@ impl<T: Tickets> Writes<T> {
         self.forwarded.resume();
     }
 
-    /// Returns the number of pending writes: those waiting for a leader, proposed by this node, or forwarded to the
-    /// leader.
+    /// Returns the number of pending writes: those waiting for a leader, proposed by this node, or forwarded
+    /// to the leader.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.backlog.len() + self.proposed.len() + self.forwarded.len()
     }
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Admits a write from a local client, or rejects it if too many writes are pending. The limit is twice as high for a
-    /// write with priority.
+    /// Admits a write from a local client, or rejects it if too many writes are pending. The limit is twice
+    /// as high for a write with priority.
     pub(super) fn handle_write(
         &mut self,
         ticket: T::Write,
@@ -160,7 +162,8 @@ impl<T: Tickets> Engine<T> {
             || command::priority_of(command).is_some()
     }
 
-    /// Starts a new window after a change of term or leader, and repeats the renewals that a former leader has not confirmed.
+    /// Starts a new window after a change of term or leader, and repeats the renewals that a former leader
+    /// has not confirmed.
     pub(super) fn redirect_writes(&mut self) {
         self.writes.window = Window::default();
         let Some(leader) = self.raft.leader() else { return };
@@ -174,7 +177,8 @@ impl<T: Tickets> Engine<T> {
             .extend(stranded.into_iter().map(|write| PendingWrite { maybe_applied: true, ..write }));
     }
 
-    /// Proposes a write if this node is the leader, forwards it if the leader is connected, and queues it otherwise.
+    /// Proposes a write if this node is the leader, forwards it if the leader is connected, and queues it
+    /// otherwise.
     fn send_write(&mut self, write: PendingWrite<T>) {
         let write = if self.lacks_level(&write.command) { self.hold_for_level(write) } else { Some(write) };
         let Some(write) = write else { return };
@@ -244,14 +248,15 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Proposes a maintenance operation that has no client. Returns the entry's index if the Raft core accepted the
-    /// proposal.
+    /// Proposes a maintenance operation that has no client. Returns the entry's index if the Raft core
+    /// accepted the proposal.
     pub(super) fn propose_own(&mut self, operation: Operation) -> Option<Index> {
         let command = Command::of(operation);
         self.propose_stamped(command::encode(&command)).ok().map(|(_, index)| index)
     }
 
-    /// Admits a write that a follower forwarded. It shares the leader's window, and the followers' windows bound how many wait.
+    /// Admits a write that a follower forwarded. It shares the leader's window, and the followers' windows
+    /// bound how many wait.
     pub(super) fn handle_forward(&mut self, from: NodeId, id: u64, command: Bytes) {
         if !self.raft.is_leader() || self.fits_window(&command) {
             return self.propose_forwarded(from, id, command);
@@ -268,9 +273,9 @@ impl<T: Tickets> Engine<T> {
     /// Proposes a write that a follower forwarded, or responds with the reason for rejecting it.
     fn propose_forwarded(&mut self, from: NodeId, id: u64, command: Bytes) {
         if self.lacks_level(&command) {
-            // The forwarded write needs a higher feature level than this leader has applied. Either the level must
-            // still be raised, or the follower has already applied the entry that raises it. In both cases the follower
-            // retries the write.
+            // The forwarded write needs a higher feature level than this leader has applied. Either the level
+            // must still be raised, or the follower has already applied the entry that raises it. In both
+            // cases the follower retries the write.
             self.want_level(command::level_of(&command));
             let message = PeerMessage::ForwardReply { id, result: ForwardResult::Rejected };
             return self.effects.push(Effect::Send { to: from, message });
@@ -323,8 +328,8 @@ impl<T: Tickets> Engine<T> {
         self.writes.waiting.extend(self.writes.forwarded.not_sent(id));
     }
 
-    /// Handles writes that were forwarded over a connection that broke. The leader may have received them, so only
-    /// those with a request ID are retried. The others fail with an unknown outcome.
+    /// Handles writes that were forwarded over a connection that broke. The leader may have received them, so
+    /// only those with a request ID are retried. The others fail with an unknown outcome.
     pub(super) fn forwards_broken(&mut self, peer: NodeId) {
         if self.raft.leader() == Some(peer) {
             self.writes.window = Window::default();
@@ -342,16 +347,16 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns the caller that is waiting for the committed log entry `entry`. Fails all other pending writes that were
-    /// proposed at or below that entry's index.
+    /// Returns the caller that is waiting for the committed log entry `entry`. Fails all other pending writes
+    /// that were proposed at or below that entry's index.
     pub(super) fn take_origin(&mut self, entry: &Entry) -> Option<Origin<T>> {
         self.writes.window.record_committed(self.now_ms, FlightId::Proposed(entry.index));
         let mut origin = None;
         while let Some((fate, proposed)) = self.writes.proposed.take_settled(entry) {
             match fate {
                 EntryOutcome::Committed => origin = Some(proposed.origin),
-                // The write's latest log entry was overwritten, but an earlier attempt at the write may have been
-                // applied.
+                // The write's latest log entry was overwritten, but an earlier attempt at the write may have
+                // been applied.
                 EntryOutcome::Overwritten if matches!(proposed.origin, Origin::Retried(_)) => {
                     self.reject(proposed.origin, EntryOutcome::Unseen)
                 }
@@ -430,8 +435,8 @@ impl<T: Tickets> Engine<T> {
             self.effects.push(Effect::ReplyWrite(write.ticket, Err(error)));
         }
         for proposed in self.writes.proposed.take_if(|proposed| proposed.deadline_ms <= now) {
-            // A timed-out write that a follower forwarded needs no response, because the follower enforces its own
-            // deadline.
+            // A timed-out write that a follower forwarded needs no response, because the follower enforces
+            // its own deadline.
             if let Origin::Local(ticket) | Origin::Retried(ticket) = proposed.origin {
                 let error = WriteError::Unknown { why: "no quorum acknowledged the write in time" };
                 self.effects.push(Effect::ReplyWrite(ticket, Err(error)));

@@ -1,4 +1,5 @@
-//! A read-only parser of bbolt databases. A database is a B+tree of *buckets*, each of which is a B+tree of records.
+//! A read-only parser of bbolt databases. A database is a B+tree of *buckets*, each of which is a B+tree of
+//! records.
 //!
 //! ```text
 //! page             id (8)  kind (2)  count (2)  overflow (4), then `count` elements, then their keys and values
@@ -6,8 +7,9 @@
 //! leaf element     flags (4)  offset (4)  key length (4)  value length (4)
 //! bucket           root page (8)  sequence (8), then a leaf page if the root page is 0
 //! ```
-//! Numbers are little-endian, and an element's offset is relative to the element. A page continues through `overflow`
-//! further pages. The database is read one page at a time instead of being mapped, so that resident memory stays bounded.
+//! Numbers are little-endian, and an element's offset is relative to the element. A page continues through
+//! `overflow` further pages. The database is read one page at a time instead of being mapped, so that
+//! resident memory stays bounded.
 
 use crate::error::Error;
 use bytes::{Buf, Bytes};
@@ -25,7 +27,8 @@ pub(crate) const BUCKET_FLAG: u32 = 1;
 pub(crate) const HEADER_BYTES: usize = 16;
 /// The used part of the first page, which ends with a checksum of 8 bytes.
 pub(crate) const META_BYTES: usize = 80;
-/// The maximum size of a page with its overflow. A leaf holds only a few large values, and etcd's have at most 10 MiB.
+/// The maximum size of a page with its overflow. A leaf holds only a few large values, and etcd's have at
+/// most 10 MiB.
 const PAGE_BYTES_MAX: u64 = 128 << 20;
 /// The maximum height of a tree. Real trees have fewer than ten levels.
 const DEPTH_MAX: usize = 32;
@@ -68,7 +71,8 @@ impl<F: ReadAt> io::Read for Cursor<'_, F> {
     }
 }
 
-/// The first page of a database. bbolt alternates between two such pages, but in a snapshot the first is the current one.
+/// The first page of a database. bbolt alternates between two such pages, but in a snapshot the first is the
+/// current one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Meta {
     pub(crate) page_bytes: u64,
@@ -137,8 +141,8 @@ pub(crate) struct Database<F> {
 }
 
 impl<F: ReadAt> Database<F> {
-    /// Opens a database. The caller must have checked that the file is as long as its first page claims, because that
-    /// length bounds the work of [`Database::walk`].
+    /// Opens a database. The caller must have checked that the file is as long as its first page claims,
+    /// because that length bounds the work of [`Database::walk`].
     pub(crate) fn open(file: F) -> Result<Database<F>, Error> {
         let mut first = [0; META_BYTES];
         io::Read::read_exact(&mut Cursor { file: &file, offset: 0 }, &mut first)?;
@@ -174,8 +178,8 @@ impl<F: ReadAt> Database<F> {
 
     /// Calls `visit` for each record of a bucket, in strictly ascending key order.
     ///
-    /// Fails if the tree has more pages than the file, so a cycle or a shared subtree cannot make the walk take longer
-    /// than reading the file once.
+    /// Fails if the tree has more pages than the file, so a cycle or a shared subtree cannot make the walk
+    /// take longer than reading the file once.
     pub(crate) fn walk<E: From<Error>>(
         &self,
         bucket: &Bucket,

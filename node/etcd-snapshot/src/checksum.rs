@@ -7,7 +7,8 @@ use std::io::{self, Read};
 
 /// The size of the read buffer, in bytes.
 const READ_BYTES: u64 = 256 << 10;
-/// The length of every bbolt database is a multiple of this. etcd uses the remainder to detect a trailing SHA-256.
+/// The length of every bbolt database is a multiple of this. etcd uses the remainder to detect a trailing
+/// SHA-256.
 const SECTOR_BYTES: u64 = 512;
 
 /// The checksum and length of a verified snapshot.
@@ -48,7 +49,8 @@ pub fn verify<E: From<Error>>(
             Ok(Checksum { sha256: *sha256, bytes: at })
         }
         stored => {
-            // The database file of an etcd member is longer than its first page says, because bbolt preallocates space.
+            // The database file of an etcd member is longer than its first page says, because bbolt
+            // preallocates space.
             at += io::copy(&mut input, &mut io::sink()).map_err(Error::Io)?;
             Err(E::from(match stored {
                 _ if at.is_multiple_of(SECTOR_BYTES) => Error::NoChecksum,

@@ -27,7 +27,8 @@ pub enum Error {
     /// The database belongs to another application, such as Vault.
     #[error("this is a bbolt database, but not an etcd snapshot: it has no bucket `{0}`")]
     NoBucket(&'static str),
-    /// The snapshot has authentication enabled, and the user has not chosen what the new cluster does about that.
+    /// The snapshot has authentication enabled, and the user has not chosen what the new cluster does about
+    /// that.
     #[error(
         "this etcd cluster has authentication enabled. Add `--auth required` for a cluster that keeps its users and roles, and \
          needs a cluster key, or `--auth disabled` for a cluster in which any client can read and write all keys"

@@ -1,7 +1,8 @@
 //! A reader for the file that `etcdctl snapshot save` writes: a bbolt database followed by its SHA-256.
 //!
-//! [`Snapshot`] verifies a file, and reads its changes, its leases and a [`Summary`]. [`verify`] checks a stream that can
-//! be read only once. The file is untrusted input, and memory use does not depend on its size.
+//! [`Snapshot`] verifies a file, and reads its changes, its leases and a [`Summary`]. [`verify`] checks a
+//! stream that can be read only once. The file is untrusted input, and memory use does not depend on its
+//! size.
 //!
 //! | module | job |
 //! | --- | --- |

@@ -1,6 +1,7 @@
 //! The conversion of a member's own database, `member/snap/db`, to a snapshot.
 //!
-//! Such a file has no SHA-256 and is longer than its data. Either of its first two pages may be the current one.
+//! Such a file has no SHA-256 and is longer than its data. Either of its first two pages may be the current
+//! one.
 
 use crate::bolt::{Cursor, META_BYTES, Meta, is_snapshot};
 use crate::error::Error;
@@ -15,7 +16,8 @@ pub const UNVERIFIED: &str =
 /// The page size to assume if the first page is torn.
 const USUAL_PAGE_BYTES: u64 = 4 << 10;
 
-/// Turns a private copy of a member's database into a snapshot, in place. Returns false, and changes nothing, for any other file.
+/// Turns a private copy of a member's database into a snapshot, in place. Returns false, and changes nothing,
+/// for any other file.
 pub fn convert_member_file(copy: &File) -> Result<bool, Error> {
     let length = copy.metadata()?.len();
     let read_page = |offset| {

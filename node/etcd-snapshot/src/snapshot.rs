@@ -103,7 +103,8 @@ impl<F: ReadAt> Snapshot<F> {
 
     /// Describes the snapshot, and checks that all its changes and leases are well-formed.
     pub fn summary(&self) -> Result<Summary, Error> {
-        // Compaction removes the newest change if that is a tombstone, so the compacted revision may be the highest.
+        // Compaction removes the newest change if that is a tombstone, so the compacted revision may be the
+        // highest.
         let mut revision = 1;
         for name in ["finishedCompactRev", "scheduledCompactRev"] {
             if let Some(record) = self.find("meta", name)? {
@@ -192,8 +193,8 @@ fn verify_file(file: &impl ReadAt) -> Result<Checksum, Error> {
     Ok(checksum)
 }
 
-/// Parses a record of the bucket `key`. Returns `None` for the empty record with which `etcdutl snapshot restore
-/// --bump-revision` raises the revision.
+/// Parses a record of the bucket `key`. Returns `None` for the empty record with which
+/// `etcdutl snapshot restore --bump-revision` raises the revision.
 fn parse_change(record: Record) -> Result<Option<Change>, Error> {
     let Record { key, value, offset, .. } = record;
     let revision = parse_revision(&key, offset)?;

@@ -36,7 +36,8 @@ pub enum Authentication {
 }
 
 impl Summary {
-    /// Decides whether the new cluster requires authentication. Fails if etcd required it and the user has not chosen.
+    /// Decides whether the new cluster requires authentication. Fails if etcd required it and the user has
+    /// not chosen.
     pub fn authentication(&self, chosen: Option<Authentication>) -> Result<Authentication, Error> {
         match chosen {
             Some(chosen) => Ok(chosen),

@@ -19,7 +19,8 @@ pub fn etcd_3_4() -> Vec<u8> {
     decompress(include_bytes!("../fixtures/etcd-3.4.db.gz"))
 }
 
-/// Returns a snapshot that etcd 3.6 wrote, with the keys and leases of [`etcd_3_4`] and with authentication enabled.
+/// Returns a snapshot that etcd 3.6 wrote, with the keys and leases of [`etcd_3_4`] and with authentication
+/// enabled.
 pub fn etcd_3_6() -> Vec<u8> {
     decompress(include_bytes!("../fixtures/etcd-3.6.db.gz"))
 }
@@ -113,8 +114,8 @@ pub fn seal(file: &mut [u8]) {
     }
 }
 
-/// Appends a B+tree whose leaf elements have these flags, and returns its root page. Branch pages get no keys, because the
-/// reader ignores them.
+/// Appends a B+tree whose leaf elements have these flags, and returns its root page. Branch pages get no
+/// keys, because the reader ignores them.
 fn write_tree(file: &mut Vec<u8>, records: &Records, flags: u32) -> u64 {
     let records: Vec<_> = records.iter().collect();
     let mut level = Vec::new();

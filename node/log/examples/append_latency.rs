@@ -1,7 +1,8 @@
-//! A benchmark of durable write latency: `append_latency [DIRECTORY]`, which defaults to the current directory.
+//! A benchmark of durable write latency: `append_latency [DIRECTORY]`, which defaults to the current
+//! directory.
 //!
-//! It measures a plain 4 KiB overwrite with fdatasync as a baseline, and then a log append and sync for several batch
-//! sizes.
+//! It measures a plain 4 KiB overwrite with fdatasync as a baseline, and then a log append and sync for
+//! several batch sizes.
 
 use balsa_log::{DiskDir, DiskFile, Log, LogConfig, LogIdentity, LogStart, LogWrite, RealDisk};
 use balsa_raft::{Entry, EntryKind, HardState, Index, Term};
@@ -83,7 +84,8 @@ fn appends(log: &mut Log, count: usize, bytes: usize) -> Result<Vec<Duration>, B
         log.append(&LogWrite { entries: &entries, ..LogWrite::default() })?;
         log.sync()?;
         took.push(begin.elapsed());
-        // Compact the log and prepare the next segment outside the timed section, as a node does between writes.
+        // Compact the log and prepare the next segment outside the timed section, as a node does between
+        // writes.
         if log.size_bytes() > 48 << 20 {
             log.release(&LogStart { index: log.last_index(), term: Term(1), membership: Bytes::new() })?;
         }

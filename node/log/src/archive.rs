@@ -1,6 +1,7 @@
 //! Temporary files with released entries, which a leader keeps for a member that is catching up.
 //!
-//! The files are not part of the log: they are never synced, their index is in memory, and a restart deletes them.
+//! The files are not part of the log: they are never synced, their index is in memory, and a restart deletes
+//! them.
 
 use crate::files::DiskDir;
 use crate::record::{EntryRef, Record, Records};
@@ -88,7 +89,8 @@ impl Archive {
         Ok((entries.last().map_or(block.prev_term, |entry| entry.term), wanted))
     }
 
-    /// Deletes the oldest file if it has no entry after `last`. A file that cannot be deleted is left for the next start.
+    /// Deletes the oldest file if it has no entry after `last`. A file that cannot be deleted is left for the
+    /// next start.
     pub fn release(&mut self, last: Index) {
         if let Some(file) = self.files.first().copied().filter(|file| *file <= last) {
             self.files.remove(&file);

@@ -1,20 +1,22 @@
-//! The on-disk format of a batch: a group of records that is written and checksummed as a unit. This module performs no
-//! I/O.
+//! The on-disk format of a batch: a group of records that is written and checksummed as a unit. This module
+//! performs no I/O.
 //!
 //! ```text
 //! 0 magic u32 | 4 payload crc u32 | 8 salt u64 | 16 sequence u64 | 24 payload length u32 | 28 zero u32
 //! 32 own offset u64 | 40 synced end: segment u64 | 48 synced end: offset u64 | 56 zero u32 | 60 header crc u32
 //! 64 payload
 //! ```
-//! All fields are little-endian, and the checksums are CRC-32C. The header and the payload have separate checksums
-//! because a header often survives when its payload is torn, and recovery can still use its synced end.
+//! All fields are little-endian, and the checksums are CRC-32C. The header and the payload have separate
+//! checksums because a header often survives when its payload is torn, and recovery can still use its synced
+//! end.
 //!
-//! Every batch starts in a fresh [physical block](crate::files::BLOCK_BYTES), so a torn write never damages durable
-//! data. The payload is padded to the end of its last block with [`Marker`](crate::record::Record::Marker) records.
-//! Each sync therefore uses at least one block, however little was appended.
+//! Every batch starts in a fresh [physical block](crate::files::BLOCK_BYTES), so a torn write never damages
+//! durable data. The payload is padded to the end of its last block with
+//! [`Marker`](crate::record::Record::Marker) records. Each sync therefore uses at least one block, however
+//! little was appended.
 //!
-//! Older builds aligned batches to 512 bytes, so readers look for batches at every multiple of 512. If such a log ends
-//! in the middle of a block, writing continues in the next segment.
+//! Older builds aligned batches to 512 bytes, so readers look for batches at every multiple of 512. If such a
+//! log ends in the middle of a block, writing continues in the next segment.
 
 use crate::files::BLOCK_BYTES;
 use crate::record::MARKER;
@@ -48,7 +50,8 @@ pub(crate) struct BatchHeader {
     pub(crate) synced: Position,
 }
 
-/// A batch header that was read from a segment and passed its checksum. The payload has not been verified yet.
+/// A batch header that was read from a segment and passed its checksum. The payload has not been verified
+/// yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FoundHeader {
     pub(crate) header: BatchHeader,
@@ -62,8 +65,8 @@ impl FoundHeader {
         (self.header.offset + (HEADER_BYTES + self.payload_bytes) as u64).next_multiple_of(ALIGN_BYTES)
     }
 
-    /// Returns the batch's payload from the segment contents `image`, or `None` if it is cut short or fails its
-    /// checksum.
+    /// Returns the batch's payload from the segment contents `image`, or `None` if it is cut short or fails
+    /// its checksum.
     pub(crate) fn payload<'a>(&self, image: &'a [u8]) -> Option<&'a [u8]> {
         let begin = self.header.offset as usize + HEADER_BYTES;
         let payload = image.get(begin..begin.checked_add(self.payload_bytes)?)?;
@@ -71,8 +74,9 @@ impl FoundHeader {
     }
 }
 
-/// Completes a batch in `buffer`, which must contain `HEADER_BYTES` of reserved space followed by the payload. Pads the
-/// payload to a block boundary, without exceeding the `left` bytes that remain in the segment, and fills in the header.
+/// Completes a batch in `buffer`, which must contain `HEADER_BYTES` of reserved space followed by the
+/// payload. Pads the payload to a block boundary, without exceeding the `left` bytes that remain in the
+/// segment, and fills in the header.
 pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     assert!(buffer.len() <= left, "{} bytes at {} do not fit", buffer.len(), header.offset);
     buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES).min(left), MARKER);
@@ -93,8 +97,8 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     buffer[60..64].copy_from_slice(&header_crc.to_le_bytes());
 }
 
-/// Returns the batch header at `offset` in the segment contents `image`, if the header is valid and has this segment's
-/// salt (a per-segment value that tells its batches from stale ones in a recycled file).
+/// Returns the batch header at `offset` in the segment contents `image`, if the header is valid and has this
+/// segment's salt (a per-segment value that tells its batches from stale ones in a recycled file).
 pub(crate) fn find(image: &[u8], offset: u64, salt: u64) -> Option<FoundHeader> {
     let begin = offset as usize;
     let bytes = image.get(begin..begin.checked_add(HEADER_BYTES)?)?;

@@ -9,17 +9,18 @@ pub const RECORD_BYTES_MAX: usize = 4 << 20;
 /// The settings of a write-ahead log. An existing log can be reopened with different settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The length of new log segment files, in bytes. A log's first segment is longer if its initial entries need more
-    /// space.
+    /// The length of new log segment files, in bytes. A log's first segment is longer if its initial entries
+    /// need more space.
     pub segment_bytes: u64,
     /// The size limit for an entry's payload or an encoded membership, in bytes.
     pub max_record_bytes: usize,
-    /// The number of obsolete segment files to keep for reuse, which is much cheaper than zero-filling new files.
+    /// The number of obsolete segment files to keep for reuse, which is much cheaper than zero-filling new
+    /// files.
     pub recycle_segments: usize,
-    /// The seed from which each log segment's salt is derived. The salt is a value that every valid batch header in the
-    /// segment repeats. The seed should be unpredictable to clients, so that they cannot store a value that recovery
-    /// would mistake for a batch of log records. Any seed protects against accidental matches. The simulator passes a
-    /// deterministic seed.
+    /// The seed from which each log segment's salt is derived. The salt is a value that every valid batch
+    /// header in the segment repeats. The seed should be unpredictable to clients, so that they cannot store
+    /// a value that recovery would mistake for a batch of log records. Any seed protects against accidental
+    /// matches. The simulator passes a deterministic seed.
     pub salt: u64,
 }
 
@@ -35,11 +36,11 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Checks that `segment_bytes` is aligned, and large enough for a segment's first (base) record plus the largest
-    /// entry.
+    /// Checks that `segment_bytes` is aligned, and large enough for a segment's first (base) record plus the
+    /// largest entry.
     pub fn validate(&self) -> Result<(), LogError> {
-        // A segment's first (base) record contains a membership, so the segment's first batch can hold two payloads of
-        // the maximum size.
+        // A segment's first (base) record contains a membership, so the segment's first batch can hold two
+        // payloads of the maximum size.
         let needed = segment::HEADER_BYTES
             + (batch::HEADER_BYTES + 512) as u64
             + 2 * (self.max_record_bytes as u64 + 128);
@@ -62,8 +63,9 @@ impl LogConfig {
         Ok(())
     }
 
-    /// Returns the size at which a batch is written out without waiting for a sync, in bytes. The limit keeps the write
-    /// buffer small and wastes little space at the end of a segment. A larger record gets a batch of its own.
+    /// Returns the size at which a batch is written out without waiting for a sync, in bytes. The limit keeps
+    /// the write buffer small and wastes little space at the end of a segment. A larger record gets a batch
+    /// of its own.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         (self.segment_bytes / 8).min(2 << 20) as usize
     }

@@ -1,12 +1,13 @@
-//! Atomic, durable writes of small files. A crash leaves either the old contents or the new ones, never a mix.
+//! Atomic, durable writes of small files. A crash leaves either the old contents or the new ones, never a
+//! mix.
 
 use crate::DiskDir;
 use std::io;
 
 const BYTES_MAX: u64 = 16 << 20;
 
-/// Atomically creates or replaces the file `name`, by writing a temporary file and renaming it. The file is durable on
-/// return.
+/// Atomically creates or replaces the file `name`, by writing a temporary file and renaming it. The file is
+/// durable on return.
 pub fn write(dir: &DiskDir, name: &str, bytes: &[u8]) -> io::Result<()> {
     let (path, new) = (dir.path.join(name), dir.path.join(format!("{name}.new")));
     dir.disk.create_dir_all(&dir.path)?;
@@ -20,7 +21,8 @@ pub fn write(dir: &DiskDir, name: &str, bytes: &[u8]) -> io::Result<()> {
     dir.disk.sync_dir(&dir.path)
 }
 
-/// Reads the whole file `name`, or returns `None` if it does not exist. A file larger than 16 MiB is an error.
+/// Reads the whole file `name`, or returns `None` if it does not exist. A file larger than 16 MiB is an
+/// error.
 pub fn read(dir: &DiskDir, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = dir.path.join(name);
     if !dir.disk.exists(&path)? {

@@ -3,12 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 
-/// An error from writing to the log. Unless a variant says otherwise, the log is unusable afterwards: the node must
-/// stop, and reopen the log to find out which writes are durable.
+/// An error from writing to the log. Unless a variant says otherwise, the log is unusable afterwards: the
+/// node must stop, and reopen the log to find out which writes are durable.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// A disk operation failed. It is never retried, because the page cache cannot be trusted after a failed fsync
-    /// ("fsyncgate"; see also ATC 2020).
+    /// A disk operation failed. It is never retried, because the page cache cannot be trusted after a failed
+    /// fsync ("fsyncgate"; see also ATC 2020).
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
         /// The name of the disk operation that failed, such as "write" or "sync".
@@ -18,8 +18,8 @@ pub enum LogError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The disk is full. The log is unchanged and remains usable: release entries that are no longer needed, then
-    /// retry.
+    /// The disk is full. The log is unchanged and remains usable: release entries that are no longer needed,
+    /// then retry.
     #[error("the disk is full: cannot allocate {}: {source}", path.display())]
     Full {
         /// The file that could not be allocated.
@@ -27,10 +27,12 @@ pub enum LogError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The log rejects all writes because an earlier operation failed. Contains that operation's error message.
+    /// The log rejects all writes because an earlier operation failed. Contains that operation's error
+    /// message.
     #[error("the log accepts no writes since an earlier failure: {0}")]
     Poisoned(String),
-    /// A log cannot be created, because the directory already contains one. The existing log was left unchanged.
+    /// A log cannot be created, because the directory already contains one. The existing log was left
+    /// unchanged.
     #[error("{} already contains a log", .0.display())]
     Exists(PathBuf),
     /// A payload exceeds `max_record_bytes`. The log is unchanged and remains usable.
@@ -46,7 +48,8 @@ pub enum LogError {
     Config(String),
 }
 
-/// An error from opening the log. A failed open destroys no data, except for a torn tail that was never acknowledged.
+/// An error from opening the log. A failed open destroys no data, except for a torn tail that was never
+/// acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The directory contains no log.

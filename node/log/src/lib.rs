@@ -1,9 +1,9 @@
-//! The write-ahead log (WAL) that stores Raft's persistent state: the term, the vote and the log entries (Raft thesis
-//! 3.8).
+//! The write-ahead log (WAL) that stores Raft's persistent state: the term, the vote and the log entries
+//! (Raft thesis 3.8).
 //!
-//! [`Log::append`] buffers a write, which is durable once [`Log::sync`] returns `Ok`. Entry payloads and memberships
-//! are opaque bytes. The log has no threads, clock or randomness of its own, and reads entries back only when it is
-//! opened or [verified](Verifier). `docs/internals/log.md` is a guided tour.
+//! [`Log::append`] buffers a write, which is durable once [`Log::sync`] returns `Ok`. Entry payloads and
+//! memberships are opaque bytes. The log has no threads, clock or randomness of its own, and reads entries
+//! back only when it is opened or [verified](Verifier). `docs/internals/log.md` is a guided tour.
 //!
 //! The log is a directory of fixed-length segment files:
 //! ```text
@@ -14,13 +14,13 @@
 //! 000000000000000a.new    segment being created, not yet part of the log
 //! 00000000000f4240.archive  released entries for a member that is catching up; not part of the log
 //! ```
-//! **Group commit.** `append` encodes records into a buffer. `sync` writes the buffer as one checksummed batch and
-//! calls fdatasync once, however many appends it covers.
+//! **Group commit.** `append` encodes records into a buffer. `sync` writes the buffer as one checksummed
+//! batch and calls fdatasync once, however many appends it covers.
 //!
-//! **Recovery.** Each batch header records the *synced end*: the position up to which the log was durable when the
-//! batch was written. Invalid data before any synced end is corruption of data that may have been acknowledged, so the
-//! log refuses to open. Invalid data after all of them is a *torn tail* left by a crash, and is discarded
-//! (protocol-aware recovery, FAST '18).
+//! **Recovery.** Each batch header records the *synced end*: the position up to which the log was durable
+//! when the batch was written. Invalid data before any synced end is corruption of data that may have been
+//! acknowledged, so the log refuses to open. Invalid data after all of them is a *torn tail* left by a crash,
+//! and is discarded (protocol-aware recovery, FAST '18).
 //!
 //! ```
 //! use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, LogStart, LogWrite, SimDisk};
@@ -45,7 +45,8 @@
 //! # Invariants
 //! - A segment gets its `.log` name only after its header is durable.
 //! - The log moves on to the next segment only after the current one is completely durable.
-//! - Segments are removed oldest first, one at a time, and only after a durable record shows that they are not needed.
+//! - Segments are removed oldest first, one at a time, and only after a durable record shows that they are
+//!   not needed.
 //!
 //! # Reading order
 //! 1. [`files`]: the disk abstraction, real or simulated.

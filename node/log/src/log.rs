@@ -1,4 +1,5 @@
-//! The public API of the write-ahead log. The crate documentation describes the write path and the invariants.
+//! The public API of the write-ahead log. The crate documentation describes the write path and the
+//! invariants.
 
 use crate::batch;
 use crate::config::LogConfig;
@@ -15,17 +16,18 @@ use crate::writer::{BATCH_OVERHEAD_BYTES, LAST_BATCH_OVERHEAD_BYTES, Writer};
 use balsa_raft::{Entry, HardState, Index};
 use std::collections::VecDeque;
 
-/// The space, in bytes, that must remain in existing segments to write a durability marker (a batch that records that
-/// all earlier data is durable) without creating a segment.
+/// The space, in bytes, that must remain in existing segments to write a durability marker (a batch that
+/// records that all earlier data is durable) without creating a segment.
 const MARKER_BYTES_MAX: u64 = batch::ALIGN_BYTES;
 
-/// The changes that the Raft core persists in one write. The fields are applied in order, and empty fields are skipped.
+/// The changes that the Raft core persists in one write. The fields are applied in order, and empty fields
+/// are skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogWrite<'a> {
     /// The new term and vote, if either has changed.
     pub hard_state: Option<HardState>,
-    /// If set, discards all entries and restarts the log after this snapshot position. The snapshot must already be
-    /// durable.
+    /// If set, discards all entries and restarts the log after this snapshot position. The snapshot must
+    /// already be durable.
     pub reset: Option<&'a LogStart>,
     /// Consecutive entries to append. Existing entries at or after the first new index are truncated.
     pub entries: &'a [Entry],
@@ -33,21 +35,23 @@ pub struct LogWrite<'a> {
 
 /// A write-ahead log that is open for appending.
 ///
-/// Writes perform blocking I/O. Dropping the log does not flush it: unsynced writes may be lost, as in a crash.
+/// Writes perform blocking I/O. Dropping the log does not flush it: unsynced writes may be lost, as in a
+/// crash.
 pub struct Log {
     writer: Writer,
-    /// The sequence number of the batch that follows the last durability marker (a batch that records that all earlier
-    /// data is durable). Until a batch with this number is written, the log needs no new marker.
+    /// The sequence number of the batch that follows the last durability marker (a batch that records that
+    /// all earlier data is durable). Until a batch with this number is written, the log needs no new marker.
     marked_until: Option<u64>,
-    /// Whether to look for segment files that are no longer needed, and recycle or delete them, after the next sync.
+    /// Whether to look for segment files that are no longer needed, and recycle or delete them, after the
+    /// next sync.
     retire_wanted: bool,
 }
 
 impl Log {
     /// Creates a log, and its directory if necessary. The directory must not already contain a log.
     ///
-    /// Creation is atomic and durable. After a crash, either the complete log exists, or [`Log::exists`] returns false
-    /// and `create` can be called again.
+    /// Creation is atomic and durable. After a crash, either the complete log exists, or [`Log::exists`]
+    /// returns false and `create` can be called again.
     ///
     /// # Panics
     /// Panics if `entries` do not directly follow `start`.
@@ -73,8 +77,8 @@ impl Log {
         let active = segments.plan(1, len_bytes, Purpose::Entries).make()?;
         let writer = Writer::new(segments, state, active, segment::HEADER_BYTES, 1);
         let mut log = Log { writer, marked_until: None, retire_wanted: false };
-        // Write all initial entries into one segment under a temporary name, so that a crash cannot leave a partial
-        // log.
+        // Write all initial entries into one segment under a temporary name, so that a crash cannot leave a
+        // partial log.
         for entry in entries {
             log.writer.push(&Record::Entry(EntryRef::of(entry)))?;
         }
@@ -90,7 +94,8 @@ impl Log {
         Ok(!Listing::read(dir)?.live.is_empty())
     }
 
-    /// Opens the log, runs crash recovery, and returns the log with its contents. Everything returned is durable.
+    /// Opens the log, runs crash recovery, and returns the log with its contents. Everything returned is
+    /// durable.
     pub fn open(
         dir: DiskDir,
         config: LogConfig,
@@ -108,8 +113,8 @@ impl Log {
         let marked_until = opened.marked.then(|| writer.next_batch());
         let mut log = Log { writer, marked_until, retire_wanted: false };
         log.writer.retire()?;
-        // A full disk must not prevent the node from starting. Until the segment reserved for a full disk exists again,
-        // the log rejects entries but accepts other records, such as votes.
+        // A full disk must not prevent the node from starting. Until the segment reserved for a full disk
+        // exists again, the log rejects entries but accepts other records, such as votes.
         match log.writer.segments.make_reserve() {
             Ok(()) => log.mark()?,
             Err(LogError::Full { .. }) if log.ready_bytes() >= MARKER_BYTES_MAX => log.mark()?,
@@ -124,8 +129,8 @@ impl Log {
         self.writer.verifier()
     }
 
-    /// Continues in a new segment, because an existing one is damaged. The existing segments are deleted instead of recycled
-    /// once their entries are released. [`LogError::Full`] leaves the log unchanged.
+    /// Continues in a new segment, because an existing one is damaged. The existing segments are deleted
+    /// instead of recycled once their entries are released. [`LogError::Full`] leaves the log unchanged.
     pub fn abandon_segments(&mut self) -> Result<(), LogError> {
         self.sync()?;
         self.writer.abandon_segments()?;
@@ -133,15 +138,16 @@ impl Log {
         self.sync()
     }
 
-    /// Buffers a write. It becomes durable at the next [`Log::sync`], which covers all earlier appends with one fsync
-    /// (group commit).
+    /// Buffers a write. It becomes durable at the next [`Log::sync`], which covers all earlier appends with
+    /// one fsync (group commit).
     ///
-    /// [`LogError::TooLarge`] and [`LogError::Full`] leave the log unchanged. A full disk rejects only writes that
-    /// contain entries; votes, releases and resets use a reserved segment.
+    /// [`LogError::TooLarge`] and [`LogError::Full`] leave the log unchanged. A full disk rejects only writes
+    /// that contain entries; votes, releases and resets use a reserved segment.
     ///
     /// # Panics
-    /// Panics if the entries are not consecutive, leave a gap, or lie at or before the log's start. Also panics if the
-    /// term decreases or the vote changes within a term. The Raft core never produces such writes.
+    /// Panics if the entries are not consecutive, leave a gap, or lie at or before the log's start. Also
+    /// panics if the term decreases or the vote changes within a term. The Raft core never produces such
+    /// writes.
     pub fn append(&mut self, write: &LogWrite<'_>) -> Result<(), LogError> {
         self.writer.check()?;
         let LogWrite { hard_state, reset, entries } = *write;
@@ -166,8 +172,8 @@ impl Log {
         Ok(())
     }
 
-    /// Writes all buffered appends and makes them durable. After a failure, the unsynced appends may or may not be
-    /// durable, and every later write fails.
+    /// Writes all buffered appends and makes them durable. After a failure, the unsynced appends may or may
+    /// not be durable, and every later write fails.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.writer.check()?;
         self.writer.sync()?;
@@ -178,10 +184,11 @@ impl Log {
         Ok(())
     }
 
-    /// Syncs the log, and then writes a marker batch which records that all earlier data is durable. Recovery can then
-    /// tell later corruption of that data from a torn tail.
+    /// Syncs the log, and then writes a marker batch which records that all earlier data is durable. Recovery
+    /// can then tell later corruption of that data from a torn tail.
     ///
-    /// Call this when the log is idle and before shutdown. It does nothing if the log already ends with a marker batch.
+    /// Call this when the log is idle and before shutdown. It does nothing if the log already ends with a
+    /// marker batch.
     pub fn mark(&mut self) -> Result<(), LogError> {
         self.sync()?;
         if self.marked_until != Some(self.writer.next_batch()) {
@@ -192,11 +199,11 @@ impl Log {
         Ok(())
     }
 
-    /// Compacts the log by releasing the entries up to `to.index`, whose effects must already be durable in the state
-    /// machine.
+    /// Compacts the log by releasing the entries up to `to.index`, whose effects must already be durable in
+    /// the state machine.
     ///
-    /// This syncs all buffered appends, and then recycles or deletes obsolete segments. It does nothing if the log
-    /// already starts at or after `to`.
+    /// This syncs all buffered appends, and then recycles or deletes obsolete segments. It does nothing if
+    /// the log already starts at or after `to`.
     ///
     /// # Panics
     /// Panics if `to` is past the last entry.
@@ -211,19 +218,19 @@ impl Log {
         self.sync()
     }
 
-    /// Returns a handle with which another thread can create the next segment in advance, or `None` if that segment
-    /// exists or has already been requested.
+    /// Returns a handle with which another thread can create the next segment in advance, or `None` if that
+    /// segment exists or has already been requested.
     ///
-    /// Without this, the write that fills a segment waits while a new one is zero-filled (tens of milliseconds) or
-    /// recycled (a few milliseconds). [`LogError::Full`] means that the disk had no space for the previously requested
-    /// segment, and leaves the log unchanged.
+    /// Without this, the write that fills a segment waits while a new one is zero-filled (tens of
+    /// milliseconds) or recycled (a few milliseconds). [`LogError::Full`] means that the disk had no space
+    /// for the previously requested segment, and leaves the log unchanged.
     pub fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
         self.writer.check()?;
         self.writer.next_segment()
     }
 
-    /// Returns the number of bytes written to the log's segments, including released entries whose segments have not
-    /// been removed yet.
+    /// Returns the number of bytes written to the log's segments, including released entries whose segments
+    /// have not been removed yet.
     pub fn size_bytes(&self) -> u64 {
         let extents = &self.writer.state.extents;
         let full = extents.iter().take(extents.len().saturating_sub(1)).map(|extent| extent.len_bytes);
@@ -236,15 +243,15 @@ impl Log {
         live.sum::<u64>() + self.writer.segments.idle_bytes()
     }
 
-    /// Returns the number of bytes that still fit into the segment being written and those created in advance. Writing
-    /// more needs additional disk space, unless a spare segment file can be recycled; the spare reserved for a full
-    /// disk does not count.
+    /// Returns the number of bytes that still fit into the segment being written and those created in
+    /// advance. Writing more needs additional disk space, unless a spare segment file can be recycled; the
+    /// spare reserved for a full disk does not count.
     pub fn ready_bytes(&self) -> u64 {
         self.writer.ready_bytes()
     }
 
-    /// Returns the free space on the log's file system, in bytes. If the query fails, the log rejects all further
-    /// writes.
+    /// Returns the free space on the log's file system, in bytes. If the query fails, the log rejects all
+    /// further writes.
     pub fn free_bytes(&mut self) -> Result<u64, LogError> {
         self.writer.free_bytes()
     }
@@ -264,8 +271,8 @@ impl Log {
         self.start().index.next()
     }
 
-    /// Returns the index of the last appended entry, which may not be durable yet. For an empty log, this is the start
-    /// index.
+    /// Returns the index of the last appended entry, which may not be durable yet. For an empty log, this is
+    /// the start index.
     pub fn last_index(&self) -> Index {
         self.writer.state.last
     }
@@ -285,7 +292,8 @@ fn check_sizes(config: &LogConfig, entries: &[Entry], start: Option<&LogStart>) 
     }
 }
 
-/// Checks that a segment of the configured size can hold its first (base) record plus a record of the maximum size.
+/// Checks that a segment of the configured size can hold its first (base) record plus a record of the maximum
+/// size.
 fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
     let needed = segment::HEADER_BYTES
         + (state.base().encoded_bytes() + config.max_record_bytes + 2 * LAST_BATCH_OVERHEAD_BYTES) as u64;
@@ -299,8 +307,8 @@ fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Returns the segment length needed for all initial entries of a new log, in bytes. Keeping them in one segment lets a
-/// single rename create the log atomically.
+/// Returns the segment length needed for all initial entries of a new log, in bytes. Keeping them in one
+/// segment lets a single rename create the log atomically.
 fn first_segment_bytes(config: &LogConfig, state: &State, entries: &[Entry]) -> u64 {
     let entries_bytes = entries.iter().map(|e| Record::Entry(EntryRef::of(e)).encoded_bytes()).sum::<usize>();
     let records_bytes = entries_bytes + state.base().encoded_bytes() + Record::Marker.encoded_bytes();

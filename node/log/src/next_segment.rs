@@ -1,7 +1,8 @@
 //! Background creation of the next segment file.
 //!
-//! Zero-filling or recycling a file takes several syncs, which should not delay writes. A background thread normally
-//! creates the segment. If the log needs it before that thread has started, the log creates it itself.
+//! Zero-filling or recycling a file takes several syncs, which should not delay writes. A background thread
+//! normally creates the segment. If the log needs it before that thread has started, the log creates it
+//! itself.
 
 use crate::error::LogError;
 use crate::segments::{Plan, Segment};
@@ -10,7 +11,8 @@ use std::sync::Arc;
 
 /// A handle for creating a log's next segment on another thread.
 ///
-/// Calling [`NextSegment::make`] is optional, but the call must return before the log's directory is opened again.
+/// Calling [`NextSegment::make`] is optional, but the call must return before the log's directory is opened
+/// again.
 #[derive(Clone)]
 pub struct NextSegment(Arc<Mutex<Preparation>>);
 
@@ -26,8 +28,8 @@ impl NextSegment {
         NextSegment(Arc::new(Mutex::new(Preparation { plan: Some(plan), made: None })))
     }
 
-    /// Creates the next log segment, unless it has already been created. Returns only fatal errors, not a full disk.
-    /// The log reports the same error when it collects the segment.
+    /// Creates the next log segment, unless it has already been created. Returns only fatal errors, not a
+    /// full disk. The log reports the same error when it collects the segment.
     pub fn make(&self) -> Result<(), String> {
         let mut preparation = self.0.lock();
         preparation.make();
@@ -37,8 +39,8 @@ impl NextSegment {
         }
     }
 
-    /// Takes the new segment or its creation error. Creates the segment first if no thread has started to, or waits for
-    /// the thread that is creating it.
+    /// Takes the new segment or its creation error. Creates the segment first if no thread has started to, or
+    /// waits for the thread that is creating it.
     pub(crate) fn finish(&self) -> Option<Result<Segment, LogError>> {
         let mut preparation = self.0.lock();
         preparation.make();

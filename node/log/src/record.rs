@@ -1,7 +1,8 @@
 //! Encoding and decoding of log records, which make up the payload of a batch.
 //!
-//! A record is a one-byte type tag followed by little-endian fields. Byte strings are prefixed with a 32-bit length. An
-//! unknown tag is an error and is never skipped, because the record could change the log's contents (hazard 49).
+//! A record is a one-byte type tag followed by little-endian fields. Byte strings are prefixed with a 32-bit
+//! length. An unknown tag is an error and is never skipped, because the record could change the log's
+//! contents (hazard 49).
 
 use crate::segment::{u32_at, u64_at};
 use balsa_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
@@ -15,16 +16,16 @@ pub(crate) enum Record<'a> {
     Entry(EntryRef<'a>),
     /// Removes all log entries after the given index.
     Truncate(Index),
-    /// Removes all entries and restarts the log after the given position. This record is written when a snapshot is
-    /// installed.
+    /// Removes all entries and restarts the log after the given position. This record is written when a
+    /// snapshot is installed.
     Reset(StartRef<'a>),
     /// Compacts the log: the entries up to the given position are no longer needed.
     Release(StartRef<'a>),
-    /// A record without content, used to pad a batch to a block boundary. A batch of only markers exists for its
-    /// header, which records how far the log is durable.
+    /// A record without content, used to pad a batch to a block boundary. A batch of only markers exists for
+    /// its header, which records how far the log is durable.
     Marker,
-    /// The first record of every segment. It summarizes all earlier records as the hard state, the log start and the
-    /// last index, so that replay can begin at this segment.
+    /// The first record of every segment. It summarizes all earlier records as the hard state, the log start
+    /// and the last index, so that replay can begin at this segment.
     Base(HardState, StartRef<'a>, Index),
 }
 
@@ -135,8 +136,8 @@ fn put_start(out: &mut Vec<u8>, start: StartRef<'_>) {
     put_bytes(out, start.membership);
 }
 
-/// An iterator over the records in a batch's payload. It yields a run of padding markers as a single record, because a
-/// typical batch is padded with thousands of them.
+/// An iterator over the records in a batch's payload. It yields a run of padding markers as a single record,
+/// because a typical batch is padded with thousands of them.
 pub(crate) struct Records<'a> {
     rest: &'a [u8],
 }

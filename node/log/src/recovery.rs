@@ -1,13 +1,14 @@
-//! Crash recovery: replays the log, and tells a torn tail from corruption (protocol-aware recovery, FAST '18; hazards
-//! 24, 28 and 39 to 41).
+//! Crash recovery: replays the log, and tells a torn tail from corruption (protocol-aware recovery, FAST '18;
+//! hazards 24, 28 and 39 to 41).
 //!
-//! Replay stops at the first batch that is invalid or out of sequence. That position is either the end of the durable
-//! data or the site of corruption. To decide which, recovery scans the rest of the log for valid batch headers. Each
-//! header contains a *synced end*, the position up to which the log was durable when the batch was written.
-//! - If a synced end lies past the position where replay stopped, data that may have been acknowledged is corrupt, and
-//!   the log refuses to open.
-//! - Otherwise, the remainder is a torn tail. Recovery overwrites it with zeros and syncs, so that it cannot reappear
-//!   after a later crash.
+//! Replay stops at the first batch that is invalid or out of sequence. That position is either the end of the
+//! durable data or the site of corruption. To decide which, recovery scans the rest of the log for valid
+//! batch headers. Each header contains a *synced end*, the position up to which the log was durable when the
+//! batch was written.
+//! - If a synced end lies past the position where replay stopped, data that may have been acknowledged is
+//!   corrupt, and the log refuses to open.
+//! - Otherwise, the remainder is a torn tail. Recovery overwrites it with zeros and syncs, so that it cannot
+//!   reappear after a later crash.
 //!
 //! Recovery holds one segment and the live entries in memory.
 
@@ -32,8 +33,8 @@ pub struct Recovered {
     pub start: LogStart,
     /// The consecutive entries that follow the log's start position.
     pub entries: Vec<Entry>,
-    /// The size of the torn tail (the incomplete writes left by a crash) that recovery discarded, in bytes. It is 0
-    /// after a clean shutdown.
+    /// The size of the torn tail (the incomplete writes left by a crash) that recovery discarded, in bytes.
+    /// It is 0 after a clean shutdown.
     pub torn_tail_bytes: u64,
 }
 
@@ -61,8 +62,9 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     // The log has passed all corruption checks, so recovery can now safely modify its files.
     let torn_tail_bytes = torn.iter().map(|torn| torn.end - torn.begin).sum();
     for torn in torn {
-        // A torn tail that starts in the middle of a block shares that block with durable data, so zeroing the tail is
-        // unsafe. In that case, writing continues in the next segment, and the tail stays invalid.
+        // A torn tail that starts in the middle of a block shares that block with durable data, so zeroing
+        // the tail is unsafe. In that case, writing continues in the next segment, and the tail stays
+        // invalid.
         if torn.begin.is_multiple_of(BLOCK_BYTES as u64) {
             zero(&live[torn.at], torn.begin, torn.end)?;
         }
@@ -74,8 +76,8 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     segments.prepared = live.split_off(active + 1).into();
     clear_leftovers(&mut segments, &listing)?;
     let Some(active) = live.pop() else { unreachable!("{} of {} segments", active, listing.live.len()) };
-    // Data past the position that the last batch recorded as synced may have been read from the page cache without
-    // being durable.
+    // Data past the position that the last batch recorded as synced may have been read from the page cache
+    // without being durable.
     let unsynced = if synced.segment == active.header.sequence { synced.offset } else { 0 };
     rewrite_and_sync(&active, unsynced.max(segment::HEADER_BYTES), end)?;
     segments::sync_dir(&segments.dir)?;
@@ -91,8 +93,8 @@ pub(crate) fn open(dir: DiskDir, config: LogConfig, identity: LogIdentity) -> Re
     })
 }
 
-/// Checks that [`open`] would find all batches before `unsynced_batch` and all segments up to `newest_segment`, without
-/// changing the log. The reads bypass the page cache if possible.
+/// Checks that [`open`] would find all batches before `unsynced_batch` and all segments up to
+/// `newest_segment`, without changing the log. The reads bypass the page cache if possible.
 pub(crate) fn verify(
     dir: &DiskDir,
     identity: LogIdentity,
@@ -167,7 +169,8 @@ fn open_live(
     Ok(live)
 }
 
-/// Deletes unfinished `.new` segments, and spare segments that have the wrong length or exceed the configured number.
+/// Deletes unfinished `.new` segments, and spare segments that have the wrong length or exceed the configured
+/// number.
 fn clear_leftovers(segments: &mut Segments, listing: &Listing) -> Result<(), LogError> {
     for &sequence in &listing.new {
         let path = segments.path(&segment::new_name(sequence));
@@ -234,8 +237,8 @@ impl Scan {
         segment.file.read_exact_at(&mut self.image, 0).context("read", &segment.path)
     }
 
-    /// Replays batches until one is invalid or out of sequence. Returns the index in `live` of the segment where replay
-    /// stopped, and the byte offset in that segment.
+    /// Replays batches until one is invalid or out of sequence. Returns the index in `live` of the segment
+    /// where replay stopped, and the byte offset in that segment.
     fn read_all(&mut self, live: &[Segment]) -> Result<(usize, u64), OpenError> {
         let mut at = 0;
         self.load(&live[at])?;
@@ -300,8 +303,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Examines the log after the last valid batch. Returns the ranges of the torn tail, or an error if a later batch
-    /// header shows that durable data is corrupt.
+    /// Examines the log after the last valid batch. Returns the ranges of the torn tail, or an error if a
+    /// later batch header shows that durable data is corrupt.
     fn find_torn_tail(&mut self, live: &[Segment], active: usize, end: u64) -> Result<Vec<Torn>, OpenError> {
         let here = Position { segment: live[active].header.sequence, offset: end };
         let mut torn = Vec::new();
@@ -332,7 +335,8 @@ impl Scan {
 
 /// The part of a torn tail (the incomplete writes left by a crash) that lies in one log segment.
 struct Torn {
-    /// The index of the segment that holds the torn (incompletely written) bytes, in the list of the log's segments.
+    /// The index of the segment that holds the torn (incompletely written) bytes, in the list of the log's
+    /// segments.
     at: usize,
     /// The byte offset in the segment at which the torn (incompletely written) bytes start.
     begin: u64,
@@ -342,10 +346,10 @@ struct Torn {
 
 /// Makes part of a segment durable by rewriting it unchanged and syncing it.
 ///
-/// The previous process may have died before syncing this range, or its sync may have failed. After a failed sync, the
-/// kernel marks the pages clean and keeps serving them from the cache, and the next sync succeeds without writing them
-/// (hazard 38, ATC 2020). A sync alone would therefore prove nothing. Whole blocks are rewritten, because a power loss
-/// during a partial block write can destroy the block.
+/// The previous process may have died before syncing this range, or its sync may have failed. After a failed
+/// sync, the kernel marks the pages clean and keeps serving them from the cache, and the next sync succeeds
+/// without writing them (hazard 38, ATC 2020). A sync alone would therefore prove nothing. Whole blocks are
+/// rewritten, because a power loss during a partial block write can destroy the block.
 fn rewrite_and_sync(segment: &Segment, begin: u64, end: u64) -> Result<(), LogError> {
     let block = BLOCK_BYTES as u64;
     let (begin, end) = (begin - begin % block, end.next_multiple_of(block).min(segment.header.len_bytes));

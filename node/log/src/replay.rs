@@ -1,9 +1,9 @@
-//! Log replay: rebuilds the contents of [`Recovered`](crate::Recovered) from a sequence of records. This module
-//! performs no I/O.
+//! Log replay: rebuilds the contents of [`Recovered`](crate::Recovered) from a sequence of records. This
+//! module performs no I/O.
 //!
-//! Replay starts at the base record of the oldest segment, which may refer to entries in segments that have since been
-//! deleted. That is valid only if later records release or remove those entries. Truncations are always replayed, so a
-//! removed entry never comes back (hazard 24).
+//! Replay starts at the base record of the oldest segment, which may refer to entries in segments that have
+//! since been deleted. That is valid only if later records release or remove those entries. Truncations are
+//! always replayed, so a removed entry never comes back (hazard 24).
 
 use crate::record::{EntryRef, Record};
 use crate::state::State;
@@ -13,10 +13,11 @@ use std::collections::VecDeque;
 
 pub(crate) struct Replay {
     pub(crate) state: State,
-    /// The live entries replayed so far. They are consecutive, and start after both the log's start and the entries in
-    /// deleted segments (`missing`).
+    /// The live entries replayed so far. They are consecutive, and start after both the log's start and the
+    /// entries in deleted segments (`missing`).
     pub(crate) entries: VecDeque<Entry>,
-    /// The last index of the entries that were in deleted segments and could not be read, or 0 if there are none.
+    /// The last index of the entries that were in deleted segments and could not be read, or 0 if there are
+    /// none.
     missing: Index,
     payloads: Payloads,
 }
@@ -29,8 +30,8 @@ pub(crate) enum Payloads {
 }
 
 impl Replay {
-    /// Starts replay from the first record of the oldest segment, which must be a base record (a summary of all earlier
-    /// records).
+    /// Starts replay from the first record of the oldest segment, which must be a base record (a summary of
+    /// all earlier records).
     pub(crate) fn begin(first: &Record<'_>, payloads: Payloads) -> Result<Replay, String> {
         let Record::Base(hard_state, start, last) = *first else {
             return Err(format!("the log begins with {first:?} instead of a base record"));
@@ -74,7 +75,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks, after replaying the last record, that no entry which the log still needs was in a deleted segment file.
+    /// Checks, after replaying the last record, that no entry which the log still needs was in a deleted
+    /// segment file.
     pub(crate) fn finish(&self) -> Result<(), String> {
         if self.missing > self.state.start.index {
             return Err(format!(

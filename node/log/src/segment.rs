@@ -9,8 +9,8 @@ pub(crate) const HEADER_BYTES: u64 = BLOCK_BYTES as u64;
 /// The on-disk format version that this build reads and writes.
 pub(crate) const VERSION: u32 = 1;
 
-/// The cluster and node that own a log. Every segment header stores them, so that no other node can open the log by
-/// mistake.
+/// The cluster and node that own a log. Every segment header stores them, so that no other node can open the
+/// log by mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogIdentity {
     /// The cluster ID.
@@ -29,10 +29,11 @@ pub(crate) struct SegmentHeader {
     pub(crate) identity: LogIdentity,
     /// The segment's sequence number. Segments are numbered consecutively from 1.
     pub(crate) sequence: u64,
-    /// The length of the file, which is fixed at creation. A shorter file has been truncated and has lost data.
+    /// The length of the file, which is fixed at creation. A shorter file has been truncated and has lost
+    /// data.
     pub(crate) len_bytes: u64,
-    /// A per-segment value that every batch header repeats. Stale batches in a recycled file have a different salt, so
-    /// recovery ignores them.
+    /// A per-segment value that every batch header repeats. Stale batches in a recycled file have a different
+    /// salt, so recovery ignores them.
     pub(crate) salt: u64,
 }
 
@@ -58,8 +59,8 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes the header at the start of `bytes`. All format versions share the header layout, so the caller can read
-    /// the version and check it.
+    /// Decodes the header at the start of `bytes`. All format versions share the header layout, so the caller
+    /// can read the version and check it.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, &'static str> {
         let Some(bytes) = bytes.get(..ENCODED_BYTES) else { return Err("the file is shorter than a header") };
         if bytes[..8] != MAGIC {
@@ -78,8 +79,8 @@ impl SegmentHeader {
     }
 }
 
-/// Returns the file name of a segment that is part of the log. The number is fixed-width hex, so names sort in log
-/// order.
+/// Returns the file name of a segment that is part of the log. The number is fixed-width hex, so names sort
+/// in log order.
 pub(crate) fn live_name(sequence: u64) -> String {
     format!("{sequence:016x}.log")
 }

@@ -1,10 +1,10 @@
 //! The life cycle of segment files: creation, publication, recycling and deletion.
 //!
 //! Renames and syncs are ordered so that a crash at any point leaves a valid log:
-//! - A new segment starts under a name that recovery does not replay (`.new`, or `.spare` if it is recycled). It is
-//!   *published*, that is, renamed to `.log`, only after its header is durable.
-//! - A segment is *retired* by renaming it to `.spare` or deleting it. The directory is synced before the file is
-//!   reused and before the next segment is retired, so the `.log` sequence numbers never have a gap.
+//! - A new segment starts under a name that recovery does not replay (`.new`, or `.spare` if it is recycled).
+//!   It is *published*, that is, renamed to `.log`, only after its header is durable.
+//! - A segment is *retired* by renaming it to `.spare` or deleting it. The directory is synced before the
+//!   file is reused and before the next segment is retired, so the `.log` sequence numbers never have a gap.
 //! - A segment is retired only after a durable record shows that it is no longer needed.
 
 use crate::config::LogConfig;
@@ -15,18 +15,18 @@ use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// The number of spare segment files reserved for writing Raft votes and log compaction (release) records when the disk
-/// is full. Compaction frees space only if its own record can be written (hazard 43).
+/// The number of spare segment files reserved for writing Raft votes and log compaction (release) records
+/// when the disk is full. Compaction frees space only if its own record can be written (hazard 43).
 const RESERVE_SEGMENTS: usize = 1;
 
-/// The kind of record that a new segment is needed for, which decides whether the segment reserved for a full disk may
-/// be used.
+/// The kind of record that a new segment is needed for, which decides whether the segment reserved for a full
+/// disk may be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// The new segment is for Raft entries, which must not use the segment reserved for a full disk.
     Entries,
-    /// The new segment is for a record other than an entry (a vote, log compaction, log reset or durability marker),
-    /// which may use the segment reserved for a full disk.
+    /// The new segment is for a record other than an entry (a vote, log compaction, log reset or durability
+    /// marker), which may use the segment reserved for a full disk.
     Control,
 }
 
@@ -79,8 +79,8 @@ pub(crate) struct Segments {
     pub(crate) identity: LogIdentity,
     /// Empty segments that were added to the log in advance, in sequence order.
     pub(crate) prepared: VecDeque<Segment>,
-    /// The sequence numbers of segment files that the log no longer needs, and that have the configured length and can
-    /// be reused.
+    /// The sequence numbers of segment files that the log no longer needs, and that have the configured
+    /// length and can be reused.
     pub(crate) spares: Vec<u64>,
 }
 
@@ -89,8 +89,8 @@ impl Segments {
         self.dir.path.join(name)
     }
 
-    /// Plans a new log segment, recycling a spare file if one is available. Only control records, such as votes, may
-    /// take the last spare, which is reserved for a full disk.
+    /// Plans a new log segment, recycling a spare file if one is available. Only control records, such as
+    /// votes, may take the last spare, which is reserved for a full disk.
     pub(crate) fn plan(&mut self, sequence: u64, len_bytes: u64, purpose: Purpose) -> Plan {
         let kept = match purpose {
             Purpose::Entries => RESERVE_SEGMENTS,
@@ -102,12 +102,12 @@ impl Segments {
         Plan { dir: self.dir.clone(), header, spare }
     }
 
-    /// Creates the segment reserved for a full disk, if there is no spare segment. A failure leaves the log's contents
-    /// unchanged.
+    /// Creates the segment reserved for a full disk, if there is no spare segment. A failure leaves the log's
+    /// contents unchanged.
     pub(crate) fn make_reserve(&mut self) -> Result<(), LogError> {
         if self.spares.len() < RESERVE_SEGMENTS {
-            // Segment sequence numbers start at 1, so the file name for number 0 cannot collide with a retired
-            // segment's.
+            // Segment sequence numbers start at 1, so the file name for number 0 cannot collide with a
+            // retired segment's.
             let path = self.path(&segment::spare_name(0));
             let file = allocate(&self.dir, &path, self.config.segment_bytes)?;
             // Sync the reserve segment, or a power loss could remove it and leave no space to recreate it.
@@ -118,8 +118,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Removes the oldest segment from the log, and keeps its file for reuse if a spare is needed. A failure is fatal
-    /// to the log.
+    /// Removes the oldest segment from the log, and keeps its file for reuse if a spare is needed. A failure
+    /// is fatal to the log.
     pub(crate) fn retire(&mut self, sequence: u64, len_bytes: u64) -> Result<(), LogError> {
         if len_bytes != self.config.segment_bytes || self.spares.len() >= self.spares_max() {
             return self.delete(sequence);
@@ -132,7 +132,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Removes the oldest segment from the log, and deletes its file unless that is missing. A failure is fatal to the log.
+    /// Removes the oldest segment from the log, and deletes its file unless that is missing. A failure is
+    /// fatal to the log.
     pub(crate) fn delete(&mut self, sequence: u64) -> Result<(), LogError> {
         let live = self.path(&segment::live_name(sequence));
         match self.dir.disk.remove(&live) {
@@ -160,14 +161,16 @@ impl Segments {
         self.prepared.back().unwrap_or(active).header.sequence + 1
     }
 
-    /// Returns the total size, in bytes, of the segment files that were created in advance or are kept for reuse.
+    /// Returns the total size, in bytes, of the segment files that were created in advance or are kept for
+    /// reuse.
     pub(crate) fn idle_bytes(&self) -> u64 {
         let prepared: u64 = self.prepared.iter().map(|segment| segment.header.len_bytes).sum();
         prepared + self.spares.len() as u64 * self.config.segment_bytes
     }
 }
 
-/// The parameters for creating one segment. A plan does not borrow the log, so another thread can carry it out.
+/// The parameters for creating one segment. A plan does not borrow the log, so another thread can carry it
+/// out.
 pub(crate) struct Plan {
     dir: DiskDir,
     header: SegmentHeader,
@@ -198,7 +201,8 @@ impl Plan {
     }
 }
 
-/// Syncs a segment and renames it to its `.log` name, which makes it part of the log. A failure is fatal to the log.
+/// Syncs a segment and renames it to its `.log` name, which makes it part of the log. A failure is fatal to
+/// the log.
 pub(crate) fn publish(dir: &DiskDir, segment: &mut Segment) -> Result<(), LogError> {
     segment.file.sync_data().context("sync", &segment.path)?;
     let live = dir.path.join(segment::live_name(segment.header.sequence));
@@ -219,8 +223,8 @@ fn allocate(dir: &DiskDir, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFi
     let file = disk.create(path).map_err(|source| full_or_failed("create", path, source))?;
     if let Err(source) = file.allocate_zeroed(len_bytes) {
         drop(file);
-        // Delete the partial segment file to free its space. If deletion fails, the next startup removes the file,
-        // because it is not part of the log.
+        // Delete the partial segment file to free its space. If deletion fails, the next startup removes the
+        // file, because it is not part of the log.
         let _ = disk.remove(path);
         return Err(full_or_failed("allocate", path, source));
     }

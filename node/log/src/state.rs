@@ -1,11 +1,11 @@
-//! The log's metadata: the hard state, the range of entries, and the segments that hold them. This module performs no
-//! I/O.
+//! The log's metadata: the hard state, the range of entries, and the segments that hold them. This module
+//! performs no I/O.
 //!
-//! The writer and replay both update the metadata with [`State::apply`], so they cannot disagree about what a record
-//! means. Each segment's base record is a checkpoint of it.
+//! The writer and replay both update the metadata with [`State::apply`], so they cannot disagree about what a
+//! record means. Each segment's base record is a checkpoint of it.
 //!
-//! Invariants: `start.index <= last`, and the log contains the entries `start.index + 1 ..= last`. The term never
-//! decreases and the vote never changes within a term, as Raft's safety requires (Raft thesis 3.4).
+//! Invariants: `start.index <= last`, and the log contains the entries `start.index + 1 ..= last`. The term
+//! never decreases and the vote never changes within a term, as Raft's safety requires (Raft thesis 3.4).
 
 use crate::record::{Record, StartRef};
 use balsa_raft::{HardState, Index, Term};
@@ -35,13 +35,15 @@ impl StartRef<'_> {
     }
 }
 
-/// A log segment's file size, and the highest index of a live (not compacted or truncated) entry that it can contain.
+/// A log segment's file size, and the highest index of a live (not compacted or truncated) entry that it can
+/// contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
     pub(crate) sequence: u64,
     /// The length of the segment file, in bytes.
     pub(crate) len_bytes: u64,
-    /// An upper bound on the indexes of this segment's live (not compacted or truncated) entries, or 0 if it has none.
+    /// An upper bound on the indexes of this segment's live (not compacted or truncated) entries, or 0 if it
+    /// has none.
     pub(crate) highest: Index,
 }
 
@@ -69,13 +71,15 @@ impl State {
         self.extents.push_back(Extent { sequence, len_bytes, highest: Index::ZERO });
     }
 
-    /// Returns the oldest log segment if none of its entries is still needed and it is not the segment being written.
+    /// Returns the oldest log segment if none of its entries is still needed and it is not the segment being
+    /// written.
     pub(crate) fn removable(&self) -> Option<Extent> {
         let front = self.extents.front()?;
         (self.extents.len() > 1 && front.highest <= self.start.index).then_some(*front)
     }
 
-    /// Applies a record to the log's metadata. Returns an error if the record is inconsistent with the earlier records.
+    /// Applies a record to the log's metadata. Returns an error if the record is inconsistent with the
+    /// earlier records.
     pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
         match *record {
             Record::HardState(next) => {
@@ -149,7 +153,8 @@ mod tests {
         StartRef { index: Index(index), term: Term(1), membership: b"m" }
     }
 
-    /// Returns a log with entries 4 to 6 in segment 1, entries 7 to 9 in segment 2, and an empty active segment 3.
+    /// Returns a log with entries 4 to 6 in segment 1, entries 7 to 9 in segment 2, and an empty active
+    /// segment 3.
     fn state() -> State {
         let mut state = State::new(HardState::default(), to(3).to_owned());
         for segment in 1..=2 {

@@ -16,7 +16,8 @@ pub struct Verifier {
     pub(crate) end: Arc<KnownEnd>,
 }
 
-/// The end of the log as its writer knows it. Recovery cannot tell a lost end from one that was never written.
+/// The end of the log as its writer knows it. Recovery cannot tell a lost end from one that was never
+/// written.
 pub(crate) struct KnownEnd {
     /// The sequence number of the first batch that is not synced.
     pub(crate) unsynced_batch: AtomicU64,

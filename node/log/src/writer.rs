@@ -1,8 +1,9 @@
-//! The log's write path: buffers records into batches, writes them to the active segment, rolls over to the next
-//! segment, and tracks how far the log is durable. [`crate::Log`] decides what to write and when to sync.
+//! The log's write path: buffers records into batches, writes them to the active segment, rolls over to the
+//! next segment, and tracks how far the log is durable. [`crate::Log`] decides what to write and when to
+//! sync.
 //!
-//! Invariant: the writer leaves a segment only after it is completely durable, so only the last segment that contains
-//! batches can have a torn tail.
+//! Invariant: the writer leaves a segment only after it is completely durable, so only the last segment that
+//! contains batches can have a torn tail.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,8 @@ use crate::verifier::{KnownEnd, Verifier};
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// The maximum size of a batch's header and padding, in bytes.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + BLOCK_BYTES;
-/// The maximum size of the header and padding of a segment's last batch, which need not be padded to a whole block.
+/// The maximum size of the header and padding of a segment's last batch, which need not be padded to a whole
+/// block.
 pub(crate) const LAST_BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + batch::ALIGN_BYTES as usize;
 
 pub(crate) struct Writer {
@@ -29,8 +31,8 @@ pub(crate) struct Writer {
     /// The log's metadata after all records added so far, including those that are not durable yet.
     pub(crate) state: State,
     active: Segment,
-    /// The byte offset of the next batch in the active segment. It is always a block boundary or the end of the
-    /// segment.
+    /// The byte offset of the next batch in the active segment. It is always a block boundary or the end of
+    /// the segment.
     end: u64,
     /// The position up to which the log is durable.
     synced: Position,
@@ -49,8 +51,9 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer for a log that is durable up to offset `end` of the active segment. If `end` is in the middle
-    /// of a block, writing continues in the next segment, so that a torn write cannot damage that block.
+    /// Creates a writer for a log that is durable up to offset `end` of the active segment. If `end` is in
+    /// the middle of a block, writing continues in the next segment, so that a torn write cannot damage that
+    /// block.
     pub(crate) fn new(
         segments: Segments,
         state: State,
@@ -110,7 +113,8 @@ impl Writer {
         self.end + self.buffer.len() as u64
     }
 
-    /// Returns the number of bytes that still fit into the segment being written and those created in advance.
+    /// Returns the number of bytes that still fit into the segment being written and those created in
+    /// advance.
     pub(crate) fn ready_bytes(&self) -> u64 {
         let prepared = self.segments.prepared.iter().map(Segment::capacity_bytes);
         self.active_bytes_left() + prepared.sum::<u64>()
@@ -120,7 +124,8 @@ impl Writer {
         self.active.header.len_bytes.saturating_sub(self.active_bytes())
     }
 
-    /// Adds a record to the current batch. If the record does not fit, writes that batch out and starts a new one.
+    /// Adds a record to the current batch. If the record does not fit, writes that batch out and starts a new
+    /// one.
     ///
     /// # Panics
     /// Panics if the record is inconsistent with the earlier records.
@@ -209,13 +214,15 @@ impl Writer {
         self.poison_on_error(published)
     }
 
-    /// Syncs the active segment and then switches to the next segment. Recovery relies on the sync coming first.
+    /// Syncs the active segment and then switches to the next segment. Recovery relies on the sync coming
+    /// first.
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync_active()?;
         if self.segments.prepared.is_empty() {
-            // A write of entries has prepared its segments in advance (`reserve_space`), and other records use the
-            // segment reserved for a full disk. If that reserve is gone too, part of a write may already be buffered.
-            // Report a fatal I/O error, because `LogError::Full` promises that the log is unchanged.
+            // A write of entries has prepared its segments in advance (`reserve_space`), and other records
+            // use the segment reserved for a full disk. If that reserve is gone too, part of a write may
+            // already be buffered. Report a fatal I/O error, because `LogError::Full` promises that the log
+            // is unchanged.
             let prepared = self.prepare(Purpose::Control).map_err(|error| match error {
                 LogError::Full { path, source } => LogError::Io { operation: "allocate", path, source },
                 error => error,
@@ -250,11 +257,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Prepares enough segments for records of the given sizes before any of them is pushed, so that a full disk
-    /// rejects either the whole write or none of it.
+    /// Prepares enough segments for records of the given sizes before any of them is pushed, so that a full
+    /// disk rejects either the whole write or none of it.
     ///
-    /// The estimate follows the logic of `push` and rounds up. `membership_bytes` is the size of a new membership that
-    /// the base record of a new segment may have to include.
+    /// The estimate follows the logic of `push` and rounds up. `membership_bytes` is the size of a new
+    /// membership that the base record of a new segment may have to include.
     pub(crate) fn reserve_space(
         &mut self,
         membership_bytes: usize,
@@ -289,19 +296,20 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds one empty segment to the log in advance, using the segment created in the background if one was requested.
+    /// Adds one empty segment to the log in advance, using the segment created in the background if one was
+    /// requested.
     fn prepare(&mut self, purpose: Purpose) -> Result<(), LogError> {
         let made = match self.next.take().and_then(|next| next.finish()) {
-            // If background segment creation found the disk full, try again: space may have been freed, and control
-            // records such as votes can use the reserve segment.
+            // If background segment creation found the disk full, try again: space may have been freed, and
+            // control records such as votes can use the reserve segment.
             None | Some(Err(LogError::Full { .. })) => self.plan(purpose).make_live(),
             Some(made) => made,
         };
         self.add(made)
     }
 
-    /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or has
-    /// already been requested.
+    /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or
+    /// has already been requested.
     pub(crate) fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
         if let Some(made) = self.next.as_ref().and_then(NextSegment::take_made) {
             self.next = None;
@@ -326,8 +334,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Recycles or deletes the oldest segments whose entries are all no longer needed. All records added so far must be
-    /// durable.
+    /// Recycles or deletes the oldest segments whose entries are all no longer needed. All records added so
+    /// far must be durable.
     pub(crate) fn retire(&mut self) -> Result<(), LogError> {
         assert!(self.buffer.is_empty() && !self.dirty, "segments retire before a sync");
         while let Some(extent) = self.state.removable() {
@@ -350,8 +358,8 @@ impl Writer {
         self.poison_on_error(free)
     }
 
-    /// Marks the log as unusable if `result` is an error. A full disk is the exception, because that error leaves the
-    /// log unchanged.
+    /// Marks the log as unusable if `result` is an error. A full disk is the exception, because that error
+    /// leaves the log unchanged.
     fn poison_on_error<T>(&mut self, result: Result<T, LogError>) -> Result<T, LogError> {
         if let Err(error) = &result
             && !matches!(error, LogError::Full { .. })

@@ -15,13 +15,14 @@ impl Backoff {
         Backoff { min_ms, max_ms, next_ms: min_ms }
     }
 
-    /// Resets the redial delay to its minimum. The dialer calls this after a connection has stayed open for a while.
+    /// Resets the redial delay to its minimum. The dialer calls this after a connection has stayed open for a
+    /// while.
     pub(super) fn reset(&mut self) {
         self.next_ms = self.min_ms;
     }
 
-    /// Returns the delay before the next dial, between 50% and 100% of the current backoff interval, and doubles the
-    /// interval.
+    /// Returns the delay before the next dial, between 50% and 100% of the current backoff interval, and
+    /// doubles the interval.
     pub(super) fn next(&mut self, random: u64) -> Duration {
         let step = self.next_ms;
         self.next_ms = step.saturating_mul(2).min(self.max_ms);

@@ -1,5 +1,5 @@
-//! The two streaming HTTP bodies of a peer stream: the request body carries the frames from a send queue ([`Lane`]),
-//! and the response body carries keepalives.
+//! The two streaming HTTP bodies of a peer stream: the request body carries the frames from a send queue
+//! ([`Lane`]), and the response body carries keepalives.
 
 use super::frame::FrameBatch;
 use super::lane::Lane;
@@ -21,9 +21,9 @@ fn keepalive_interval(period: Duration) -> Interval {
     interval
 }
 
-/// The request body of an outbound stream. It sends nothing until the receiver has accepted the stream, because unread
-/// data could cause a TCP reset that discards the receiver's rejection. Once accepted, it sends the queued frames in
-/// batches, and keepalives when idle.
+/// The request body of an outbound stream. It sends nothing until the receiver has accepted the stream,
+/// because unread data could cause a TCP reset that discards the receiver's rejection. Once accepted, it
+/// sends the queued frames in batches, and keepalives when idle.
 pub(super) struct LaneBody {
     lane: Arc<Lane>,
     keepalive: Interval,
@@ -58,8 +58,8 @@ impl Body for LaneBody {
     }
 }
 
-/// The HTTP response body that the receiver of a peer stream sends back: one keepalive byte per keepalive interval,
-/// until the stream ends.
+/// The HTTP response body that the receiver of a peer stream sends back: one keepalive byte per keepalive
+/// interval, until the stream ends.
 pub(super) struct KeepaliveBody {
     keepalive: Interval,
 }

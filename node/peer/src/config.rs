@@ -7,14 +7,16 @@ use balsa_tls::PeerTls;
 /// Settings of the peer transport. [`PeerConfig::default`] suits a cluster in one region.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerConfig {
-    /// This node's peer address, `host:port`. It is sent in the handshake, so that a receiver which does not belong to
-    /// a cluster yet can contact this node.
+    /// This node's peer address, `host:port`. It is sent in the handshake, so that a receiver which does not
+    /// belong to a cluster yet can contact this node.
     pub own_address: String,
     /// This node's host and zone, which the handshake tells its peers.
     pub location: Location,
-    /// The timeout for each step of a dial (name lookup, TCP, TLS, and the stream's acceptance), in milliseconds.
+    /// The timeout for each step of a dial (name lookup, TCP, TLS, and the stream's acceptance), in
+    /// milliseconds.
     pub connect_timeout_ms: u64,
-    /// The initial delay before redialling a peer, in milliseconds. It doubles after each failure, and is jittered.
+    /// The initial delay before redialling a peer, in milliseconds. It doubles after each failure, and is
+    /// jittered.
     pub backoff_min_ms: u64,
     /// The maximum delay before redialling a peer, in milliseconds.
     pub backoff_max_ms: u64,
@@ -23,24 +25,26 @@ pub struct PeerConfig {
     pub rejected_backoff_ms: u64,
     /// The capacity of each peer's message queue, in bytes. Messages that do not fit are dropped.
     pub message_queue_bytes_max: usize,
-    /// The capacity of each peer's queue of forwarded writes and their responses, in bytes. Frames that do not fit are
-    /// dropped. The queue should hold all writes that a node admits at once, or large responses to those writes.
+    /// The capacity of each peer's queue of forwarded writes and their responses, in bytes. Frames that do
+    /// not fit are dropped. The queue should hold all writes that a node admits at once, or large responses
+    /// to those writes.
     pub request_queue_bytes_max: usize,
-    /// The capacity of each peer's queue for bulk data such as snapshots, in bytes. Senders wait while the queue is
-    /// full.
+    /// The capacity of each peer's queue for bulk data such as snapshots, in bytes. Senders wait while the
+    /// queue is full.
     pub bulk_queue_bytes_max: usize,
-    /// The maximum payload size of a frame, in bytes. The limit is checked before memory is allocated for the frame.
+    /// The maximum payload size of a frame, in bytes. The limit is checked before memory is allocated for the
+    /// frame.
     pub frame_bytes_max: usize,
-    /// The maximum number of inbound connections. At the limit, a new connection evicts the oldest connection that has
-    /// not passed the cluster key check, or is closed if there is none.
+    /// The maximum number of inbound connections. At the limit, a new connection evicts the oldest connection
+    /// that has not passed the cluster key check, or is closed if there is none.
     pub inbound_connections_max: usize,
     /// The interval between keepalives in each direction of an idle stream, in milliseconds.
     pub keepalive_interval_ms: u64,
     /// How long a stream may be silent before it is closed, in milliseconds. Must be at least three keepalive
     /// intervals, because a healthy stream can be silent for almost two.
     pub dead_peer_timeout_ms: u64,
-    /// The timeout for an inbound connection to send its request headers, or the body of a control call (a bootstrap or
-    /// join request), in milliseconds.
+    /// The timeout for an inbound connection to send its request headers, or the body of a control call (a
+    /// bootstrap or join request), in milliseconds.
     pub request_timeout_ms: u64,
     /// The mTLS configuration, or `None` if this node has no cluster key and uses plain HTTP.
     pub tls: Option<PeerTls>,

@@ -1,5 +1,5 @@
-//! Control calls: single request-response exchanges that nodes use to bootstrap or join a cluster, before they have
-//! IDs.
+//! Control calls: single request-response exchanges that nodes use to bootstrap or join a cluster, before
+//! they have IDs.
 
 use super::handshake;
 use super::request::{self, HttpError};
@@ -51,8 +51,9 @@ pub enum CallError {
     },
 }
 
-/// Sends a control call (a bootstrap or join request) to the node at `address` (`host:port`), and waits up to `timeout`
-/// for the response. Tries each IP address of the host in turn. `tls` is the value of [`crate::PeerConfig::tls`].
+/// Sends a control call (a bootstrap or join request) to the node at `address` (`host:port`), and waits up to
+/// `timeout` for the response. Tries each IP address of the host in turn. `tls` is the value of
+/// [`crate::PeerConfig::tls`].
 pub async fn call_control(
     address: &str,
     tls: Option<&PeerTls>,

@@ -1,12 +1,12 @@
-//! Outbound connections. One dialer per peer and lane resolves the address, connects, performs the handshake, sends the
-//! lane's frames until the stream breaks, and then redials.
+//! Outbound connections. One dialer per peer and lane resolves the address, connects, performs the handshake,
+//! sends the lane's frames until the stream breaks, and then redials.
 //!
-//! Names are resolved on every dial, falling back to the last address that worked if the lookup fails. If the peer has
-//! just dialled this node, its source IP address is tried first, because DNS caches may return its old address for half
-//! a minute.
+//! Names are resolved on every dial, falling back to the last address that worked if the lookup fails. If the
+//! peer has just dialled this node, its source IP address is tried first, because DNS caches may return its
+//! old address for half a minute.
 //!
-//! Redials use exponential backoff with jitter, and a long delay after a rejected handshake. An inbound stream from the
-//! peer ends the delay immediately. Only state changes are logged, not every attempt.
+//! Redials use exponential backoff with jitter, and a long delay after a rejected handshake. An inbound
+//! stream from the peer ends the delay immediately. Only state changes are logged, not every attempt.
 
 use super::backoff::{Backoff, jitter};
 use super::body::LaneBody;
@@ -67,7 +67,8 @@ impl fmt::Debug for Resolver {
     }
 }
 
-/// The last socket address at which a peer accepted a stream, with the host name that resolved to that address.
+/// The last socket address at which a peer accepted a stream, with the host name that resolved to that
+/// address.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastGoodAddress(Arc<Mutex<Option<(String, SocketAddr)>>>);
 
@@ -107,7 +108,8 @@ enum DialOutcome {
     Broke { open_for: Duration, why: String },
 }
 
-/// A guard that closes the peer's send queue (lane) when the stream ends, even if the stream's task is aborted.
+/// A guard that closes the peer's send queue (lane) when the stream ends, even if the stream's task is
+/// aborted.
 struct CloseOnDrop<'a>(&'a Lane);
 
 impl Drop for CloseOnDrop<'_> {
@@ -129,13 +131,13 @@ impl<I: Inbox> Dialer<I> {
         loop {
             let name = address.borrow_and_update().clone();
             let Arrival { count, from } = *arrivals.borrow_and_update();
-            // Dial the source address of the peer's inbound stream only once, because the peer may have moved again by
-            // the next dial.
+            // Dial the source address of the peer's inbound stream only once, because the peer may have moved
+            // again by the next dial.
             let came_from = from.filter(|_| count > followed);
             followed = count;
             let reached = Reached::new();
-            // Leaving this block drops the future that dials the peer, which closes any open stream to the peer and its
-            // send queue.
+            // Leaving this block drops the future that dials the peer, which closes any open stream to the
+            // peer and its send queue.
             let end = {
                 let mut dial = pin!(self.dial(&name, came_from, &reached));
                 loop {
@@ -218,15 +220,15 @@ impl<I: Inbox> Dialer<I> {
         }
     }
 
-    /// Dials the comma-separated addresses in `names` in order, and runs the first stream that opens until it breaks.
-    /// Sets `reached` when a stream opens.
+    /// Dials the comma-separated addresses in `names` in order, and runs the first stream that opens until it
+    /// breaks. Sets `reached` when a stream opens.
     async fn dial(&self, names: &str, came_from: Option<IpAddr>, reached: &Reached) -> DialOutcome {
         for name in names.split(',') {
             if let Some(address) = came_from.and_then(|ip| Some(SocketAddr::new(ip, port(name)?)))
                 && let end @ DialOutcome::Broke { .. } = self.carry(name, address, reached).await
             {
-                // If no stream opens at the IP address that the peer dialled from, fall back to resolving the peer's
-                // host names.
+                // If no stream opens at the IP address that the peer dialled from, fall back to resolving the
+                // peer's host names.
                 return end;
             }
         }
@@ -243,8 +245,8 @@ impl<I: Inbox> Dialer<I> {
                     DialOutcome::Rejected(rejection, text) => {
                         self.lane.counters.rejected.count(rejection);
                         if rejection == HandshakeRejection::Removed {
-                            // This node's removal from the cluster is final, so there is no point in trying the peer's
-                            // remaining addresses.
+                            // This node's removal from the cluster is final, so there is no point in trying
+                            // the peer's remaining addresses.
                             return DialOutcome::Rejected(rejection, text);
                         }
                         rejected = Some(DialOutcome::Rejected(rejection, text));
@@ -255,12 +257,13 @@ impl<I: Inbox> Dialer<I> {
         if failed.is_some() {
             self.lane.counters.failed_dials.fetch_add(1, Relaxed);
         }
-        // A rejected handshake causes a long backoff, so report the rejection only if none of the peer's other
-        // addresses might still work.
+        // A rejected handshake causes a long backoff, so report the rejection only if none of the peer's
+        // other addresses might still work.
         failed.or(rejected).unwrap_or_else(|| DialOutcome::Failed(format!("{names} has no addresses")))
     }
 
-    /// Resolves a peer's host name, falling back to the last address that accepted a stream if the lookup fails.
+    /// Resolves a peer's host name, falling back to the last address that accepted a stream if the lookup
+    /// fails.
     async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         let limit_ms = self.config.connect_timeout_ms;
         let found = match timeout(Duration::from_millis(limit_ms), (self.resolver.0)(name.to_owned())).await {
@@ -272,7 +275,8 @@ impl<I: Inbox> Dialer<I> {
         found.or_else(|why| self.last_good_address.get(name).map(|address| vec![address]).ok_or(why))
     }
 
-    /// Connects to one of a peer's addresses, and sends the queued frames over that connection until the stream ends.
+    /// Connects to one of a peer's addresses, and sends the queued frames over that connection until the
+    /// stream ends.
     async fn carry(&self, name: &str, address: SocketAddr, reached: &Reached) -> DialOutcome {
         // The TLS handshake takes another round trip.
         let steps = if self.config.tls.is_some() { 2 } else { 1 };
@@ -301,8 +305,8 @@ impl<I: Inbox> Dialer<I> {
             end = &mut talk => return end,
             _ = connection => (),
         }
-        // The connection has ended, but the stream's future (`talk`) can still read data that arrived earlier, such as
-        // a rejection.
+        // The connection has ended, but the stream's future (`talk`) can still read data that arrived
+        // earlier, such as a rejection.
         self.lane.close();
         talk.await
     }
@@ -348,8 +352,8 @@ impl<I: Inbox> Dialer<I> {
     }
 
     fn request(&self, name: &str) -> Request<LaneBody> {
-        // Stream numbers only need to increase within a process. The incarnation (a count of process starts) orders
-        // streams across restarts.
+        // Stream numbers only need to increase within a process. The incarnation (a count of process starts)
+        // orders streams across restarts.
         static STREAMS: AtomicU64 = AtomicU64::new(0);
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
         let mut request = Request::new(LaneBody::new(self.lane.clone(), keepalive));
@@ -372,7 +376,8 @@ impl<I: Inbox> Dialer<I> {
         request
     }
 
-    /// Reads the receiver's keepalives until the stream ends or falls silent, and returns why the stream ended.
+    /// Reads the receiver's keepalives until the stream ends or falls silent, and returns why the stream
+    /// ended.
     async fn listen(&self, mut body: Incoming) -> String {
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
         let mut watchdog = pin!(sleep(silence));
@@ -398,8 +403,8 @@ async fn rejection(response: Response<Incoming>, cluster: u64, limit: Duration) 
     let status = response.status();
     let named =
         response.headers().get(REJECTED).and_then(|name| HandshakeRejection::from_name(name.as_bytes()));
-    // Acting on this node's removal is irreversible, so trust a "removed" rejection only if it comes from a node of
-    // this cluster.
+    // Acting on this node's removal is irreversible, so trust a "removed" rejection only if it comes from a
+    // node of this cluster.
     let of_cluster = response.headers().get(CLUSTER).is_some_and(|of| *of == hex(cluster));
     let named = named.filter(|rejection| *rejection != HandshakeRejection::Removed || of_cluster);
     let body = Limited::new(response.into_body(), REJECTION_TEXT_BYTES_MAX).collect();
@@ -410,8 +415,8 @@ async fn rejection(response: Response<Incoming>, cluster: u64, limit: Duration) 
     DialOutcome::Rejected(named.unwrap_or(HandshakeRejection::Foreign), format!("{status}: {text}"))
 }
 
-/// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that another branch of the
-/// caller's `select!` completes instead.
+/// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that another branch
+/// of the caller's `select!` completes instead.
 async fn changed_or_never(arrivals: &mut watch::Receiver<Arrival>) {
     if arrivals.changed().await.is_err() {
         std::future::pending().await

@@ -1,8 +1,8 @@
 //! The state of a process that a peer has rejected, because its member is running at another address.
 //!
-//! Such a duplicate closes all its streams, and declares itself in each handshake, which every peer then rejects. It therefore
-//! cannot slip in while the original reconnects to one peer, or restarts. Once no peer has seen the original for a while, the
-//! member has moved, and this process takes its place.
+//! Such a duplicate closes all its streams, and declares itself in each handshake, which every peer then
+//! rejects. It therefore cannot slip in while the original reconnects to one peer, or restarts. Once no peer
+//! has seen the original for a while, the member has moved, and this process takes its place.
 
 use std::time::Duration;
 use tokio::sync::watch;
@@ -30,7 +30,8 @@ impl DuplicateState {
 
     /// Records a rejection with the peer's `response`.
     pub(super) fn record_rejection(&self, response: &str) {
-        // A new copy may be the first to reach a peer that has just restarted. The other peers reject it, so it gives way.
+        // A new copy may be the first to reach a peer that has just restarted. The other peers reject it, so
+        // it gives way.
         let dialling_since = self.rejected.borrow().map_or(self.started, |rejected| rejected + HOLD_TIME);
         let is_established = self.rejected.receiver_count() > 0 && !is_recent(dialling_since);
         if is_established {

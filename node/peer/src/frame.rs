@@ -4,9 +4,9 @@
 //! [payload length u32 LE][kind u8][version u8][reserved u16 = 0][crc32c u32 LE][payload]
 //! ```
 //!
-//! The checksum covers the first eight header bytes and the payload, so it also detects a corrupt length. The decoder
-//! rejects an oversized length before allocating, never allocates more than [`GROW_BYTES`] beyond the data received,
-//! and returns no more frames after an error.
+//! The checksum covers the first eight header bytes and the payload, so it also detects a corrupt length. The
+//! decoder rejects an oversized length before allocating, never allocates more than [`GROW_BYTES`] beyond the
+//! data received, and returns no more frames after an error.
 
 use super::LaneKind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -20,11 +20,11 @@ pub const FRAME_VERSION: u8 = 1;
 /// The most that the frame decoder allocates beyond the data received so far, in bytes.
 pub const GROW_BYTES: usize = 1 << 20;
 
-/// Outgoing payloads up to this size are copied next to their header, for one contiguous write. Larger ones are not
-/// copied.
+/// Outgoing payloads up to this size are copied next to their header, for one contiguous write. Larger ones
+/// are not copied.
 const COPY_BYTES_MAX: usize = 4 << 10;
-/// Received payloads of at least this size point into the read buffer. Smaller ones are copied, because a small entry
-/// in the log cache would otherwise keep a whole read buffer alive.
+/// Received payloads of at least this size point into the read buffer. Smaller ones are copied, because a
+/// small entry in the log cache would otherwise keep a whole read buffer alive.
 const SHARE_BYTES_MIN: usize = 64 << 10;
 
 const KIND_KEEPALIVE: u8 = 0;
@@ -50,8 +50,8 @@ pub enum FrameError {
     /// The frame's checksum does not match its contents.
     #[error("a frame with a wrong checksum")]
     Checksum,
-    /// The frame's header has an unknown version, the wrong kind for its stream (message or bulk), or a nonzero
-    /// reserved field.
+    /// The frame's header has an unknown version, the wrong kind for its stream (message or bulk), or a
+    /// nonzero reserved field.
     #[error("a frame of kind {kind}, version {version}, which this stream does not carry")]
     Unknown {
         /// The kind byte from the frame's header.
@@ -61,8 +61,8 @@ pub enum FrameError {
     },
 }
 
-/// Encoded frames, ready for a vectored write. Headers and small payloads share buffers, and large payloads are not
-/// copied.
+/// Encoded frames, ready for a vectored write. Headers and small payloads share buffers, and large payloads
+/// are not copied.
 #[derive(Debug, Default)]
 pub struct FrameBatch {
     segments: VecDeque<Bytes>,
@@ -168,13 +168,14 @@ impl Decoder {
         !self.partial.is_empty()
     }
 
-    /// Creates a decoder for a message or bulk stream, which accepts payloads of up to `frame_bytes_max` bytes.
+    /// Creates a decoder for a message or bulk stream, which accepts payloads of up to `frame_bytes_max`
+    /// bytes.
     pub fn new(lane: LaneKind, frame_bytes_max: usize) -> Decoder {
         Decoder { kind: kind_of(lane), frame_bytes_max, partial: BytesMut::new(), failed: None }
     }
 
-    /// Decodes the next piece of the stream, and appends the payloads of all completed frames to `payloads`. Skips
-    /// keepalives.
+    /// Decodes the next piece of the stream, and appends the payloads of all completed frames to `payloads`.
+    /// Skips keepalives.
     pub fn feed(&mut self, piece: Bytes, payloads: &mut Vec<Bytes>) -> Result<(), FrameError> {
         if let Some(error) = self.failed {
             return Err(error);

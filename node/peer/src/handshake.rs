@@ -1,4 +1,5 @@
-//! The stream handshake: the request headers that identify a stream, and the receiver's checks of them. Does no I/O.
+//! The stream handshake: the request headers that identify a stream, and the receiver's checks of them. Does
+//! no I/O.
 //!
 //! | header | meaning |
 //! | --- | --- |
@@ -9,9 +10,9 @@
 //! | `Balsa-Address`, `Balsa-Duplicate` | the sender's [`Claim`] to its ID; optional |
 //! | `Balsa-Host`, `Balsa-Zone` | the sender's [`Location`]; optional |
 //!
-//! A rejection is a problem document with the reason in its `code` field and in the `Balsa-Refused` header. A sender
-//! from this cluster that has been removed is told so even if it dialled the wrong node, because the member that it was
-//! looking for may be gone too.
+//! A rejection is a problem document with the reason in its `code` field and in the `Balsa-Refused` header. A
+//! sender from this cluster that has been removed is told so even if it dialled the wrong node, because the
+//! member that it was looking for may be gone too.
 
 use balsa_raft::NodeId;
 use hyper::StatusCode;
@@ -26,8 +27,8 @@ pub(super) const FROM: HeaderName = HeaderName::from_static("balsa-from");
 pub(super) const TO: HeaderName = HeaderName::from_static("balsa-to");
 pub(super) const INCARNATION: HeaderName = HeaderName::from_static("balsa-incarnation");
 pub(super) const STREAM: HeaderName = HeaderName::from_static("balsa-stream");
-/// The header with the sender's peer address. A receiver that has lost its data directory uses the address to find its
-/// cluster.
+/// The header with the sender's peer address. A receiver that has lost its data directory uses the address to
+/// find its cluster.
 const ADDRESS: HeaderName = HeaderName::from_static("balsa-address");
 const DUPLICATE: HeaderName = HeaderName::from_static("balsa-duplicate");
 const HOST: HeaderName = HeaderName::from_static("balsa-host");
@@ -123,7 +124,8 @@ pub enum HandshakeRejection {
     Foreign,
     /// The receiver requires the cluster key, and the sender did not authenticate with it.
     Key,
-    /// A process at another address is connected under the sender's ID, so the sender runs on a copy of its data.
+    /// A process at another address is connected under the sender's ID, so the sender runs on a copy of its
+    /// data.
     Duplicate,
 }
 
@@ -168,7 +170,8 @@ impl HandshakeRejection {
         self as usize
     }
 
-    /// Returns whether the handshake rejection is temporary, so that redialling may succeed shortly afterwards.
+    /// Returns whether the handshake rejection is temporary, so that redialling may succeed shortly
+    /// afterwards.
     pub(super) fn is_transient(self) -> bool {
         matches!(
             self,
@@ -213,8 +216,8 @@ impl Hello {
         headers.insert(STREAM, self.stream.into());
     }
 
-    /// Parses a stream's handshake headers, and checks them against this node's identity. The error's text describes
-    /// the mismatch.
+    /// Parses a stream's handshake headers, and checks them against this node's identity. The error's text
+    /// describes the mismatch.
     pub(super) fn check(
         headers: &HeaderMap,
         local: Option<LocalIdentity>,

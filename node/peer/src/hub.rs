@@ -16,14 +16,14 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// A frame of bulk data, such as a snapshot chunk, could not be queued: the peer is unknown or disconnected, the
-/// connection broke while the frame was waiting, or the frame is too large.
+/// A frame of bulk data, such as a snapshot chunk, could not be queued: the peer is unknown or disconnected,
+/// the connection broke while the frame was waiting, or the frame is too large.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("no bulk stream to the peer")]
 pub struct Closed;
 
-/// Maintains a message stream and a bulk data stream to each peer, and redials them when they break. Dropping the
-/// `PeerHub` closes all streams.
+/// Maintains a message stream and a bulk data stream to each peer, and redials them when they break. Dropping
+/// the `PeerHub` closes all streams.
 pub struct PeerHub {
     /// The send queues (lanes) of each peer, sorted by node ID. Senders read this list without locking.
     routes: ArcSwap<Vec<Route>>,
@@ -41,8 +41,8 @@ type DialerTask = JoinHandle<()>;
 #[derive(Default)]
 struct Peers {
     current: BTreeMap<NodeId, Peer>,
-    /// The unfinished dialer tasks of former peers. If such a peer is added again, its new dialers wait for the old
-    /// ones, so that the old stream's disconnection is reported before the new stream's connection.
+    /// The unfinished dialer tasks of former peers. If such a peer is added again, its new dialers wait for
+    /// the old ones, so that the old stream's disconnection is reported before the new stream's connection.
     leaving: BTreeMap<NodeId, [DialerTask; 2]>,
 }
 
@@ -55,8 +55,8 @@ struct Route {
 
 struct Peer {
     route: Route,
-    /// The channel that publishes the peer's address. Dropping it makes the peer's dialers report the disconnection and
-    /// exit.
+    /// The channel that publishes the peer's address. Dropping it makes the peer's dialers report the
+    /// disconnection and exit.
     address: watch::Sender<String>,
     tasks: [DialerTask; 2],
 }
@@ -80,8 +80,8 @@ impl PeerHub {
         PeerHub::start_with_resolver(config, local, inbox, inbound, runtime, Resolver::system())
     }
 
-    /// Creates the sending side of the peer transport, with no peers and a custom name resolver. `inbound` must be
-    /// shared with [`super::serve_peers`], and `config` must have passed [`PeerConfig::validate`].
+    /// Creates the sending side of the peer transport, with no peers and a custom name resolver. `inbound`
+    /// must be shared with [`super::serve_peers`], and `config` must have passed [`PeerConfig::validate`].
     pub fn start_with_resolver(
         config: PeerConfig,
         local: LocalIdentity,
@@ -131,9 +131,9 @@ impl PeerHub {
         }
     }
 
-    /// Replaces the set of peers: dials new ones, disconnects missing ones, and redials those whose address has
-    /// changed. An address is `host:port`, or a comma-separated list of them to try in order. This node's own ID is
-    /// ignored.
+    /// Replaces the set of peers: dials new ones, disconnects missing ones, and redials those whose address
+    /// has changed. An address is `host:port`, or a comma-separated list of them to try in order. This node's
+    /// own ID is ignored.
     pub fn set_peers(&self, wanted: Vec<(NodeId, String)>) {
         let mut wanted: BTreeMap<NodeId, String> = wanted.into_iter().collect();
         wanted.remove(&self.local.node);
@@ -165,8 +165,8 @@ impl PeerHub {
             };
             arriving.push((route, address));
         }
-        // Publish the peers' send queues before starting the dialers, so that a peer reported as connected can always
-        // be sent to.
+        // Publish the peers' send queues before starting the dialers, so that a peer reported as connected
+        // can always be sent to.
         let staying = current.values().map(|peer| &peer.route);
         let mut routes: Vec<Route> =
             staying.chain(arriving.iter().map(|(route, _)| route)).cloned().collect();
@@ -180,33 +180,33 @@ impl PeerHub {
         }
     }
 
-    /// Sets the nodes that have been removed from the cluster. Their new streams are rejected as removed, but their
-    /// open streams continue for as long as the nodes remain peers.
+    /// Sets the nodes that have been removed from the cluster. Their new streams are rejected as removed, but
+    /// their open streams continue for as long as the nodes remain peers.
     pub fn set_removed(&self, nodes: impl IntoIterator<Item = NodeId>) {
         self.inbound.set_removed(nodes.into_iter().collect());
     }
 
-    /// Queues messages for a peer, in order, either all of them or none. Never blocks, and can be called from any
-    /// thread.
+    /// Queues messages for a peer, in order, either all of them or none. Never blocks, and can be called from
+    /// any thread.
     ///
-    /// Returns `false`, and drops the frames, if the peer is unknown or disconnected, its queue is full, or a frame is
-    /// too large.
+    /// Returns `false`, and drops the frames, if the peer is unknown or disconnected, its queue is full, or a
+    /// frame is too large.
     pub fn send(&self, to: NodeId, frames: Vec<Bytes>) -> bool {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return false };
         routes[at].message.push(frames).is_ok()
     }
 
-    /// Queues forwarded writes or their responses for a peer, in order, at a lower priority than Raft messages. Returns
-    /// how many frames were accepted before the queue filled up; the rest are dropped.
+    /// Queues forwarded writes or their responses for a peer, in order, at a lower priority than Raft
+    /// messages. Returns how many frames were accepted before the queue filled up; the rest are dropped.
     pub fn send_requests(&self, to: NodeId, frames: Vec<Bytes>) -> usize {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return 0 };
         routes[at].message.push_requests(frames)
     }
 
-    /// Queues a frame of bulk data for a peer, waiting while the queue is full. `Ok` means that the frame was queued,
-    /// not that it arrived.
+    /// Queues a frame of bulk data for a peer, waiting while the queue is full. `Ok` means that the frame was
+    /// queued, not that it arrived.
     pub fn send_bulk(
         &self,
         to: NodeId,
@@ -223,8 +223,9 @@ impl PeerHub {
         }
     }
 
-    /// Queues a frame of bulk data for a peer without waiting. Can be called from any thread. Returns `false`, and
-    /// drops the frame, if the peer is unknown or disconnected, its queue is full, or the frame is too large.
+    /// Queues a frame of bulk data for a peer without waiting. Can be called from any thread. Returns
+    /// `false`, and drops the frame, if the peer is unknown or disconnected, its queue is full, or the frame
+    /// is too large.
     pub fn offer_bulk(&self, to: NodeId, frame: Bytes) -> bool {
         let routes = self.routes.load();
         let Ok(at) = routes.binary_search_by_key(&to, |route| route.node) else { return false };
@@ -256,8 +257,8 @@ impl Drop for PeerHub {
     fn drop(&mut self) {
         let mut peers = self.peers.lock();
         let Peers { current, leaving } = std::mem::take(&mut *peers);
-        // Abort the dialers instead of letting them report disconnections: the engine is gone, so reporting could block
-        // forever.
+        // Abort the dialers instead of letting them report disconnections: the engine is gone, so reporting
+        // could block forever.
         let tasks = current.into_values().map(|peer| peer.tasks).chain(leaving.into_values());
         tasks.flatten().for_each(|task| task.abort());
     }

@@ -1,12 +1,12 @@
-//! The receiving side's state across connections: each node's newest streams, the source addresses of peers, and
-//! counters.
+//! The receiving side's state across connections: each node's newest streams, the source addresses of peers,
+//! and counters.
 //!
-//! [`super::serve_peers`] and [`super::PeerHub`] share this state, so that a peer that has just dialled this node is
-//! dialled back immediately at its source address.
+//! [`super::serve_peers`] and [`super::PeerHub`] share this state, so that a peer that has just dialled this
+//! node is dialled back immediately at its source address.
 //!
-//! Invariant: at most one stream per node and lane delivers frames. A newer stream, ordered by incarnation and then by
-//! stream number, cancels the older one and waits for it to stop. The exception is a process at another address, which is a
-//! [duplicate](super::duplicate) for as long as the first one is connected.
+//! Invariant: at most one stream per node and lane delivers frames. A newer stream, ordered by incarnation
+//! and then by stream number, cancels the older one and waits for it to stop. The exception is a process at
+//! another address, which is a [duplicate](super::duplicate) for as long as the first one is connected.
 
 use super::LaneKind;
 use super::frame::FrameError;
@@ -21,11 +21,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
-/// The maximum number of sending nodes for which received frames are counted separately. Configured peers are counted
-/// even beyond this limit.
+/// The maximum number of sending nodes for which received frames are counted separately. Configured peers are
+/// counted even beyond this limit.
 const SENDERS_MAX: usize = 256;
-/// How long a rejected process must keep connecting beside another to count as a duplicate. A single late connection, or a
-/// stream whose dead sender is not noticed yet, does not last that long.
+/// How long a rejected process must keep connecting beside another to count as a duplicate. A single late
+/// connection, or a stream whose dead sender is not noticed yet, does not last that long.
 const DUPLICATE_TIME: Duration = Duration::from_secs(8);
 
 /// The state of the peer transport's receiving side. Clones share the same state.
@@ -34,8 +34,8 @@ pub struct Inbound(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    // A std `Mutex` suffices: it is locked once per inbound stream rather than per frame, and never held across an
-    // await.
+    // A std `Mutex` suffices: it is locked once per inbound stream rather than per frame, and never held
+    // across an await.
     state: Mutex<State>,
     counters: Counters,
     /// The address of the last peer that opened a stream while this node had no identity, published by
@@ -45,18 +45,19 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The open inbound streams. Bounded by the connection limit, because an entry is removed when its stream ends.
+    /// The open inbound streams. Bounded by the connection limit, because an entry is removed when its stream
+    /// ends.
     sessions: BTreeMap<(NodeId, LaneKind), Session>,
     senders: BTreeMap<NodeId, Sender>,
-    /// The nodes that have been removed from the cluster. The caller that sets this list is responsible for bounding
-    /// its size.
+    /// The nodes that have been removed from the cluster. The caller that sets this list is responsible for
+    /// bounding its size.
     removed: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
 struct Session {
-    /// The sender's incarnation (count of process starts) and the stream's number. The stream with the greater pair is
-    /// newer.
+    /// The sender's incarnation (count of process starts) and the stream's number. The stream with the
+    /// greater pair is newer.
     age: (u64, u64),
     source: IpAddr,
     /// The sender's advertised address.
@@ -122,7 +123,8 @@ impl Counters {
     }
 }
 
-/// A guard that keeps an accepted inbound stream registered as open. Dropping the guard unregisters the stream.
+/// A guard that keeps an accepted inbound stream registered as open. Dropping the guard unregisters the
+/// stream.
 #[derive(Debug)]
 pub(super) struct Admission {
     inbound: Inbound,
@@ -152,8 +154,8 @@ impl Inbound {
         }
     }
 
-    /// Watches the address of the last peer that opened a stream while this node had no cluster identity. Such a stream
-    /// suggests that this node belonged to a running cluster and has lost its data directory.
+    /// Watches the address of the last peer that opened a stream while this node had no cluster identity.
+    /// Such a stream suggests that this node belonged to a running cluster and has lost its data directory.
     pub fn callers(&self) -> watch::Receiver<Option<String>> {
         self.0.caller.subscribe()
     }
@@ -195,8 +197,8 @@ impl Inbound {
         OpenConnection(self.clone())
     }
 
-    /// Admits a stream from the IP address `from`, and cancels the sender's older streams. Rejects the stream if the
-    /// sender has a newer one open, or is a duplicate.
+    /// Admits a stream from the IP address `from`, and cancels the sender's older streams. Rejects the stream
+    /// if the sender has a newer one open, or is a duplicate.
     pub(super) fn admit(
         &self,
         hello: &Hello,
@@ -216,8 +218,8 @@ impl Inbound {
                 self.0.counters.superseded.fetch_add(1, Relaxed);
             }
         }
-        // Share the lock that the sender's older stream holds while it delivers frames, so that the new stream waits
-        // until the older one has stopped.
+        // Share the lock that the sender's older stream holds while it delivers frames, so that the new
+        // stream waits until the older one has stopped.
         let older = state.sessions.get(&(hello.from, lane));
         let delivering = older.map(|session| session.delivering.clone()).unwrap_or_default();
         let cancel = Arc::new(Notify::new());
@@ -259,7 +261,8 @@ impl Inbound {
         })
     }
 
-    /// Drops a former peer's counters, and cancels its inbound streams. The former peer may still open new streams.
+    /// Drops a former peer's counters, and cancels its inbound streams. The former peer may still open new
+    /// streams.
     pub(super) fn forget(&self, node: NodeId) {
         let mut state = self.lock();
         state.senders.remove(&node);
@@ -272,7 +275,8 @@ impl Inbound {
         }
     }
 
-    /// Sets the nodes whose new streams are rejected as removed. [`Inbound::forget`] cancels their open streams.
+    /// Sets the nodes whose new streams are rejected as removed. [`Inbound::forget`] cancels their open
+    /// streams.
     pub(super) fn set_removed(&self, nodes: BTreeSet<NodeId>) {
         self.lock().removed = nodes;
     }
@@ -359,8 +363,8 @@ fn describe_process(advertised: Option<&str>, source: IpAddr) -> String {
 }
 
 impl Admission {
-    /// Waits until the sender's previous stream has stopped delivering frames. This stream may deliver frames while it
-    /// holds the returned guard.
+    /// Waits until the sender's previous stream has stopped delivering frames. This stream may deliver frames
+    /// while it holds the returned guard.
     pub(super) async fn may_deliver(&self) -> OwnedMutexGuard<()> {
         self.delivering.clone().lock_owned().await
     }
@@ -418,8 +422,8 @@ mod tests {
         let second = admit(&inbound, LaneKind::Message, 1, 2).unwrap();
         let third = admit(&inbound, LaneKind::Message, 1, 3).unwrap();
         assert!(is_ready(first.cancel.notified()) && is_ready(second.cancel.notified()));
-        // Of three successive streams from one peer, the second ends without delivering a frame. The third must still
-        // wait for the first to stop delivering.
+        // Of three successive streams from one peer, the second ends without delivering a frame. The third
+        // must still wait for the first to stop delivering.
         drop(second);
         assert!(!is_ready(third.may_deliver()));
         drop(delivering);

@@ -1,12 +1,12 @@
 //! A lane: the bounded queue between the senders to one peer and the connection to that peer.
 //!
-//! Forwarded writes and their responses wait in a second, lower-priority queue. They can be large and numerous, and
-//! must not delay heartbeats or use up their queue space.
+//! Forwarded writes and their responses wait in a second, lower-priority queue. They can be large and
+//! numerous, and must not delay heartbeats or use up their queue space.
 //!
 //! Invariants:
 //! - Frames are queued only while the lane is open. Closing it drops and counts the queued frames.
-//! - The queues hold at most `bytes_max` and `request_bytes_max` bytes, except that an empty message queue accepts one
-//!   larger frame.
+//! - The queues hold at most `bytes_max` and `request_bytes_max` bytes, except that an empty message queue
+//!   accepts one larger frame.
 //! - Frames leave each queue in FIFO order.
 //! - Every batch includes at least one queued request, so messages cannot starve requests.
 
@@ -39,8 +39,8 @@ pub(super) struct Lane {
 #[derive(Debug, Default)]
 struct Queue {
     open: bool,
-    /// A count of the streams opened so far, which keeps a frame that was waiting for queue space from being sent on a
-    /// later stream.
+    /// A count of the streams opened so far, which keeps a frame that was waiting for queue space from being
+    /// sent on a later stream.
     generation: u64,
     frames: FrameQueue,
     requests: FrameQueue,
@@ -114,8 +114,8 @@ impl Lane {
         })
     }
 
-    /// Queues forwarded requests in order until the queue is full, and returns how many were consumed. An oversized
-    /// frame is dropped but counts as consumed, because retrying it cannot succeed. Never blocks.
+    /// Queues forwarded requests in order until the queue is full, and returns how many were consumed. An
+    /// oversized frame is dropped but counts as consumed, because retrying it cannot succeed. Never blocks.
     pub(super) fn push_requests(&self, frames: Vec<Bytes>) -> usize {
         let count = frames.len();
         let mut queue = self.lock();
@@ -137,8 +137,8 @@ impl Lane {
         taken
     }
 
-    /// Queues a frame for sending to the peer, waiting while the queue is full. Fails if the current stream to the peer
-    /// closes first.
+    /// Queues a frame for sending to the peer, waiting while the queue is full. Fails if the current stream
+    /// to the peer closes first.
     pub(super) async fn push_waiting(&self, frame: Bytes) -> Result<(), Rejected> {
         let generation = self.lock().generation;
         let mut frames = vec![frame];
@@ -201,8 +201,8 @@ impl Lane {
         was_open
     }
 
-    /// Dequeues about `bytes_max` bytes of frames, and at least one frame. Returns `Pending` while no frames are
-    /// queued.
+    /// Dequeues about `bytes_max` bytes of frames, and at least one frame. Returns `Pending` while no frames
+    /// are queued.
     pub(super) fn poll_take(&self, cx: &mut Context<'_>, bytes_max: usize) -> Poll<VecDeque<Bytes>> {
         let taken = {
             let mut queue = self.lock();
@@ -257,8 +257,8 @@ impl Lane {
 }
 
 impl Queue {
-    /// Dequeues about `bytes_max` bytes of frames. The message queue and the request queue each contribute at least one
-    /// frame, unless empty.
+    /// Dequeues about `bytes_max` bytes of frames. The message queue and the request queue each contribute at
+    /// least one frame, unless empty.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
         let before = self.frames.cost_bytes;
         let mut taken = self.frames.take(bytes_max);
@@ -274,7 +274,8 @@ impl FrameQueue {
         self.frames.push_back(frame);
     }
 
-    /// Dequeues the oldest frames, about `bytes_max` bytes in total, and at least one frame unless the queue is empty.
+    /// Dequeues the oldest frames, about `bytes_max` bytes in total, and at least one frame unless the queue
+    /// is empty.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
         if self.cost_bytes <= bytes_max {
             self.cost_bytes = 0;

@@ -1,9 +1,9 @@
 //! The peer transport: carries Raft messages between nodes over HTTP/1.1, with mTLS if the cluster has a key.
 //!
-//! A node keeps two long-lived streaming POST requests, called *lanes*, open to each peer. Their bodies carry framed
-//! binary data. One lane is for messages and the other for bulk data such as snapshots, so that a large transfer never
-//! delays a heartbeat. The receiver responds with 200 immediately, and then sends keepalive bytes in the response body,
-//! so that both sides detect a broken connection quickly.
+//! A node keeps two long-lived streaming POST requests, called *lanes*, open to each peer. Their bodies carry
+//! framed binary data. One lane is for messages and the other for bulk data such as snapshots, so that a
+//! large transfer never delays a heartbeat. The receiver responds with 200 immediately, and then sends
+//! keepalive bytes in the response body, so that both sides detect a broken connection quickly.
 //!
 //! ```text
 //!   engine thread        tokio, sender                      tokio, receiver             engine
@@ -11,18 +11,21 @@
 //!        false ◄── not connected / full        200 + keepalive ◄──┘   (waits: backpressure)
 //! ```
 //!
-//! Frames are opaque: this crate knows nothing about terms, entries or membership. Frames may be lost when a connection
-//! breaks, which Raft tolerates (thesis 3.3). They are kept in order because that helps pipelining (thesis 10.2.2).
+//! Frames are opaque: this crate knows nothing about terms, entries or membership. Frames may be lost when a
+//! connection breaks, which Raft tolerates (thesis 3.3). They are kept in order because that helps pipelining
+//! (thesis 10.2.2).
 //!
 //! Guarantees:
 //! - The frames of one lane arrive in order, and at most once.
-//! - Once a node's newer stream has been accepted, nothing more is delivered from its older one ([`Inbound`]).
-//! - Nothing is delivered from a stream that names a different cluster, receiver or protocol version. An address may be
-//!   reused by a node of another cluster.
-//! - Queues, connection counts and frame sizes are bounded ([`PeerConfig`]). A full queue drops frames and reports it.
+//! - Once a node's newer stream has been accepted, nothing more is delivered from its older one
+//!   ([`Inbound`]).
+//! - Nothing is delivered from a stream that names a different cluster, receiver or protocol version. An
+//!   address may be reused by a node of another cluster.
+//! - Queues, connection counts and frame sizes are bounded ([`PeerConfig`]). A full queue drops frames and
+//!   reports it.
 //!
-//! Reading order: [`config`] (limits), [`frame`] (wire format), [`handshake`] (identity checks), [`hub`] (sending),
-//! [`server`] (receiving).
+//! Reading order: [`config`] (limits), [`frame`] (wire format), [`handshake`] (identity checks), [`hub`]
+//! (sending), [`server`] (receiving).
 
 pub mod config;
 pub mod control;
@@ -54,16 +57,17 @@ use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::future::Future;
 
-/// The error that an [`Inbox`] returns for a frame that this build cannot decode. The stream is closed, which notifies
-/// the sender, and the frames delivered with it count as lost.
+/// The error that an [`Inbox`] returns for a frame that this build cannot decode. The stream is closed, which
+/// notifies the sender, and the frames delivered with it count as lost.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidFrame(pub String);
 
 /// The consumer of frames and connection events from peers.
 ///
-/// Any method may wait. Nothing more is read from the sending peer meanwhile, so TCP applies backpressure to that peer.
-/// A method's future may be dropped if its stream breaks or is superseded, and its frames then count as lost.
+/// Any method may wait. Nothing more is read from the sending peer meanwhile, so TCP applies backpressure to
+/// that peer. A method's future may be dropped if its stream breaks or is superseded, and its frames then
+/// count as lost.
 pub trait Inbox: Clone + Send + Sync + 'static {
     /// Delivers the complete frames from one read of a peer's message stream, in order.
     fn message(
@@ -72,7 +76,8 @@ pub trait Inbox: Clone + Send + Sync + 'static {
         frames: Vec<Bytes>,
     ) -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 
-    /// Reports, now and then for a few seconds, that the bytes of an incomplete frame keep arriving on a peer's message stream.
+    /// Reports, now and then for a few seconds, that the bytes of an incomplete frame keep arriving on a
+    /// peer's message stream.
     fn receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -82,29 +87,31 @@ pub trait Inbox: Clone + Send + Sync + 'static {
         async {}
     }
 
-    /// Reports that a peer's message stream has closed, after its last frame and before the peer's next stream opens.
+    /// Reports that a peer's message stream has closed, after its last frame and before the peer's next
+    /// stream opens.
     fn inbound_closed(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
         async {}
     }
 
-    /// Reports that a peer has accepted this node's outbound message stream, so messages can now be sent to it.
+    /// Reports that a peer has accepted this node's outbound message stream, so messages can now be sent to
+    /// it.
     fn connected(&self, peer: NodeId) -> impl Future<Output = ()> + Send;
 
     /// Reports that the outbound message stream to a peer has broken. Called exactly once after each
-    /// [`Inbox::connected`], before the next one. A stream that is silent for [`PeerConfig::dead_peer_timeout_ms`]
-    /// counts as broken.
+    /// [`Inbox::connected`], before the next one. A stream that is silent for
+    /// [`PeerConfig::dead_peer_timeout_ms`] counts as broken.
     fn disconnected(&self, peer: NodeId) -> impl Future<Output = ()> + Send;
 
-    /// Reports that a member rejected this node's stream because this node was removed from the cluster. The removal is
-    /// committed and final. May be called repeatedly.
+    /// Reports that a member rejected this node's stream because this node was removed from the cluster. The
+    /// removal is committed and final. May be called repeatedly.
     fn removed(&self, by: NodeId) -> impl Future<Output = ()> + Send;
 
-    /// Handles a control call, and returns its response. Nodes use control calls to bootstrap or join a cluster, before
-    /// they have IDs.
+    /// Handles a control call, and returns its response. Nodes use control calls to bootstrap or join a
+    /// cluster, before they have IDs.
     fn control(&self, payload: Bytes) -> impl Future<Output = Bytes> + Send;
 
-    /// Delivers frames from a peer's bulk data stream, in order. They are not ordered relative to frames on the peer's
-    /// message stream.
+    /// Delivers frames from a peer's bulk data stream, in order. They are not ordered relative to frames on
+    /// the peer's message stream.
     fn bulk(&self, from: NodeId, frames: Vec<Bytes>)
     -> impl Future<Output = Result<(), InvalidFrame>> + Send;
 }

@@ -1,7 +1,7 @@
 //! Single HTTP requests, each on a connection of its own.
 //!
-//! The peers' mTLS handshake belongs to [`balsa_tls::connect`], so this module runs hyper on the resulting stream instead of
-//! using a pooled client.
+//! The peers' mTLS handshake belongs to [`balsa_tls::connect`], so this module runs hyper on the resulting
+//! stream instead of using a pooled client.
 
 use balsa_tls::{PeerTls, Stream};
 use bytes::Bytes;
@@ -67,8 +67,8 @@ pub async fn send<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     }
 }
 
-/// Connects to the first reachable IP address of a host. Each address gets an equal share of the timeout, so that a
-/// dead address cannot use up the whole timeout.
+/// Connects to the first reachable IP address of a host. Each address gets an equal share of the timeout, so
+/// that a dead address cannot use up the whole timeout.
 async fn connect(address: &str, tls: Option<&PeerTls>, timeout: Duration) -> io::Result<Stream> {
     let found = crate::resolve::resolve(address).await?;
     let share = timeout / u32::try_from(found.len()).unwrap_or(u32::MAX).max(1);

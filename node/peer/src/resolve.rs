@@ -1,12 +1,12 @@
 //! Asynchronous, uncached name resolution.
 //!
-//! A node's address changes whenever it moves, so nothing is cached here; the dialer remembers the last address that
-//! worked. `/etc/hosts` and `/etc/resolv.conf` can change too, and are read on every lookup. Unlike `getaddrinfo`,
-//! which blocks a thread while a name server is silent, a lookup can be cancelled. It also works in a static binary
-//! with any C library.
+//! A node's address changes whenever it moves, so nothing is cached here; the dialer remembers the last
+//! address that worked. `/etc/hosts` and `/etc/resolv.conf` can change too, and are read on every lookup.
+//! Unlike `getaddrinfo`, which blocks a thread while a name server is silent, a lookup can be cancelled. It
+//! also works in a static binary with any C library.
 //!
-//! Other sources that the C library may support, such as mDNS and LDAP, are not consulted. The exception is a system
-//! with no name server in `/etc/resolv.conf`, where the C library does the lookup.
+//! Other sources that the C library may support, such as mDNS and LDAP, are not consulted. The exception is a
+//! system with no name server in `/etc/resolv.conf`, where the C library does the lookup.
 
 use balsa_wire::address::host_and_port;
 use hickory_resolver::config::LookupIpStrategy;
@@ -34,7 +34,8 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(found.iter().map(|ip: IpAddr| SocketAddr::new(ip, port)).collect())
 }
 
-/// Builds a resolver from the system's current DNS configuration. Returns `None` if no name server is configured.
+/// Builds a resolver from the system's current DNS configuration. Returns `None` if no name server is
+/// configured.
 fn system() -> Option<TokioResolver> {
     let mut builder = Resolver::builder_tokio().ok()?;
     let options = builder.options_mut();

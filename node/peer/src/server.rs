@@ -1,8 +1,9 @@
-//! The receiving side of the transport: accepts peers' streams and control calls, and delivers them to the [`Inbox`].
+//! The receiving side of the transport: accepts peers' streams and control calls, and delivers them to the
+//! [`Inbox`].
 //!
-//! One task per connection reads, decodes and delivers, so a message never crosses threads between the socket and the
-//! inbox. While the inbox is full, the task stops reading but keeps sending keepalives, so that the sender does not
-//! mistake it for dead.
+//! One task per connection reads, decodes and delivers, so a message never crosses threads between the socket
+//! and the inbox. While the inbox is full, the task stops reading but keeps sending keepalives, so that the
+//! sender does not mistake it for dead.
 
 use super::body::KeepaliveBody;
 use super::control;
@@ -39,22 +40,24 @@ use tracing::{debug, info, warn};
 
 /// The maximum size of a control call (a bootstrap or join request), in bytes.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
-/// The number of bytes after which the frames read so far are delivered to their consumer (the inbox) as one batch.
+/// The number of bytes after which the frames read so far are delivered to their consumer (the inbox) as one
+/// batch.
 const GATHER_BYTES: usize = 1 << 20;
 /// The shortest interval between two reports about an incomplete frame.
 const PARTIAL_FRAME_INTERVAL: Duration = Duration::from_millis(50);
-/// How long an incomplete frame counts as a sign of life. A leader whose link is even slower must be replaced.
+/// How long an incomplete frame counts as a sign of life. A leader whose link is even slower must be
+/// replaced.
 const PARTIAL_FRAME_TIME_MAX: Duration = Duration::from_secs(3);
 /// The delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 type PeerResponse = Response<Either<KeepaliveBody, Full<Bytes>>>;
 
-/// Serves peers until `shutdown` resolves, and then drops all connections without draining them, since delivery is not
-/// guaranteed.
+/// Serves peers until `shutdown` resolves, and then drops all connections without draining them, since
+/// delivery is not guaranteed.
 ///
-/// While `identity` is `None`, streams are rejected as not ready, but control calls are served. `inbound` must be
-/// shared with the [`super::PeerHub`].
+/// While `identity` is `None`, streams are rejected as not ready, but control calls are served. `inbound`
+/// must be shared with the [`super::PeerHub`].
 pub async fn serve_peers<I: Inbox>(
     listener: TcpListener,
     config: PeerConfig,
@@ -81,8 +84,8 @@ pub async fn serve_peers<I: Inbox>(
                     if !unverified.close_oldest() {
                         continue;
                     }
-                    // Yield so that accepted connections can start their handshakes. Otherwise, a flood of new
-                    // connections would evict each one before it could authenticate.
+                    // Yield so that accepted connections can start their handshakes. Otherwise, a flood of
+                    // new connections would evict each one before it could authenticate.
                     tokio::task::yield_now().await;
                 }
                 let (slot, server) = (slots.clone().acquire_owned().await, server.clone());
@@ -103,12 +106,13 @@ pub async fn serve_peers<I: Inbox>(
     connections.shutdown().await;
 }
 
-/// The inbound connections that have not passed the cluster key check yet, oldest first. They are evicted at the
-/// connection limit, so that unauthenticated clients cannot lock peers out by holding connections open.
+/// The inbound connections that have not passed the cluster key check yet, oldest first. They are evicted at
+/// the connection limit, so that unauthenticated clients cannot lock peers out by holding connections open.
 #[derive(Default)]
 struct UnverifiedConnections(VecDeque<(Weak<()>, AbortHandle)>);
 
-/// A guard that marks a connection as not yet authenticated, and therefore evictable, until the guard is dropped.
+/// A guard that marks a connection as not yet authenticated, and therefore evictable, until the guard is
+/// dropped.
 type UnverifiedGuard = Arc<()>;
 
 impl UnverifiedConnections {
@@ -118,7 +122,8 @@ impl UnverifiedConnections {
         self.0.push_back((Arc::downgrade(&guard), spawn(guard)));
     }
 
-    /// Closes the oldest connection that has not passed the cluster key check. Returns `false` if there is none.
+    /// Closes the oldest connection that has not passed the cluster key check. Returns `false` if there is
+    /// none.
     fn close_oldest(&mut self) -> bool {
         let mut oldest_first = std::iter::from_fn(|| self.0.pop_front());
         oldest_first.find(|(guard, _)| guard.strong_count() > 0).map(|(_, task)| task.abort()).is_some()
@@ -280,8 +285,8 @@ impl<I: Inbox> Server<I> {
         Ok(response)
     }
 
-    /// Delivers a stream's frames to their consumer (the inbox) until the stream ends, driving the stream's HTTP
-    /// connection meanwhile.
+    /// Delivers a stream's frames to their consumer (the inbox) until the stream ends, driving the stream's
+    /// HTTP connection meanwhile.
     async fn receive<C>(&self, mut connection: Pin<&mut C>, accepted: Admitted) -> StreamEnd
     where
         C: Future<Output = hyper::Result<()>>,
@@ -357,8 +362,8 @@ impl<I: Inbox> Server<I> {
                     _ = connection.as_mut(), if !reader.connection_ended => return StreamEnd::Closed,
                 }
             }
-            // Restart the timer that detects a silent peer after delivering frames, so that a slow local consumer does
-            // not make the peer look dead.
+            // Restart the timer that detects a silent peer after delivering frames, so that a slow local
+            // consumer does not make the peer look dead.
             last = Instant::now();
         }
     }
@@ -389,8 +394,8 @@ impl FrameReader {
         FrameReader { body, decoder, body_ended: false, connection_ended: false }
     }
 
-    /// Returns the decoded frames as soon as any bytes have arrived. The list is empty if those bytes complete no
-    /// frame.
+    /// Returns the decoded frames as soon as any bytes have arrived. The list is empty if those bytes
+    /// complete no frame.
     fn poll<C>(
         &mut self,
         mut connection: Pin<&mut C>,
@@ -402,8 +407,8 @@ impl FrameReader {
         let mut frames = Vec::new();
         let mut arrived_bytes = 0;
         while !self.body_ended && arrived_bytes < GATHER_BYTES {
-            // The HTTP request body yields one piece at a time, and gets the next piece only when the connection is
-            // polled again.
+            // The HTTP request body yields one piece at a time, and gets the next piece only when the
+            // connection is polled again.
             self.connection_ended = self.connection_ended || connection.as_mut().poll(cx).is_ready();
             match Pin::new(&mut self.body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => {

@@ -17,8 +17,8 @@ pub struct LaneStats {
     pub sent_frames: u64,
     /// The total payload size of the sent frames, in bytes.
     pub sent_bytes: u64,
-    /// The number of frames dropped because the peer was disconnected, the queue was full, the frame was too large, or
-    /// the connection broke.
+    /// The number of frames dropped because the peer was disconnected, the queue was full, the frame was too
+    /// large, or the connection broke.
     pub dropped_frames: u64,
     /// The number of outbound streams that the peer accepted, including reconnects.
     pub connects: u64,
@@ -52,8 +52,8 @@ pub struct InboundStats {
     pub connections: u64,
     /// The number of inbound streams accepted from peers.
     pub accepted: u64,
-    /// The number of rejected inbound streams and control calls (bootstrap or join requests), by reason. Reasons with a
-    /// count of zero are omitted.
+    /// The number of rejected inbound streams and control calls (bootstrap or join requests), by reason.
+    /// Reasons with a count of zero are omitted.
     pub rejected: Vec<(HandshakeRejection, u64)>,
     /// The number of connections closed because the connection limit was reached.
     pub over_limit: u64,

@@ -1,8 +1,8 @@
-//! A minimal Raft driver. Runs three nodes in one process, elects a leader, replicates a few entries, and prints what
-//! each node applies.
+//! A minimal Raft driver. Runs three nodes in one process, elects a leader, replicates a few entries, and
+//! prints what each node applies.
 //!
-//! [`Node::drive`] is the complete driver loop. Here the disk is a `Vec` and the network is a queue. A real driver uses
-//! a write-ahead log, and reports a write to the core only after it is durable.
+//! [`Node::drive`] is the complete driver loop. Here the disk is a `Vec` and the network is a queue. A real
+//! driver uses a write-ahead log, and reports a write to the core only after it is durable.
 //!
 //! `cargo run -p balsa-raft --example three_nodes`
 

@@ -1,30 +1,34 @@
-//! An adaptive election timeout that grows when the network or the disk is slow. This is an extension to basic Raft.
+//! An adaptive election timeout that grows when the network or the disk is slow. This is an extension to
+//! basic Raft.
 //!
-//! A timeout tuned for a local network causes needless elections on slow links or an overloaded disk. If a vote takes
-//! longer than the timeout, no election ever succeeds. Each node therefore adjusts its timeout, between
-//! [`crate::Config::election_ticks`] and [`crate::Config::election_stretch_max`] times that value, from four signals:
-//! - *Silences*: gaps between messages from the node's leader or, on a leader, from a follower. The longest recent gap
-//!   counts, because a single long gap is enough to cause an election.
-//! - *Disk latency*: a vote waits for a log write, and a leader steps down if a write takes an election timeout. The
-//!   median counts, so that one stall does not delay the detection of the next (hazard 13).
+//! A timeout tuned for a local network causes needless elections on slow links or an overloaded disk. If a
+//! vote takes longer than the timeout, no election ever succeeds. Each node therefore adjusts its timeout,
+//! between [`crate::Config::election_ticks`] and [`crate::Config::election_stretch_max`] times that value,
+//! from four signals:
+//! - *Silences*: gaps between messages from the node's leader or, on a leader, from a follower. The longest
+//!   recent gap counts, because a single long gap is enough to cause an election.
+//! - *Disk latency*: a vote waits for a log write, and a leader steps down if a write takes an election
+//!   timeout. The median counts, so that one stall does not delay the detection of the next (hazard 13).
 //! - *Round trips* of pre-votes: the votes and a new leader's first responses take as long.
 //! - *Late responses*: a response that arrives after a candidate or leader has timed out doubles the timeout.
 //!
-//! Delays longer than the maximum timeout are ignored, because no allowed timeout would cover them. Nodes adapt
-//! independently. That is safe because reads are confirmed by a quorum instead of a leader lease, so correctness never
-//! depends on another node's timeout.
+//! Delays longer than the maximum timeout are ignored, because no allowed timeout would cover them. Nodes
+//! adapt independently. That is safe because reads are confirmed by a quorum instead of a leader lease, so
+//! correctness never depends on another node's timeout.
 
 use std::collections::VecDeque;
 
-/// The safety factor between an observed delay and the election timeout, so that a slightly longer delay causes no
-/// election.
+/// The safety factor between an observed delay and the election timeout, so that a slightly longer delay
+/// causes no election.
 const MARGIN: u32 = 2;
-/// The length of a window in which network and disk delays are measured, as a multiple of the minimum election timeout.
+/// The length of a window in which network and disk delays are measured, as a multiple of the minimum
+/// election timeout.
 const WINDOW_TIMEOUTS: u64 = 2;
-/// The number of measurement windows for which a long gap between messages, or a late response, keeps the election
-/// timeout raised.
+/// The number of measurement windows for which a long gap between messages, or a late response, keeps the
+/// election timeout raised.
 const WINDOWS_REMEMBERED: u64 = 32;
-/// The number of measurement windows over which median disk latency is computed. Windows without writes are skipped.
+/// The number of measurement windows over which median disk latency is computed. Windows without writes are
+/// skipped.
 const WINDOWS_OF_DISK: usize = 8;
 
 /// Recent measurement windows, oldest first, each with its number and the longest delay observed in it.
@@ -46,8 +50,8 @@ impl Windows {
         self.0.iter().filter(|(at, _)| *at >= window).map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
-    /// Returns the median of the longest delay in each recent measurement window. With an even number of windows,
-    /// returns the lower middle value.
+    /// Returns the median of the longest delay in each recent measurement window. With an even number of
+    /// windows, returns the lower middle value.
     fn median(&self) -> u32 {
         let mut longest: Vec<u32> = self.0.iter().map(|(_, ticks)| *ticks).collect();
         longest.sort_unstable();
@@ -60,8 +64,8 @@ impl Windows {
 pub(crate) struct AdaptiveTimeout {
     min_ticks: u32,
     max_ticks: u32,
-    /// The election timeouts that recent gaps between messages and late responses would have required, in ticks,
-    /// including the safety margin.
+    /// The election timeouts that recent gaps between messages and late responses would have required, in
+    /// ticks, including the safety margin.
     delays: Windows,
     /// Recent log write latencies, in ticks.
     disk: Windows,
@@ -118,8 +122,8 @@ impl AdaptiveTimeout {
         self.gave_up = true;
     }
 
-    /// Records a vote or heartbeat response that arrived late. The first late response after this node timed out
-    /// doubles the election timeout.
+    /// Records a vote or heartbeat response that arrived late. The first late response after this node timed
+    /// out doubles the election timeout.
     pub(crate) fn record_late_response(&mut self, now: u64) {
         if std::mem::take(&mut self.gave_up) {
             self.record_delay(now, u64::from(self.timeout));
@@ -211,8 +215,8 @@ mod tests {
             adaptive_timeout.record_write(window * WINDOW, 15);
         }
         assert_eq!(adaptive_timeout.ticks(), 30);
-        // Once the disk is fast again, the median disk latency needs as many measurement windows to fall as it needed
-        // to rise.
+        // Once the disk is fast again, the median disk latency needs as many measurement windows to fall as
+        // it needed to rise.
         for window in 8..13 {
             adaptive_timeout.record_write(window * WINDOW, 1);
         }

@@ -1,4 +1,5 @@
-//! Configuration of the Raft core. Times are in ticks, whose length the driver chooses, and sizes are in bytes.
+//! Configuration of the Raft core. Times are in ticks, whose length the driver chooses, and sizes are in
+//! bytes.
 
 use crate::types::NodeId;
 use bytes::Bytes;
@@ -12,29 +13,31 @@ pub struct Config {
     /// The minimum election timeout, in ticks. Each timeout is chosen at random from `[election_ticks, 2 *
     /// election_ticks)`, unless slow links or disks have stretched the range.
     ///
-    /// A leader steps down after this time if it has not heard from a quorum (CheckQuorum) or its disk has stalled. If
-    /// the other voters cannot form a quorum without it, the leader waits `election_stretch_max` times as long.
+    /// A leader steps down after this time if it has not heard from a quorum (CheckQuorum) or its disk has
+    /// stalled. If the other voters cannot form a quorum without it, the leader waits `election_stretch_max`
+    /// times as long.
     pub election_ticks: u32,
-    /// The maximum factor by which the election timeout grows while links or disks are slow. 1 disables the adaptation.
+    /// The maximum factor by which the election timeout grows while links or disks are slow. 1 disables the
+    /// adaptation.
     pub election_stretch_max: u32,
     /// The heartbeat interval, in ticks. Must be at least 1 and less than half of `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// The maximum total size of the entries in one append message, measured by [`crate::Entry::size_bytes`]. A larger
-    /// entry is sent on its own.
+    /// The maximum total size of the entries in one append message, measured by [`crate::Entry::size_bytes`].
+    /// A larger entry is sent on its own.
     pub max_append_bytes: usize,
     /// The maximum number of unacknowledged append messages per peer.
     pub max_inflight_appends: usize,
-    /// Enables append batching: new entries wait until the previous append is acknowledged, for at most one tick, and
-    /// are then sent together. With many writers, this trades a little latency for fewer messages and larger disk
-    /// writes.
+    /// Enables append batching: new entries wait until the previous append is acknowledged, for at most one
+    /// tick, and are then sent together. With many writers, this trades a little latency for fewer messages
+    /// and larger disk writes.
     pub gather_appends: bool,
     /// The maximum total size of unacknowledged entries per peer.
     pub max_inflight_bytes: usize,
-    /// The maximum total size of uncommitted entries. Beyond it, the leader rejects proposals (backpressure). A
-    /// proposal of any size is accepted when nothing is uncommitted.
+    /// The maximum total size of uncommitted entries. Beyond it, the leader rejects proposals (backpressure).
+    /// A proposal of any size is accepted when nothing is uncommitted.
     pub max_uncommitted_bytes: usize,
-    /// The maximum total size of the entries that the driver has received to apply but not yet reported as applied. A
-    /// larger entry is passed to the driver on its own.
+    /// The maximum total size of the entries that the driver has received to apply but not yet reported as
+    /// applied. A larger entry is passed to the driver on its own.
     pub max_apply_bytes: usize,
     /// The maximum number of reads that can wait for quorum confirmation. Further reads are rejected.
     pub max_pending_reads: usize,

@@ -1,4 +1,5 @@
-//! Errors of the Raft core, with one type per operation. There are no I/O errors, because the core performs no I/O.
+//! Errors of the Raft core, with one type per operation. There are no I/O errors, because the core performs
+//! no I/O.
 
 use crate::config::ConfigError;
 use crate::membership::{ChangeError, DecodeError};
@@ -31,8 +32,8 @@ pub enum MembershipError {
         /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The previous membership change is uncommitted or still in joint consensus, or the leader has not yet committed
-    /// an entry of its own term (hazard 14).
+    /// The previous membership change is uncommitted or still in joint consensus, or the leader has not yet
+    /// committed an entry of its own term (hazard 14).
     #[error("an earlier membership change is under way")]
     Busy,
     /// A leadership transfer is in progress.
@@ -83,7 +84,8 @@ pub enum TransferError {
     NoTarget,
 }
 
-/// The reason why a node cannot start from its persisted state. The Raft core never tries to repair inconsistent state.
+/// The reason why a node cannot start from its persisted state. The Raft core never tries to repair
+/// inconsistent state.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RestoreError {
     /// The configuration is invalid.
@@ -97,7 +99,8 @@ pub enum RestoreError {
         /// The log index that the entry actually has.
         found: Index,
     },
-    /// An entry's term is lower than the previous entry's term, or higher than the node's persisted current term.
+    /// An entry's term is lower than the previous entry's term, or higher than the node's persisted current
+    /// term.
     #[error(
         "log entry {index} has term {term} after term {before}, with the hard state at term {hard_state}"
     )]

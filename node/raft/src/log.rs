@@ -1,17 +1,17 @@
 //! The in-memory Raft log, with its stable, commit and applied indexes.
 //!
-//! The log holds every entry after the compaction point, and the driver bounds its size by compacting. It also tracks
-//! the memberships in that range, because a membership takes effect when its entry is appended and is rolled back if
-//! that entry is truncated (thesis 4.1, hazard 15).
+//! The log holds every entry after the compaction point, and the driver bounds its size by compacting. It
+//! also tracks the memberships in that range, because a membership takes effect when its entry is appended
+//! and is rolled back if that entry is truncated (thesis 4.1, hazard 15).
 //!
 //! [`Log::check`] asserts these invariants after every input:
 //! ```text
 //! compacted <= applied <= handed_out <= commit <= last
 //! compacted <= stable <= last,   handed_out <= stable,   stable < unsent <= last + 1
 //! ```
-//! `commit` can exceed `stable` on followers and leaders alike, because a quorum can store an entry without this node.
-//! Such an entry is not applied until it is durable locally, so that the state machine is never ahead of the log after
-//! a crash.
+//! `commit` can exceed `stable` on followers and leaders alike, because a quorum can store an entry without
+//! this node. Such an entry is not applied until it is durable locally, so that the state machine is never
+//! ahead of the log after a crash.
 
 use crate::membership::{DecodeError, Membership};
 use crate::ready::SnapshotMeta;
@@ -28,15 +28,15 @@ pub(crate) struct Log {
     entries: VecDeque<Entry>,
     /// The total size of the entries in the in-memory log, in bytes.
     bytes: usize,
-    /// The memberships in the log with their entry indexes, oldest first. The first is the membership as of the last
-    /// compacted entry.
+    /// The memberships in the log with their entry indexes, oldest first. The first is the membership as of
+    /// the last compacted entry.
     memberships: VecDeque<(Index, Arc<Membership>)>,
     commit: Index,
     applied: Index,
     /// The index of the last entry passed to the driver (the code that embeds the Raft core) to apply.
     handed_out: Index,
-    /// The total size of the entries passed to the driver (the code that embeds the Raft core) to apply, but not yet
-    /// reported as applied.
+    /// The total size of the entries passed to the driver (the code that embeds the Raft core) to apply, but
+    /// not yet reported as applied.
     handed_out_bytes: usize,
     /// The last index up to which the log on disk is known to match the log in memory.
     stable: Index,
@@ -45,8 +45,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Creates the log from persisted entries. All of them are durable, but only those up to `applied` are known to be
-    /// committed.
+    /// Creates the log from persisted entries. All of them are durable, but only those up to `applied` are
+    /// known to be committed.
     pub(crate) fn new(
         snapshot: SnapshotMeta,
         entries: Vec<Entry>,
@@ -142,7 +142,8 @@ impl Log {
         newest.unwrap_or_else(|| panic!("the log at {:?} has lost its memberships", self.compacted))
     }
 
-    /// Returns the term of the entry at `index`, or `None` if the index is past the end or before the compaction point.
+    /// Returns the term of the entry at `index`, or `None` if the index is past the end or before the
+    /// compaction point.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.compacted.0 {
             return Some(self.compacted.1);
@@ -155,8 +156,8 @@ impl Log {
         self.term_at(index) == Some(term)
     }
 
-    /// Returns whether a different entry is known to be committed at `index`. A compacted entry's term is at most that of the
-    /// compaction point.
+    /// Returns whether a different entry is known to be committed at `index`. A compacted entry's term is at
+    /// most that of the compaction point.
     pub(crate) fn has_committed_other(&self, index: Index, term: Term) -> bool {
         index <= self.commit && self.term_at(index).map_or(term > self.compacted.1, |own| own != term)
     }
@@ -168,17 +169,17 @@ impl Log {
         Some(SnapshotMeta { index, term, membership: Arc::clone(&newest.1) })
     }
 
-    /// Returns whether a candidate's log is at least as up-to-date as this node's log: compares the last terms first,
-    /// and then the lengths (the election restriction, thesis 3.6.1).
+    /// Returns whether a candidate's log is at least as up-to-date as this node's log: compares the last
+    /// terms first, and then the lengths (the election restriction, thesis 3.6.1).
     pub(crate) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.last_term(), self.last())
     }
 
-    /// Returns the highest index at or below `index` whose term is at most `term`. Later entries cannot match a log
-    /// that has `term` at `index`, so conflict resolution skips them.
+    /// Returns the highest index at or below `index` whose term is at most `term`. Later entries cannot match
+    /// a log that has `term` at `index`, so conflict resolution skips them.
     ///
-    /// Terms never decrease along a log, which allows a binary search. The result is below the compaction point only if
-    /// `index` is.
+    /// Terms never decrease along a log, which allows a binary search. The result is below the compaction
+    /// point only if `index` is.
     pub(crate) fn last_with_term_at_most(&self, index: Index, term: Term) -> Index {
         if index <= self.compacted.0 {
             return index;
@@ -193,8 +194,8 @@ impl Log {
         assert!(entry.term >= self.last_term(), "appended {entry:?} after term {}", self.last_term());
         let changes_membership = entry.kind == EntryKind::Membership;
         if changes_membership {
-            // Decoding fails if a newer version wrote the membership entry. Skipping the entry would leave this node
-            // with the wrong membership, so stop (hazard 49).
+            // Decoding fails if a newer version wrote the membership entry. Skipping the entry would leave
+            // this node with the wrong membership, so stop (hazard 49).
             let membership = Membership::decode(&entry.data).unwrap_or_else(|error| {
                 panic!("membership entry {} at term {}: {error}", entry.index, entry.term)
             });
@@ -205,8 +206,8 @@ impl Log {
         changes_membership
     }
 
-    /// Removes the entries at and after `from`, which must be uncommitted (hazard 5). Returns whether this rolled back
-    /// a membership.
+    /// Removes the entries at and after `from`, which must be uncommitted (hazard 5). Returns whether this
+    /// rolled back a membership.
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
         assert!(from > self.commit, "truncation from {from} at or below commit {}", self.commit);
         assert!(from <= self.last(), "truncation from {from} beyond the end {}", self.last());
@@ -226,8 +227,8 @@ impl Log {
         self.memberships.len() != memberships
     }
 
-    /// Advances the commit index to `index`, capped at the end of the log. Returns whether the commit index moved
-    /// forward.
+    /// Advances the commit index to `index`, capped at the end of the log. Returns whether the commit index
+    /// moved forward.
     pub(crate) fn commit_to(&mut self, index: Index) -> bool {
         let index = index.min(self.last());
         let advances = index > self.commit;
@@ -243,7 +244,8 @@ impl Log {
         self.stable = self.stable.max(index);
     }
 
-    /// Returns the log entries that have not yet been handed out for writing to disk, and marks them as handed out.
+    /// Returns the log entries that have not yet been handed out for writing to disk, and marks them as
+    /// handed out.
     pub(crate) fn take_unsent(&mut self) -> Vec<Entry> {
         let entries = match self.position(self.unsent) {
             Some(from) => self.entries.range(from..).cloned().collect(),
@@ -258,8 +260,9 @@ impl Log {
         self.handed_out
     }
 
-    /// Returns the next entries to apply, which are both committed and locally durable. The total size of unapplied
-    /// entries held by the driver stays within `max_bytes`, except that a larger entry is returned on its own.
+    /// Returns the next entries to apply, which are both committed and locally durable. The total size of
+    /// unapplied entries held by the driver stays within `max_bytes`, except that a larger entry is returned
+    /// on its own.
     pub(crate) fn take_apply(&mut self, max_bytes: usize) -> Vec<Entry> {
         let until = self.commit.min(self.stable);
         let mut entries = Vec::new();
@@ -276,8 +279,8 @@ impl Log {
         entries
     }
 
-    /// Records that the driver has applied all entries up to `index`. Reports for entries that an installed snapshot
-    /// has replaced are ignored.
+    /// Records that the driver has applied all entries up to `index`. Reports for entries that an installed
+    /// snapshot has replaced are ignored.
     pub(crate) fn applied_to(&mut self, index: Index) {
         assert!(index <= self.handed_out, "applied {index}, handed out up to {}", self.handed_out);
         while self.applied < index {
@@ -302,8 +305,8 @@ impl Log {
         }
     }
 
-    /// Discards the whole log and restarts it after a snapshot. The log must not contain the snapshot's last entry, so
-    /// any of the log's entries could conflict with the snapshot (hazard 22).
+    /// Discards the whole log and restarts it after a snapshot. The log must not contain the snapshot's last
+    /// entry, so any of the log's entries could conflict with the snapshot (hazard 22).
     pub(crate) fn install_snapshot(&mut self, meta: &SnapshotMeta) {
         assert!(meta.index > self.commit, "snapshot at {} behind commit {}", meta.index, self.commit);
         assert!(!self.matches(meta.index, meta.term), "the log holds the snapshot's entry {}", meta.index);
@@ -315,13 +318,14 @@ impl Log {
         self.applied = meta.index;
         self.handed_out = meta.index;
         self.handed_out_bytes = 0;
-        // The snapshot's index counts as durable, because the driver made the snapshot durable before installing it.
+        // The snapshot's index counts as durable, because the driver made the snapshot durable before
+        // installing it.
         self.stable = meta.index;
         self.unsent = meta.index.next();
     }
 
-    /// Returns the entries starting at `from` that fit in `max_bytes`, and their total size. The first entry is always
-    /// included, whatever its size.
+    /// Returns the entries starting at `from` that fit in `max_bytes`, and their total size. The first entry
+    /// is always included, whatever its size.
     pub(crate) fn entries_from(&self, from: Index, max_bytes: usize) -> (Vec<Entry>, usize) {
         let Some(start) = self.position(from) else { return (Vec::new(), 0) };
         let (mut bytes, mut count) = (0, 0);

@@ -1,7 +1,7 @@
 //! Extension: defences against disks that lose durable state, which basic Raft rules out.
 //!
-//! The core screens each message for an [`Anomaly`], and lets the driver suspend a node and restrict its votes. The driver
-//! decides when the node can be trusted again.
+//! The core screens each message for an [`Anomaly`], and lets the driver suspend a node and restrict its
+//! votes. The driver decides when the node can be trusted again.
 
 use crate::message::{Body, Message};
 use crate::node::Raft;
@@ -19,14 +19,15 @@ pub(crate) struct LeaderMatch {
 }
 
 impl Raft {
-    /// Stops leading, campaigning, voting and acknowledging until [`Raft::resume`]. Messages are only screened.
+    /// Stops leading, campaigning, voting and acknowledging until [`Raft::resume`]. Messages are only
+    /// screened.
     pub fn suspend(&mut self) {
         self.become_follower(self.hard_state.term, None);
         self.is_suspended = true;
     }
 
-    /// Takes part in the protocol again, in `term` or a later one. The node may have forgotten a vote in that term, so it
-    /// abstains, by voting for itself without campaigning.
+    /// Takes part in the protocol again, in `term` or a later one. The node may have forgotten a vote in that
+    /// term, so it abstains, by voting for itself without campaigning.
     pub fn resume(&mut self, term: Term) {
         self.become_follower(term.max(self.hard_state.term), None);
         if self.hard_state.vote.is_none() {
@@ -37,19 +38,22 @@ impl Raft {
         self.reset_election_timer();
     }
 
-    /// Makes this node vote, also for itself, only for a log that is at least as up-to-date as one that ends at `floor`.
+    /// Makes this node vote, also for itself, only for a log that is at least as up-to-date as one that ends
+    /// at `floor`.
     pub fn set_vote_floor(&mut self, floor: EntryId) {
         self.vote_floor = floor;
     }
 
-    /// Commits the log up to an entry that an earlier process knew to be committed, if the log has that entry.
+    /// Commits the log up to an entry that an earlier process knew to be committed, if the log has that
+    /// entry.
     pub fn restore_commit(&mut self, entry: EntryId) {
         if self.log.matches(entry.index, entry.term) {
             self.log.commit_to(entry.index);
         }
     }
 
-    /// Returns the nodes that may campaign: the voters of the last committed membership and of all later ones.
+    /// Returns the nodes that may campaign: the voters of the last committed membership and of all later
+    /// ones.
     pub fn possible_voters(&self) -> BTreeSet<NodeId> {
         self.log.possible_voters()
     }
@@ -75,8 +79,8 @@ impl Raft {
                 if let Some((index, _)) =
                     ids.find(|(index, term)| self.log.has_committed_other(*index, *term))
                 {
-                    // An uncommitted entry proves nothing: this node may have crashed before it stored the term that has
-                    // deposed the sender.
+                    // An uncommitted entry proves nothing: this node may have crashed before it stored the
+                    // term that has deposed the sender.
                     if index <= commit {
                         self.anomalies.push(Anomaly::Contradiction { peer: from, term });
                     }
@@ -101,7 +105,8 @@ impl Raft {
         !self.is_suspended
     }
 
-    /// Enters the next term if `from` claims to lead a term that has another leader. Returns whether that was necessary.
+    /// Enters the next term if `from` claims to lead a term that has another leader. Returns whether that was
+    /// necessary.
     pub(crate) fn depose_rival_leaders(&mut self, from: NodeId, term: Term) -> bool {
         let has_rival = term == self.hard_state.term && self.leader.is_some_and(|leader| leader != from);
         if has_rival {

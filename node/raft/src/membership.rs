@@ -1,23 +1,23 @@
 //! Cluster membership (the *configuration* in the thesis): voters, learners and membership changes.
 //!
-//! A change is a pure function from one [`Membership`] to the next. The leader validates a change before appending it,
-//! and the log entry contains the complete new membership instead of a diff. Applying the entry therefore cannot fail,
-//! for example by removing a member that a replica does not know (hazard 18).
+//! A change is a pure function from one [`Membership`] to the next. The leader validates a change before
+//! appending it, and the log entry contains the complete new membership instead of a diff. Applying the entry
+//! therefore cannot fail, for example by removing a member that a replica does not know (hazard 18).
 //!
 //! There are two kinds of change (thesis 4.1, 4.3):
-//! - A *simple* change adds or removes at most one voter, so any majority of the old voters overlaps any majority of
-//!   the new voters.
-//! - A *joint* change (joint consensus) can change any number of voters, and takes two entries. After the entry that
-//!   *enters* joint consensus, decisions need a majority of both the old and the new voters. Once that entry commits, a
-//!   second entry *leaves* joint consensus. A voter that is being demoted keeps voting in the outgoing set until then,
-//!   and is listed in `learners_next`.
+//! - A *simple* change adds or removes at most one voter, so any majority of the old voters overlaps any
+//!   majority of the new voters.
+//! - A *joint* change (joint consensus) can change any number of voters, and takes two entries. After the
+//!   entry that *enters* joint consensus, decisions need a majority of both the old and the new voters. Once
+//!   that entry commits, a second entry *leaves* joint consensus. A voter that is being demoted keeps voting
+//!   in the outgoing set until then, and is listed in `learners_next`.
 //!
-//! The leader, not this module, decides when a change is allowed: one at a time, and only after it has committed an
-//! entry of its own term.
+//! The leader, not this module, decides when a change is allowed: one at a time, and only after it has
+//! committed an entry of its own term.
 //!
-//! [`Membership::check`] verifies the invariants: learners are disjoint from both voter sets; `learners_next` is a
-//! subset of `outgoing` and disjoint from `voters`; and outside joint consensus, `learners_next` is empty and
-//! `auto_leave` is false.
+//! [`Membership::check`] verifies the invariants: learners are disjoint from both voter sets; `learners_next`
+//! is a subset of `outgoing` and disjoint from `voters`; and outside joint consensus, `learners_next` is
+//! empty and `auto_leave` is false.
 
 use crate::types::NodeId;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -35,10 +35,11 @@ pub struct Membership {
     pub learners: BTreeSet<NodeId>,
     /// Outgoing voters that become learners when the cluster leaves joint consensus.
     pub learners_next: BTreeSet<NodeId>,
-    /// Whether the leader leaves joint consensus automatically once the entry that began joint consensus has committed.
+    /// Whether the leader leaves joint consensus automatically once the entry that began joint consensus has
+    /// committed.
     pub auto_leave: bool,
-    /// Data that the driver stores with the membership, such as member names and addresses. The Raft core does not
-    /// interpret this data.
+    /// Data that the driver stores with the membership, such as member names and addresses. The Raft core
+    /// does not interpret this data.
     pub context: Bytes,
 }
 
@@ -91,14 +92,15 @@ pub enum ChangeError {
 /// The reason why a membership entry cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum DecodeError {
-    /// A newer version of Balsa wrote the membership entry. The node must stop instead of skipping the entry (hazard
-    /// 49).
+    /// A newer version of Balsa wrote the membership entry. The node must stop instead of skipping the entry
+    /// (hazard 49).
     #[error("the membership has unknown version {0}")]
     UnknownVersion(u8),
     /// The encoded membership is too short or too long.
     #[error("the membership has the wrong length")]
     WrongLength,
-    /// The decoded membership violates its invariants, for example by listing a node as both voter and learner.
+    /// The decoded membership violates its invariants, for example by listing a node as both voter and
+    /// learner.
     #[error("the membership's voters and learners are inconsistent")]
     Inconsistent,
 }
@@ -142,8 +144,8 @@ impl Membership {
         self.all_voters().chain(self.learners.iter().copied()).collect()
     }
 
-    /// Applies membership changes that together add or remove at most one voter. The operation is idempotent. It
-    /// ignores the removal of an unknown node, and any change to node 0.
+    /// Applies membership changes that together add or remove at most one voter. The operation is idempotent.
+    /// It ignores the removal of an unknown node, and any change to node 0.
     pub fn simple(&self, changes: &[Change]) -> Result<Membership, ChangeError> {
         if self.is_joint() {
             return Err(ChangeError::AlreadyJoint);
@@ -155,8 +157,8 @@ impl Membership {
         Ok(next)
     }
 
-    /// Enters joint consensus: the current voters become the outgoing set, and applying `changes` gives the incoming
-    /// set.
+    /// Enters joint consensus: the current voters become the outgoing set, and applying `changes` gives the
+    /// incoming set.
     pub fn enter_joint(&self, auto_leave: bool, changes: &[Change]) -> Result<Membership, ChangeError> {
         if self.is_joint() {
             return Err(ChangeError::AlreadyJoint);
@@ -183,9 +185,9 @@ impl Membership {
         })
     }
 
-    /// Returns the membership that a leader should append for `changes`. Uses a single-step change if at most one voter
-    /// is affected, and otherwise enters joint consensus with `auto_leave` set. Unlike [`Membership::simple`], this
-    /// method rejects the removal of an unknown node.
+    /// Returns the membership that a leader should append for `changes`. Uses a single-step change if at most
+    /// one voter is affected, and otherwise enters joint consensus with `auto_leave` set. Unlike
+    /// [`Membership::simple`], this method rejects the removal of an unknown node.
     pub fn change(&self, changes: &[Change], context: Bytes) -> Result<Membership, ChangeError> {
         for change in changes {
             match *change {
@@ -230,8 +232,8 @@ impl Membership {
         };
     }
 
-    /// Returns whether the membership satisfies its invariants, for example that no node is both a voter and a learner.
-    /// The module documentation lists them all.
+    /// Returns whether the membership satisfies its invariants, for example that no node is both a voter and
+    /// a learner. The module documentation lists them all.
     pub fn check(&self) -> bool {
         let joint = self.is_joint();
         self.learners.is_disjoint(&self.voters)

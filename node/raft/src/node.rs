@@ -1,8 +1,8 @@
 //! The [`Raft`] state machine: startup, input dispatch, term checks and output collection.
 //!
-//! Each input method updates the node, queues messages and returns without blocking. [`Raft::take_ready`] then returns
-//! the output of all inputs since the previous call. Appends and heartbeats are built only at that point, so a batch of
-//! proposals and reads shares one append and one heartbeat per peer.
+//! Each input method updates the node, queues messages and returns without blocking. [`Raft::take_ready`]
+//! then returns the output of all inputs since the previous call. Appends and heartbeats are built only at
+//! that point, so a batch of proposals and reads shares one append and one heartbeat per peer.
 //!
 //! The behaviour of followers, candidates and leaders is in [`crate::role`].
 
@@ -30,13 +30,13 @@ use std::sync::Arc;
 pub struct Restored {
     /// The persisted term and vote, or the default for a new node.
     pub hard_state: HardState,
-    /// The position after which the log starts. A log that was never compacted has index 0, term 0 and an empty
-    /// membership.
+    /// The position after which the log starts. A log that was never compacted has index 0, term 0 and an
+    /// empty membership.
     pub snapshot: SnapshotMeta,
     /// The log entries, consecutive from `snapshot.index + 1`.
     pub entries: Vec<Entry>,
-    /// The last index that the state machine has applied, at least `snapshot.index`. Later entries are applied again
-    /// once they are known to be committed.
+    /// The last index that the state machine has applied, at least `snapshot.index`. Later entries are
+    /// applied again once they are known to be committed.
     pub applied: Index,
 }
 
@@ -51,12 +51,12 @@ impl Restored {
         }
     }
 
-    /// Sets the applied index from `state`, the position of the durable state machine, and completes a snapshot
-    /// installation that a crash interrupted.
+    /// Sets the applied index from `state`, the position of the durable state machine, and completes a
+    /// snapshot installation that a crash interrupted.
     ///
-    /// Installing a snapshot takes two steps: the state machine becomes durable, and then the log is reset. If the log
-    /// lacks the last entry that `state` includes, this method resets the log in memory, and the driver must persist
-    /// that reset before it starts.
+    /// Installing a snapshot takes two steps: the state machine becomes durable, and then the log is reset.
+    /// If the log lacks the last entry that `state` includes, this method resets the log in memory, and the
+    /// driver must persist that reset before it starts.
     #[must_use]
     pub fn with_state(mut self, state: SnapshotMeta) -> Restored {
         self.applied = state.index;
@@ -65,12 +65,12 @@ impl Restored {
             None => (state.index == self.snapshot.index).then_some(self.snapshot.term),
             Some(offset) => self.entries.get(offset as usize).map(|entry| entry.term),
         };
-        // A state machine that is older than the start of the log cannot be recovered, so leave that state unchanged
-        // for `Raft::new` to reject.
+        // A state machine that is older than the start of the log cannot be recovered, so leave that state
+        // unchanged for `Raft::new` to reject.
         if term != Some(state.term) && state.index >= self.snapshot.index {
             if state.term > self.hard_state.term {
-                // Adopt the snapshot's term without a vote. Any vote cast in that term would be in the persisted hard
-                // state.
+                // Adopt the snapshot's term without a vote. Any vote cast in that term would be in the
+                // persisted hard state.
                 self.hard_state = HardState { term: state.term, vote: None };
             }
             self.entries.clear();
@@ -80,7 +80,8 @@ impl Restored {
     }
 }
 
-/// The Raft state machine of one node. The crate documentation describes the algorithm and the driver's contract.
+/// The Raft state machine of one node. The crate documentation describes the algorithm and the driver's
+/// contract.
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(crate) config: Config,
@@ -88,8 +89,8 @@ pub struct Raft {
     pub(crate) hard_state: HardState,
     /// Whether the term or vote has changed since they were last passed to the driver to persist.
     pub(crate) hard_state_unsent: bool,
-    /// An installed snapshot after which the log on disk must restart, if that log write has not yet been requested
-    /// from the driver (the code that embeds the Raft core).
+    /// An installed snapshot after which the log on disk must restart, if that log write has not yet been
+    /// requested from the driver (the code that embeds the Raft core).
     pub(crate) snapshot_unsent: Option<SnapshotMeta>,
     pub(crate) pipeline: Pipeline,
     pub(crate) outbox: Vec<(After, Message)>,
@@ -116,7 +117,8 @@ pub struct Raft {
     random: SplitMix64,
     /// The term and ReadIndex round number of the last heartbeat that this node replied to.
     pub(crate) last_heartbeat_reply: (Term, u64),
-    /// Peers whose connection the driver has reported as lost. A disconnected leader no longer counts as alive.
+    /// Peers whose connection the driver has reported as lost. A disconnected leader no longer counts as
+    /// alive.
     pub(crate) disconnected: BTreeSet<NodeId>,
     pub(crate) reads_confirmed: Vec<ReadConfirmed>,
     pub(crate) reads_dropped: Vec<ReadId>,
@@ -124,13 +126,14 @@ pub struct Raft {
     pub(crate) entries_wanted: Vec<(NodeId, Index)>,
     pub(crate) membership_changed: bool,
     pub(crate) stepped_down: Option<StepDownReason>,
-    /// The role, term and leader when the driver last took the core's output (`Ready`), used to detect changes.
+    /// The role, term and leader when the driver last took the core's output (`Ready`), used to detect
+    /// changes.
     reported: (Role, Term, Option<NodeId>),
 }
 
 impl Raft {
-    /// Creates a follower from persisted state. Returns an error if the configuration is invalid or the state is
-    /// inconsistent.
+    /// Creates a follower from persisted state. Returns an error if the configuration is invalid or the state
+    /// is inconsistent.
     pub fn new(config: Config, restored: Restored) -> Result<Raft, RestoreError> {
         config.validate()?;
         let Restored { hard_state, snapshot, entries, applied } = restored;
@@ -199,9 +202,9 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Returns the first log entry of a new cluster. Every initial member persists this entry before starting, with
-    /// term 1 and no vote. All initial members then have the same log, so they agree on the membership without a
-    /// leader.
+    /// Returns the first log entry of a new cluster. Every initial member persists this entry before
+    /// starting, with term 1 and no vote. All initial members then have the same log, so they agree on the
+    /// membership without a leader.
     pub fn bootstrap_entry(membership: &Membership) -> Entry {
         let data = membership.encode();
         Entry { index: Index(1), term: Term(1), kind: EntryKind::Membership, data }
@@ -237,26 +240,28 @@ impl Raft {
         self.check();
     }
 
-    /// Compares a message's term with this node's, adopting a higher term and rejecting a stale one (thesis 3.3).
+    /// Compares a message's term with this node's, adopting a higher term and rejecting a stale one (thesis
+    /// 3.3).
     ///
-    /// Returns `true` if the caller should process the message: it is in the current term, or is a pre-vote message for
-    /// a future term. Returns `false` if the message needs no further handling.
+    /// Returns `true` if the caller should process the message: it is in the current term, or is a pre-vote
+    /// message for a future term. Returns `false` if the message needs no further handling.
     fn admit_term(&mut self, message: &Message) -> bool {
         let Message { from, term, ref body, .. } = *message;
         if term > self.hard_state.term {
             match body {
-                // Pre-vote requests and grants carry a future term that no node has entered, so do not adopt that term.
+                // Pre-vote requests and grants carry a future term that no node has entered, so do not adopt
+                // that term.
                 Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
-                // Ignore a vote request, including its higher term, while the current leader is alive. This keeps
-                // removed or partitioned nodes from disrupting the cluster (thesis 4.2.3).
+                // Ignore a vote request, including its higher term, while the current leader is alive. This
+                // keeps removed or partitioned nodes from disrupting the cluster (thesis 4.2.3).
                 Body::Vote { transfer: false, .. } if self.is_leader_alive() => return false,
                 Body::Append { .. } | Body::Heartbeat { .. } => self.become_follower(term, Some(from)),
                 _ => self.become_follower(term, None),
             }
         } else if term < self.hard_state.term {
             match body {
-                // Reply with the current term, or a stale candidate or leader might never learn of that term (hazard
-                // 11).
+                // Reply with the current term, or a stale candidate or leader might never learn of that term
+                // (hazard 11).
                 Body::PreVote { .. } => {
                     self.send(After::Nothing, from, Body::PreVoteReply { granted: false })
                 }
@@ -264,8 +269,8 @@ impl Raft {
                 Body::Append { .. } | Body::Heartbeat { .. } => {
                     self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
                 }
-                // A response from an earlier term suggests that the election timeout is too short. Other stale messages
-                // are dropped.
+                // A response from an earlier term suggests that the election timeout is too short. Other
+                // stale messages are dropped.
                 Body::VoteReply { .. } | Body::HeartbeatReply { .. } => {
                     self.adaptive_timeout.record_late_response(self.now)
                 }
@@ -326,28 +331,29 @@ impl Raft {
         self.check();
     }
 
-    /// Reports that the state machine has applied all entries up to `index`, which lets the Raft core hand out more
-    /// entries to apply. Reports for entries that an installed snapshot has replaced are ignored.
+    /// Reports that the state machine has applied all entries up to `index`, which lets the Raft core hand
+    /// out more entries to apply. Reports for entries that an installed snapshot has replaced are ignored.
     pub fn handle_applied(&mut self, index: Index) {
         self.log.applied_to(index);
         self.check();
     }
 
-    /// Makes this node campaign only after several election timeouts without a leader, for a node that could not serve as one.
-    /// It must campaign eventually, because it may be the only reachable voter that has all committed entries.
+    /// Makes this node campaign only after several election timeouts without a leader, for a node that could
+    /// not serve as one. It must campaign eventually, because it may be the only reachable voter that has all
+    /// committed entries.
     pub fn set_last_resort(&mut self, is_last_resort: bool) {
         self.is_last_resort = is_last_resort;
     }
 
-    /// Compacts the in-memory log by dropping all entries up to `to`, which must be applied. The durable log is the
-    /// driver's responsibility. A follower that lacks the dropped entries will need a snapshot.
+    /// Compacts the in-memory log by dropping all entries up to `to`, which must be applied. The durable log
+    /// is the driver's responsibility. A follower that lacks the dropped entries will need a snapshot.
     pub fn compact(&mut self, to: Index) {
         self.log.compact(to);
         self.check();
     }
 
-    /// Returns the I/O that the caller must perform (messages to send, entries to persist and to apply) for all inputs
-    /// since the previous call.
+    /// Returns the I/O that the caller must perform (messages to send, entries to persist and to apply) for
+    /// all inputs since the previous call.
     pub fn take_ready(&mut self) -> Ready {
         self.prepare_leader_messages();
         let mut ready = Ready {
@@ -429,16 +435,16 @@ impl Raft {
         self.config.id
     }
 
-    /// Returns the replication progress of a peer, or `None` if this node is not the leader or the peer is not a
-    /// member.
+    /// Returns the replication progress of a peer, or `None` if this node is not the leader or the peer is
+    /// not a member.
     pub fn peer_status(&self, id: NodeId) -> Option<PeerStatus> {
         let peer = self.leading()?.peers.get(&id).filter(|peer| peer.departing.is_none())?;
         let (matched, next, state, active) = (peer.matched, peer.next, peer.state(), peer.active);
         Some(PeerStatus { id, matched, next, state, active })
     }
 
-    /// Returns whether this node is the leader and has heard from the peer within about one election timeout. The
-    /// peer's messages can still arrive when the outbound connection to that peer is broken.
+    /// Returns whether this node is the leader and has heard from the peer within about one election timeout.
+    /// The peer's messages can still arrive when the outbound connection to that peer is broken.
     pub fn is_peer_responsive(&self, id: NodeId) -> bool {
         self.leading().and_then(|leader| leader.peers.get(&id)).is_some_and(|peer| self.is_responsive(peer))
     }
@@ -463,8 +469,8 @@ impl Raft {
         self.log.membership()
     }
 
-    /// Returns the log index of the effective membership. The membership is committed once [`Raft::commit_index`]
-    /// reaches this index.
+    /// Returns the log index of the effective membership. The membership is committed once
+    /// [`Raft::commit_index`] reaches this index.
     pub fn membership_index(&self) -> Index {
         self.log.membership_index()
     }
@@ -484,7 +490,8 @@ impl Raft {
         self.leader
     }
 
-    /// Returns whether this node considers itself the leader. Other nodes may already have moved on to a newer term.
+    /// Returns whether this node considers itself the leader. Other nodes may already have moved on to a
+    /// newer term.
     pub fn is_leader(&self) -> bool {
         matches!(self.role, RoleState::Leader(_))
     }
@@ -514,19 +521,20 @@ impl Raft {
         self.log.first()
     }
 
-    /// Returns the term of the entry at `index`, or `None` if the index is past the end of the log or before the last
-    /// compacted entry.
+    /// Returns the term of the entry at `index`, or `None` if the index is past the end of the log or before
+    /// the last compacted entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }
 
-    /// Returns the metadata for a snapshot taken at `index`, or `None` if the log does not know that entry's term.
+    /// Returns the metadata for a snapshot taken at `index`, or `None` if the log does not know that entry's
+    /// term.
     pub fn snapshot_meta_at(&self, index: Index) -> Option<SnapshotMeta> {
         self.log.snapshot_meta_at(index)
     }
 
-    /// Returns the total size of the in-memory log, measured by [`Entry::size_bytes`]. Call [`Raft::compact`] to reduce
-    /// it.
+    /// Returns the total size of the in-memory log, measured by [`Entry::size_bytes`]. Call [`Raft::compact`]
+    /// to reduce it.
     pub fn log_bytes(&self) -> usize {
         self.log.bytes()
     }
@@ -537,8 +545,8 @@ impl Raft {
         self.send_message(after, message);
     }
 
-    /// Queues an outgoing message. A duplicate or a newer acknowledgement is merged into the previously queued message
-    /// if possible.
+    /// Queues an outgoing message. A duplicate or a newer acknowledgement is merged into the previously
+    /// queued message if possible.
     pub(crate) fn send_message(&mut self, after: After, message: Message) {
         if let Some((last_after, last)) = self.outbox.last_mut()
             && *last_after == after
@@ -553,14 +561,14 @@ impl Raft {
     pub(crate) fn reset_election_timer(&mut self) {
         self.elapsed = 0;
         let base_ticks = self.adaptive_timeout.ticks();
-        // Scale 64 random bits to an election timeout jitter in `0..base_ticks`. The golden script tests depend on this
-        // exact mapping.
+        // Scale 64 random bits to an election timeout jitter in `0..base_ticks`. The golden script tests
+        // depend on this exact mapping.
         let jitter = (u128::from(self.random.next_u64()) * u128::from(base_ticks)) >> 64;
         self.timeout = base_ticks + jitter as u32;
     }
 
-    /// Returns whether a log write has been in flight for an election timeout. A node with a stalled disk does not
-    /// campaign (hazard 13).
+    /// Returns whether a log write has been in flight for an election timeout. A node with a stalled disk
+    /// does not campaign (hazard 13).
     pub(crate) fn is_disk_stalled(&self) -> bool {
         self.is_disk_stalled_for(self.adaptive_timeout.ticks())
     }

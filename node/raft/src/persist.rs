@@ -1,13 +1,14 @@
-//! Pipelined log writes: tracks the disk writes in flight and the messages that wait for them. Only [`After`] is needed
-//! to follow the basic algorithm.
+//! Pipelined log writes: tracks the disk writes in flight and the messages that wait for them. Only [`After`]
+//! is needed to follow the basic algorithm.
 //!
-//! The driver performs writes in token order and reports completions asynchronously. A completion also confirms all
-//! earlier writes. This module prevents two bugs:
-//! - *A late completion confirms entries that have since been overwritten* (the ABA problem, hazard 3). When the log is
-//!   truncated, each write in flight is trimmed to the range that it still shares with the log, and its completion
-//!   confirms only that range. The replacement entries are confirmed by their own write.
-//! - *A message is sent before the state that it reports is durable* (hazard 2). A message that depends on a write in
-//!   flight is held until that write completes. Repeated acknowledgements are merged while they wait.
+//! The driver performs writes in token order and reports completions asynchronously. A completion also
+//! confirms all earlier writes. This module prevents two bugs:
+//! - *A late completion confirms entries that have since been overwritten* (the ABA problem, hazard 3). When
+//!   the log is truncated, each write in flight is trimmed to the range that it still shares with the log,
+//!   and its completion confirms only that range. The replacement entries are confirmed by their own write.
+//! - *A message is sent before the state that it reports is durable* (hazard 2). A message that depends on a
+//!   write in flight is held until that write completes. Repeated acknowledgements are merged while they
+//!   wait.
 
 use crate::message::{Body, Message};
 use crate::ready::PersistToken;
@@ -29,13 +30,13 @@ pub(crate) enum After {
 #[derive(Clone, Debug)]
 struct Pending {
     token: PersistToken,
-    /// The first and last index of the entries in this log write, excluding entries that have been truncated since the
-    /// write was issued.
+    /// The first and last index of the entries in this log write, excluding entries that have been truncated
+    /// since the write was issued.
     entries: Option<(Index, Index)>,
     /// Whether the log write includes the term and vote.
     hard_state: bool,
-    /// The tick at which the disk could start this log write: when the write was issued, or when the previous write
-    /// completed if that was later.
+    /// The tick at which the disk could start this log write: when the write was issued, or when the previous
+    /// write completed if that was later.
     since: u64,
 }
 
@@ -44,7 +45,8 @@ struct Pending {
 pub(crate) struct Completed {
     /// The last log index that the completed write makes durable, if any.
     pub(crate) stable: Option<Index>,
-    /// The tick at which the disk could start the oldest completed write, or `None` if no write was in flight.
+    /// The tick at which the disk could start the oldest completed write, or `None` if no write was in
+    /// flight.
     pub(crate) since: Option<u64>,
     /// The messages that were waiting for the completed writes and can now be sent.
     pub(crate) free: Vec<Message>,
@@ -72,8 +74,8 @@ impl Pipeline {
         self.issued
     }
 
-    /// Trims the writes in flight after a log truncation, so that their completions confirm no index at or after
-    /// `from`.
+    /// Trims the writes in flight after a log truncation, so that their completions confirm no index at or
+    /// after `from`.
     pub(crate) fn truncate(&mut self, from: Index) {
         for pending in &mut self.pending {
             pending.entries = pending
@@ -101,8 +103,8 @@ impl Pipeline {
         Completed { stable, since: since.filter(|_| any), free }
     }
 
-    /// Returns the log write in flight, if any, that a message must wait for, given the state (`after`) that the
-    /// message needs to be durable.
+    /// Returns the log write in flight, if any, that a message must wait for, given the state (`after`) that
+    /// the message needs to be durable.
     pub(crate) fn waits_for(&self, after: After) -> Option<PersistToken> {
         let newest = match after {
             After::Nothing => None,
@@ -114,8 +116,9 @@ impl Pipeline {
 
     /// Holds back an outgoing message until the log write identified by `token` completes.
     pub(crate) fn hold(&mut self, token: PersistToken, message: Message) {
-        // Merging keeps at most one held message per type, peer and log write, so the number of writes in flight bounds
-        // the number of held messages. Messages for different writes can interleave, so search the whole list.
+        // Merging keeps at most one held message per type, peer and log write, so the number of writes in
+        // flight bounds the number of held messages. Messages for different writes can interleave, so search
+        // the whole list.
         let mut same = self.held.iter_mut().filter(|(other, _)| *other == token);
         if same.any(|(_, held)| try_merge(held, &message)) {
             return;
@@ -129,8 +132,8 @@ impl Pipeline {
     }
 }
 
-/// Merges the message `newer` into `older` if possible, and returns whether it did. Duplicate messages merge, as do
-/// acknowledgements to the same leader in the same term, which keep the highest value.
+/// Merges the message `newer` into `older` if possible, and returns whether it did. Duplicate messages merge,
+/// as do acknowledgements to the same leader in the same term, which keep the highest value.
 pub(crate) fn try_merge(older: &mut Message, newer: &Message) -> bool {
     if (older.to, older.term) != (newer.to, newer.term) {
         return false;
@@ -154,7 +157,8 @@ mod tests {
     use super::*;
     use crate::types::{NodeId, Term};
 
-    /// While the disk is stalled, heartbeats and appends alternate, so their responses wait for different writes.
+    /// While the disk is stalled, heartbeats and appends alternate, so their responses wait for different
+    /// writes.
     #[test]
     fn held_messages_are_bounded_when_they_interleave() {
         let mut pipeline = Pipeline::default();
@@ -170,8 +174,8 @@ mod tests {
         assert_eq!(free, [message(Body::HeartbeatReply { context: 100 })]);
     }
 
-    /// A vote must wait for the latest write of the term and vote, and an acknowledgement for the latest write of
-    /// entries. Completing an earlier write must not release either message.
+    /// A vote must wait for the latest write of the term and vote, and an acknowledgement for the latest
+    /// write of entries. Completing an earlier write must not release either message.
     #[test]
     fn a_message_waits_for_the_newest_write_that_it_depends_on() {
         let mut pipeline = Pipeline::default();
@@ -222,8 +226,8 @@ mod tests {
         assert_eq!(pipeline.complete(writes[1], 0).free, [accepted(2)]);
     }
 
-    /// Disk stall time is measured from the disk's last progress. Issuing more writes does not reset the measurement
-    /// (hazard 13), and a long queue is not a stall as long as writes complete.
+    /// Disk stall time is measured from the disk's last progress. Issuing more writes does not reset the
+    /// measurement (hazard 13), and a long queue is not a stall as long as writes complete.
     #[test]
     fn a_stall_is_measured_from_the_last_completed_write() {
         let mut pipeline = Pipeline::default();

@@ -7,10 +7,10 @@
 //!     └────────▶ Snapshot ◀─────┘      Snapshot ── failed or timed out ──▶ Probe
 //!                    └── installed ──▶ Replicate
 //! ```
-//! In *Probe*, the leader sends one append at a time to find where the logs match. It sends the next one when the
-//! response arrives, or after a heartbeat interval if the follower responds only to heartbeats. In *Replicate*, the
-//! leader pipelines appends up to a limit on messages and bytes. In *Snapshot*, it sends no appends while the driver
-//! transfers a snapshot.
+//! In *Probe*, the leader sends one append at a time to find where the logs match. It sends the next one when
+//! the response arrives, or after a heartbeat interval if the follower responds only to heartbeats. In
+//! *Replicate*, the leader pipelines appends up to a limit on messages and bytes. In *Snapshot*, it sends no
+//! appends while the driver transfers a snapshot.
 //!
 //! Invariant: `matched < next`.
 
@@ -28,8 +28,8 @@ pub(crate) struct Window {
 /// The leader's replication state for one follower.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// The last index known to match the leader's log and be durable on the follower (matchIndex in the thesis). It
-    /// never decreases within a term.
+    /// The last index known to match the leader's log and be durable on the follower (matchIndex in the
+    /// thesis). It never decreases within a term.
     pub(crate) matched: Index,
     /// The index of the next entry to send to the follower (nextIndex in the thesis).
     pub(crate) next: Index,
@@ -41,46 +41,49 @@ pub(crate) struct Progress {
     pub(crate) commit_sent: Index,
     /// The latest ReadIndex round that the follower has acknowledged.
     pub(crate) context: u64,
-    /// Whether the follower has reads waiting for the commit index, which the leader must then send immediately.
+    /// Whether the follower has reads waiting for the commit index, which the leader must then send
+    /// immediately.
     pub(crate) has_waiting_reads: bool,
     /// Whether the driver is reading archived entries for the follower.
     pub(crate) is_reading: bool,
-    /// The index of the membership entry that removed this peer, if any. The leader keeps replicating to a removed peer
-    /// until the peer learns of its removal, but does not count it toward the new membership's quorum.
+    /// The index of the membership entry that removed this peer, if any. The leader keeps replicating to a
+    /// removed peer until the peer learns of its removal, but does not count it toward the new membership's
+    /// quorum.
     pub(crate) departing: Option<Index>,
     state: State,
     /// The tick at which replication to the follower last made progress or was last retried.
     moved_at: u64,
-    /// Whether an append is due even without new entries, to announce the commit index or to detect whether the appends in
-    /// flight were lost. Only sending an append clears it.
+    /// Whether an append is due even without new entries, to announce the commit index or to detect whether
+    /// the appends in flight were lost. Only sending an append clears it.
     empty_append_due: bool,
-    /// Whether a large probe is unanswered. Its retries are empty, because copies of it would congest a slow link.
+    /// Whether a large probe is unanswered. Its retries are empty, because copies of it would congest a slow
+    /// link.
     has_large_probe: bool,
     /// The last index and size in bytes of each unacknowledged append.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// The last index and send tick of an unacknowledged append that reached the end of the log. New entries wait for
-    /// that append, so that they can be sent as one batch.
+    /// The last index and send tick of an unacknowledged append that reached the end of the log. New entries
+    /// wait for that append, so that they can be sent as one batch.
     gathering_after: Option<(Index, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// The leader is searching for the last entry at which the follower's log matches its own. `waiting` is true while
-    /// a probe at `next - 1` is in flight.
+    /// The leader is searching for the last entry at which the follower's log matches its own. `waiting` is
+    /// true while a probe at `next - 1` is in flight.
     Probe {
         waiting: bool,
     },
     Replicate,
-    /// The follower is waiting for a snapshot. `sent` is the snapshot's index once the driver has sent the snapshot and
-    /// the follower is installing it.
+    /// The follower is waiting for a snapshot. `sent` is the snapshot's index once the driver has sent the
+    /// snapshot and the follower is installing it.
     Snapshot {
         sent: Option<Index>,
     },
 }
 
-/// The number of retry intervals to wait before probing a follower that was sent a snapshot. Installing a large
-/// snapshot takes time, and an early probe would be rejected and trigger another snapshot.
+/// The number of retry intervals to wait before probing a follower that was sent a snapshot. Installing a
+/// large snapshot takes time, and an early probe would be rejected and trigger another snapshot.
 const SNAPSHOT_RETRY_FACTOR: u64 = 100;
 /// The size from which the entries of a probe are sent only once.
 const LARGE_PROBE_BYTES: usize = 16 << 10;
@@ -90,16 +93,16 @@ const LARGE_PROBE_BYTES: usize = 16 << 10;
 pub(crate) enum Sending {
     /// The leader should send the follower an append with the entries starting at the follower's next index.
     Entries,
-    /// The leader should send the follower an append without entries, which checks that their logs match just before
-    /// the follower's next index.
+    /// The leader should send the follower an append without entries, which checks that their logs match just
+    /// before the follower's next index.
     Empty,
     /// The leader should not send the follower an append now.
     Nothing,
 }
 
 impl Progress {
-    /// Creates the replication progress for a follower whose log is unknown, so the leader starts by probing for the
-    /// last matching entry.
+    /// Creates the replication progress for a follower whose log is unknown, so the leader starts by probing
+    /// for the last matching entry.
     pub(crate) fn new(next: Index, active: bool, now: u64) -> Progress {
         Progress {
             matched: Index::ZERO,
@@ -130,8 +133,8 @@ impl Progress {
         }
     }
 
-    /// Returns the kind of append that is due for the follower at tick `now`, given that the leader's log ends at
-    /// `last`.
+    /// Returns the kind of append that is due for the follower at tick `now`, given that the leader's log
+    /// ends at `last`.
     pub(crate) fn sending(&self, last: Index, window: Window, now: u64) -> Sending {
         let gathers = self.gathering_after.is_some_and(|(_, left_at)| left_at == now);
         match self.state {
@@ -143,8 +146,8 @@ impl Progress {
         }
     }
 
-    /// Returns whether the follower is replicating normally with no appends in flight. The leader then sends a new
-    /// commit index in a heartbeat, because no append may follow soon to carry it.
+    /// Returns whether the follower is replicating normally with no appends in flight. The leader then sends
+    /// a new commit index in a heartbeat, because no append may follow soon to carry it.
     pub(crate) fn is_idle(&self) -> bool {
         self.state == State::Replicate && self.inflight.is_empty()
     }
@@ -153,8 +156,8 @@ impl Progress {
         self.inflight.len() >= window.max_messages || self.inflight_bytes >= window.max_bytes
     }
 
-    /// Records that an append whose entries end at `last` was sent to the follower. For an empty append, `last` is
-    /// `next - 1`.
+    /// Records that an append whose entries end at `last` was sent to the follower. For an empty append,
+    /// `last` is `next - 1`.
     pub(crate) fn sent(&mut self, last: Index, bytes: usize, commit: Index, now: u64) {
         self.commit_sent = self.commit_sent.max(commit.min(last));
         self.empty_append_due = false;
@@ -177,14 +180,14 @@ impl Progress {
         }
     }
 
-    /// Delays sending new entries to the follower, so that they form one batch, until the append that was just sent is
-    /// acknowledged or the next tick.
+    /// Delays sending new entries to the follower, so that they form one batch, until the append that was
+    /// just sent is acknowledged or the next tick.
     pub(crate) fn gather(&mut self, now: u64) {
         self.gathering_after = self.inflight.back().map(|(last, _)| (*last, now));
     }
 
-    /// Records that the follower's log matches and is durable up to `index`. `compacted` is the leader's compaction
-    /// point.
+    /// Records that the follower's log matches and is durable up to `index`. `compacted` is the leader's
+    /// compaction point.
     pub(crate) fn accepted(&mut self, index: Index, compacted: Index, now: u64) {
         if index > self.matched {
             self.matched = index;
@@ -207,9 +210,9 @@ impl Progress {
         }
     }
 
-    /// Returns whether a follower's rejection at `prev_index` belongs to an append in flight. Other rejections are
-    /// stale and must be ignored (hazard 7). Rejections at or below the match index are always stale, since those
-    /// entries are durable on the follower.
+    /// Returns whether a follower's rejection at `prev_index` belongs to an append in flight. Other
+    /// rejections are stale and must be ignored (hazard 7). Rejections at or below the match index are always
+    /// stale, since those entries are durable on the follower.
     pub(crate) fn is_current_rejection(&self, prev_index: Index) -> bool {
         prev_index > self.matched
             && match self.state {
@@ -219,8 +222,8 @@ impl Progress {
             }
     }
 
-    /// Starts probing for the follower's last matching entry at `next`, or just after the match index if that is
-    /// higher.
+    /// Starts probing for the follower's last matching entry at `next`, or just after the match index if that
+    /// is higher.
     pub(crate) fn become_probe(&mut self, next: Index) {
         self.next = next.max(self.matched.next());
         self.state = State::Probe { waiting: false };
@@ -247,8 +250,8 @@ impl Progress {
         }
     }
 
-    /// Records that the driver failed to send the snapshot. The leader waits for a retry interval before it requests
-    /// another snapshot.
+    /// Records that the driver failed to send the snapshot. The leader waits for a retry interval before it
+    /// requests another snapshot.
     pub(crate) fn snapshot_failed(&mut self, now: u64) {
         if matches!(self.state, State::Snapshot { .. }) {
             self.become_probe(self.matched.next());
@@ -257,14 +260,14 @@ impl Progress {
         }
     }
 
-    /// Schedules an append even if there are no new entries. Only an append carries the leader's true commit index, which a
-    /// follower needs in order to know that it has caught up.
+    /// Schedules an append even if there are no new entries. Only an append carries the leader's true commit
+    /// index, which a follower needs in order to know that it has caught up.
     pub(crate) fn request_append(&mut self) {
         self.empty_append_due = true;
     }
 
-    /// Falls back from pipelining appends to probing the follower's log, because the appends in flight may have been
-    /// lost.
+    /// Falls back from pipelining appends to probing the follower's log, because the appends in flight may
+    /// have been lost.
     pub(crate) fn unreachable(&mut self) {
         if self.state == State::Replicate {
             self.become_probe(self.matched.next());
@@ -278,14 +281,14 @@ impl Progress {
         now - self.heard_at.replace(now).unwrap_or(now)
     }
 
-    /// Returns whether the follower has sent a message within the last `ticks` ticks. Quorum checks reset the `active`
-    /// flag, but do not affect this result.
+    /// Returns whether the follower has sent a message within the last `ticks` ticks. Quorum checks reset the
+    /// `active` flag, but do not affect this result.
     pub(crate) fn heard_within(&self, ticks: u32, now: u64) -> bool {
         self.heard_at.is_some_and(|at| now - at < u64::from(ticks))
     }
 
-    /// Schedules a retry if replication has made no progress for `retry_ticks`. The leader calls this when the follower
-    /// responds to a heartbeat.
+    /// Schedules a retry if replication has made no progress for `retry_ticks`. The leader calls this when
+    /// the follower responds to a heartbeat.
     pub(crate) fn retry_if_overdue(&mut self, now: u64, retry_ticks: u32) {
         if now - self.moved_at < u64::from(retry_ticks) {
             return;
@@ -321,8 +324,8 @@ mod tests {
     const WINDOW: Window = Window { max_messages: 8, max_bytes: 1_000 };
     const RETRY_TICKS: u32 = 4;
 
-    /// Returns the replication progress of a follower whose log matches the leader's up to index 5, and that was sent
-    /// entries 6 to 8 at tick 100.
+    /// Returns the replication progress of a follower whose log matches the leader's up to index 5, and that
+    /// was sent entries 6 to 8 at tick 100.
     fn with_three_in_flight() -> Progress {
         let mut peer = Progress::new(Index(6), true, 90);
         peer.accepted(Index(5), Index::ZERO, 90);
@@ -368,7 +371,8 @@ mod tests {
         assert_eq!((peer.state(), peer.next, sending(&peer)), (PeerState::Probe, Index(6), Sending::Nothing));
         peer.retry_if_overdue(104, RETRY_TICKS);
         assert_eq!(sending(&peer), Sending::Entries);
-        // An unreachable follower stays in the snapshot state, because the driver reports snapshot failures itself.
+        // An unreachable follower stays in the snapshot state, because the driver reports snapshot failures
+        // itself.
         peer.become_snapshot();
         peer.unreachable();
         assert_eq!(peer.state(), PeerState::Snapshot);

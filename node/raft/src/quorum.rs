@@ -1,10 +1,11 @@
 //! Quorum arithmetic for majorities and joint consensus.
 //!
-//! These are pure functions of a voter set and one value per voter. Candidates use them to tally votes, and leaders use
-//! them for match indexes, ReadIndex rounds and CheckQuorum. During joint consensus, every decision needs a majority of
-//! both voter sets (thesis 4.3).
+//! These are pure functions of a voter set and one value per voter. Candidates use them to tally votes, and
+//! leaders use them for match indexes, ReadIndex rounds and CheckQuorum. During joint consensus, every
+//! decision needs a majority of both voter sets (thesis 4.3).
 //!
-//! An empty voter set agrees to everything, so a normal membership is just a joint one whose outgoing set is empty.
+//! An empty voter set agrees to everything, so a normal membership is just a joint one whose outgoing set is
+//! empty.
 
 use crate::membership::Membership;
 use crate::types::NodeId;
@@ -26,8 +27,8 @@ pub fn majority_size(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Tallies an election among `voters`. `vote` returns whether a voter granted its vote, or `None` if it has not
-/// responded.
+/// Tallies an election among `voters`. `vote` returns whether a voter granted its vote, or `None` if it has
+/// not responded.
 pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     if voters.is_empty() {
         return VoteResult::Won;
@@ -50,8 +51,8 @@ pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<
     }
 }
 
-/// Tallies an election under joint consensus. The election is won once it is won in both the old and the new voter set,
-/// and lost once it is lost in either.
+/// Tallies an election under joint consensus. The election is won once it is won in both the old and the new
+/// voter set, and lost once it is lost in either.
 pub fn joint_vote(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     use VoteResult::{Lost, Pending, Won};
     match (majority_vote(&membership.voters, &vote), majority_vote(&membership.outgoing, &vote)) {
@@ -61,14 +62,14 @@ pub fn joint_vote(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>
     }
 }
 
-/// Returns the highest value, such as a match index, that a majority of `voters` has reached, or `None` if there are no
-/// voters.
+/// Returns the highest value, such as a match index, that a majority of `voters` has reached, or `None` if
+/// there are no voters.
 pub fn majority_reached<T: Ord + Copy>(
     voters: &BTreeSet<NodeId>,
     reached: impl Fn(NodeId) -> T,
 ) -> Option<T> {
-    // The quorum calculation runs for every acknowledgement, so it uses a stack buffer for clusters of up to this many
-    // voters.
+    // The quorum calculation runs for every acknowledgement, so it uses a stack buffer for clusters of up to
+    // this many voters.
     const SMALL: usize = 9;
     let count = voters.len();
     let mut small = [None; SMALL];
@@ -83,13 +84,13 @@ pub fn majority_reached<T: Ord + Copy>(
         *slot = Some(reached(voter));
     }
     values.sort_unstable();
-    // With the voters' values sorted in ascending order, the value at position `count - majority` is the highest that a
-    // majority has reached.
+    // With the voters' values sorted in ascending order, the value at position `count - majority` is the
+    // highest that a majority has reached.
     values.get(count.checked_sub(majority_size(count))?).copied().flatten()
 }
 
-/// Returns the highest value, such as a match index, that a quorum of `membership` has reached. During joint consensus,
-/// this is the lower of the two voter sets' results.
+/// Returns the highest value, such as a match index, that a quorum of `membership` has reached. During joint
+/// consensus, this is the lower of the two voter sets' results.
 pub fn joint_reached<T: Ord + Copy>(membership: &Membership, reached: impl Fn(NodeId) -> T) -> Option<T> {
     match (majority_reached(&membership.voters, &reached), majority_reached(&membership.outgoing, &reached)) {
         (Some(incoming), Some(outgoing)) => Some(incoming.min(outgoing)),

@@ -1,12 +1,12 @@
 //! Linearizable reads using ReadIndex (thesis 6.4).
 //!
-//! The leader records its commit index when a read arrives, and confirms its leadership with a round of heartbeats. A
-//! new leader does not know the commit index until an entry of its own term commits, so earlier reads wait for that
-//! first (hazard 29).
+//! The leader records its commit index when a read arrives, and confirms its leadership with a round of
+//! heartbeats. A new leader does not know the commit index until an entry of its own term commits, so earlier
+//! reads wait for that first (hazard 29).
 //!
-//! All reads that arrive between two `Ready`s share one round. Each round has a number, its *context*, which increases
-//! within a term. Heartbeats carry the latest context and replies echo it. A reply with context `c` counts for every
-//! round up to `c`, but never for a later one (hazard 30).
+//! All reads that arrive between two `Ready`s share one round. Each round has a number, its *context*, which
+//! increases within a term. Heartbeats carry the latest context and replies echo it. A reply with context `c`
+//! counts for every round up to `c`, but never for a later one (hazard 30).
 //!
 //! Reads forwarded by a follower can sometimes skip this queue; see [`crate::Raft::read_for_follower`].
 
@@ -21,13 +21,13 @@ pub(crate) struct ReadQueue {
     early: Vec<ReadId>,
     /// Reads that arrived since the last round of leadership-confirming heartbeats started.
     arrived: Vec<ReadConfirmed>,
-    /// Heartbeat rounds that a quorum has not acknowledged yet, oldest first, each with its round number and the reads
-    /// that wait for it.
+    /// Heartbeat rounds that a quorum has not acknowledged yet, oldest first, each with its round number and
+    /// the reads that wait for it.
     rounds: VecDeque<(u64, Vec<ReadConfirmed>)>,
     /// The number of the latest ReadIndex heartbeat round, or 0 before the first round.
     context: u64,
-    /// The total number of waiting reads, whether they wait for the leader's first commit in its term, for a heartbeat
-    /// round to start, or for a round's acknowledgements.
+    /// The total number of waiting reads, whether they wait for the leader's first commit in its term, for a
+    /// heartbeat round to start, or for a round's acknowledgements.
     waiting: usize,
 }
 
@@ -41,8 +41,8 @@ impl ReadQueue {
         self.context
     }
 
-    /// Queues a read. `commit` is the commit index, or `None` if the leader has not yet committed an entry of its own
-    /// term.
+    /// Queues a read. `commit` is the commit index, or `None` if the leader has not yet committed an entry of
+    /// its own term.
     pub(crate) fn push(&mut self, id: ReadId, commit: Option<Index>) {
         self.waiting += 1;
         match commit {
@@ -56,8 +56,8 @@ impl ReadQueue {
         self.arrived.extend(self.early.drain(..).map(|id| ReadConfirmed { id, index: commit }));
     }
 
-    /// Starts a heartbeat round for the newly arrived reads, and returns whether there were any such reads. If so, the
-    /// caller must send heartbeats with the new round number.
+    /// Starts a heartbeat round for the newly arrived reads, and returns whether there were any such reads.
+    /// If so, the caller must send heartbeats with the new round number.
     pub(crate) fn begin_round(&mut self) -> bool {
         if self.arrived.is_empty() {
             return false;

@@ -1,7 +1,7 @@
 //! The output of the Raft core: messages to send, state to persist and entries to apply.
 //!
-//! Messages that must wait for a disk write are nested inside that write ([`Persist::then_send`]), so the types enforce
-//! the order.
+//! Messages that must wait for a disk write are nested inside that write ([`Persist::then_send`]), so the
+//! types enforce the order.
 
 use crate::membership::Membership;
 use crate::message::Message;
@@ -9,8 +9,8 @@ use crate::types::{Entry, HardState, Index, NodeId, Term};
 use std::fmt;
 use std::sync::Arc;
 
-/// The work that the driver (the code that runs the Raft core) must do as a result of all inputs since the previous
-/// `Ready`. An empty field needs no action.
+/// The work that the driver (the code that runs the Raft core) must do as a result of all inputs since the
+/// previous `Ready`. An empty field needs no action.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Ready {
@@ -19,21 +19,27 @@ pub struct Ready {
     /// State to write to the log. The driver performs writes in token order, and reports each completion with
     /// [`crate::Raft::handle_persisted`].
     pub persist: Option<Persist>,
-    /// Committed entries to apply to the state machine, in order. They follow the entries of the previous `Ready`.
+    /// Committed entries to apply to the state machine, in order. They follow the entries of the previous
+    /// `Ready`.
     pub apply: Vec<Entry>,
-    /// Linearizable reads that a quorum has confirmed. Serve each one after the state machine has applied its `index`.
+    /// Linearizable reads that a quorum has confirmed. Serve each one after the state machine has applied its
+    /// `index`.
     pub reads_confirmed: Vec<ReadConfirmed>,
-    /// Linearizable reads that cannot be confirmed because this node lost leadership. Retry them on the new leader.
+    /// Linearizable reads that cannot be confirmed because this node lost leadership. Retry them on the new
+    /// leader.
     pub reads_dropped: Vec<ReadId>,
-    /// Followers that need a snapshot. Stream one to each, then report with [`crate::Raft::handle_snapshot_sent`].
+    /// Followers that need a snapshot. Stream one to each, then report with
+    /// [`crate::Raft::handle_snapshot_sent`].
     pub snapshots_wanted: Vec<NodeId>,
-    /// The followers that need archived entries, each with the first index. Respond with [`crate::Raft::handle_entries_read`].
+    /// The followers that need archived entries, each with the first index. Respond with
+    /// [`crate::Raft::handle_entries_read`].
     pub entries_wanted: Vec<(NodeId, crate::Index)>,
     /// Whether this node's role, leader or term has changed since the previous `Ready`.
     pub role_changed: bool,
     /// The reason why this leader stepped down, if it did so because of a silent quorum or a stalled disk.
     pub stepped_down: Option<StepDownReason>,
-    /// Whether the membership has changed, because an entry was appended or truncated or a snapshot was installed.
+    /// Whether the membership has changed, because an entry was appended or truncated or a snapshot was
+    /// installed.
     pub membership_changed: bool,
     /// The evidence of lost state that messages have brought.
     pub anomalies: Vec<Anomaly>,
@@ -99,14 +105,16 @@ impl fmt::Display for StepDownReason {
 /// A write to the durable log, together with the messages that can be sent only after it is durable.
 #[derive(Clone, Debug)]
 pub struct Persist {
-    /// The token to pass to [`crate::Raft::handle_persisted`] when this write is durable. Tokens are consecutive.
+    /// The token to pass to [`crate::Raft::handle_persisted`] when this write is durable. Tokens are
+    /// consecutive.
     pub token: PersistToken,
     /// The new term and vote, if either has changed.
     pub hard_state: Option<HardState>,
-    /// Entries to append to the log. Existing entries at or after the first new index must be truncated first.
+    /// Entries to append to the log. Existing entries at or after the first new index must be truncated
+    /// first.
     pub entries: Vec<Entry>,
-    /// If set, the driver discards its whole log, including entries after the snapshot, and restarts the log at this
-    /// snapshot. The snapshot itself is already durable. Any entries to keep are in `entries`.
+    /// If set, the driver discards its whole log, including entries after the snapshot, and restarts the log
+    /// at this snapshot. The snapshot itself is already durable. Any entries to keep are in `entries`.
     pub snapshot: Option<SnapshotMeta>,
     /// Messages to send after this log write is durable.
     pub then_send: Vec<Message>,
@@ -131,7 +139,8 @@ pub struct SnapshotMeta {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct ReadId(pub u64);
 
-/// A read for which a quorum of voters confirmed this node's leadership after the read arrived (ReadIndex, thesis 6.4).
+/// A read for which a quorum of voters confirmed this node's leadership after the read arrived (ReadIndex,
+/// thesis 6.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadConfirmed {
     /// The ID that the caller chose when it started the linearizable read.

@@ -44,7 +44,8 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// The latest membership in the log, whether or not it is committed.
     pub membership: Arc<Membership>,
-    /// Whether the cluster is in joint consensus, in which both the old and the new voters must form a quorum.
+    /// Whether the cluster is in joint consensus, in which both the old and the new voters must form a
+    /// quorum.
     pub is_joint: bool,
     /// The target of the leadership transfer in progress, if any.
     pub transferring_to: Option<NodeId>,

@@ -7,7 +7,8 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// A Raft term: a numbered period with at most one leader. A node that has never been in a cluster is in term 0.
+/// A Raft term: a numbered period with at most one leader. A node that has never been in a cluster is in
+/// term 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
@@ -55,8 +56,8 @@ print_as_number!(NodeId, "{:x}");
 print_as_number!(Term, "{}");
 print_as_number!(Index, "{}");
 
-/// The term and index of a log entry. Of two logs, the one whose last entry has the greater ID is more up-to-date (thesis
-/// 3.6.1).
+/// The term and index of a log entry. Of two logs, the one whose last entry has the greater ID is more
+/// up-to-date (thesis 3.6.1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct EntryId {
     /// The term of the leader that appended the entry.
@@ -68,8 +69,8 @@ pub struct EntryId {
 /// The type of a log entry. The Raft core does not interpret the payload of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
-    /// An entry without effect that every new leader appends. Committing it also commits all entries of earlier terms (thesis
-    /// 3.6.2, 6.4).
+    /// An entry without effect that every new leader appends. Committing it also commits all entries of
+    /// earlier terms (thesis 3.6.2, 6.4).
     Noop,
     /// A command for the state machine, whose bytes are opaque to Raft.
     Command,
@@ -101,7 +102,8 @@ impl Entry {
     }
 }
 
-/// The current term and vote. They must be durable before the node sends a message that depends on them (thesis 3.8).
+/// The current term and vote. They must be durable before the node sends a message that depends on them
+/// (thesis 3.8).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The highest term that this node has seen.

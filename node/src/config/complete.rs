@@ -1,5 +1,5 @@
-//! Fills in omitted parts of settings, such as ports and URL schemes, after all sources are merged. Values that are
-//! already complete are not changed.
+//! Fills in omitted parts of settings, such as ports and URL schemes, after all sources are merged. Values
+//! that are already complete are not changed.
 
 use super::{Config, ConfigError};
 use balsa_wire::address::{endpoint, host_and_port, with_port, without_tls};
@@ -13,8 +13,8 @@ const LEVELS: [(&str, &str); 4] =
 impl Config {
     /// Normalizes addresses to `HOST:PORT`, and the `join` setting to a URL.
     ///
-    /// A missing port defaults to this node's own listen port of the same kind (client or peer), because the nodes of a
-    /// cluster usually use the same ports.
+    /// A missing port defaults to this node's own listen port of the same kind (client or peer), because the
+    /// nodes of a cluster usually use the same ports.
     pub fn complete(&mut self) -> Result<(), ConfigError> {
         let (clients, peers) = (self.listen.port(), self.peer_listen.port());
         for (setting, address, port) in
@@ -70,7 +70,8 @@ fn api_of_this_pod() -> Option<String> {
     Some(format!("https://{host}:{port}"))
 }
 
-/// Normalizes a log filter: separates its directives with commas, and translates level names such as `warning`.
+/// Normalizes a log filter: separates its directives with commas, and translates level names such as
+/// `warning`.
 fn log_filter(text: &str) -> String {
     if text.contains('[') {
         // A log filter with a `tracing` span directive can contain any character, so it must not be split.

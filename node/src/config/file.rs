@@ -1,8 +1,9 @@
 //! Parser for the JSON settings file.
 //!
-//! The parser is lenient, because files come from editors, scripts and templates. A field may be spelled like the flag
-//! or the environment variable, and its value may be a string or a number, regardless of the setting's type. `null` and
-//! an empty string mean unset. Unknown and duplicate fields are errors, because they would silently have no effect.
+//! The parser is lenient, because files come from editors, scripts and templates. A field may be spelled like
+//! the flag or the environment variable, and its value may be a string or a number, regardless of the
+//! setting's type. `null` and an empty string mean unset. Unknown and duplicate fields are errors, because
+//! they would silently have no effect.
 
 use super::value::Value;
 use super::{ConfigError, Settings};
@@ -112,8 +113,8 @@ impl<'de> Deserialize<'de> for Fields {
     }
 }
 
-/// Converts a JSON value to the text that the equivalent flag would take. An array becomes a comma-separated list, and
-/// a flat object a list of `NAME=VALUE` pairs. An object that contains objects stays JSON.
+/// Converts a JSON value to the text that the equivalent flag would take. An array becomes a comma-separated
+/// list, and a flat object a list of `NAME=VALUE` pairs. An object that contains objects stays JSON.
 fn text_of(value: &Json) -> String {
     let list = |texts: &mut dyn Iterator<Item = String>| texts.collect::<Vec<_>>().join(",");
     match value {
@@ -132,7 +133,8 @@ fn text_of(value: &Json) -> String {
     }
 }
 
-/// Returns the canonical name of a setting, given its spelling as a flag, an environment variable or a JSON field.
+/// Returns the canonical name of a setting, given its spelling as a flag, an environment variable or a JSON
+/// field.
 pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     let plain = |name: &str| name.replace(['-', '_', '.', ' '], "").to_lowercase();
     let (settings, wanted) = (Settings::NAMES, plain(name));
@@ -147,7 +149,8 @@ pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     })
 }
 
-/// Parses `text` and stores it as the setting's `value`. Fails if the text is invalid or the setting is already set.
+/// Parses `text` and stores it as the setting's `value`. Fails if the text is invalid or the setting is
+/// already set.
 pub(super) fn put<T: Value>(
     setting: &'static str,
     value: &mut Option<T>,

@@ -127,7 +127,8 @@ fn an_error_names_the_file() {
     assert!(matches!(load("no"), ConfigError::Unreadable { .. }));
 }
 
-/// Applies `change` to a valid config, and returns the validation error's message, or "nothing" if it is still valid.
+/// Applies `change` to a valid config, and returns the validation error's message, or "nothing" if it is
+/// still valid.
 fn said(change: impl FnOnce(&mut Config)) -> String {
     let mut config = valid();
     change(&mut config);

@@ -1,7 +1,7 @@
 //! Validation of individual settings and of the constraints between them.
 //!
-//! Validation has no side effects and never adjusts a value. Each error gives the setting's name, its value and the
-//! allowed values.
+//! Validation has no side effects and never adjusts a value. Each error gives the setting's name, its value
+//! and the allowed values.
 
 use super::{Config, ConfigError};
 use crate::data_dir::{identity, repair_work};
@@ -16,8 +16,8 @@ use tracing_subscriber::filter::LevelFilter;
 
 /// Maximum number of initial members. A larger cluster must start smaller and add members.
 const INITIAL_PEERS_MAX: usize = 9;
-/// The upper limit of `etcd_request_bytes_max`. A request becomes one log record, which every released build can store
-/// and receive in one peer frame.
+/// The upper limit of `etcd_request_bytes_max`. A request becomes one log record, which every released build
+/// can store and receive in one peer frame.
 const ETCD_REQUEST_BYTES_MAX: usize = 3584 << 10;
 const _: () = assert!(ETCD_REQUEST_BYTES_MAX < TXN_BYTES_MAX);
 /// The upper limit of `etcd_txn_ops_max`. Later log entries wait while a transaction is applied.
@@ -157,7 +157,8 @@ impl Config {
             (Some(_), Some(url)) => {
                 require(false, "join", url, || "initial_peers is set too; use only one of them".into())
             }
-            // A data directory that has an identity, such as a restored one, needs no instructions for bootstrap.
+            // A data directory that has an identity, such as a restored one, needs no instructions for
+            // bootstrap.
             (None, None) if self.data.join(identity::FILE).exists() => Ok(()),
             // Startup rejects an unfinished restore, with an error that names it.
             (None, None) if repair_work::is_under_repair(&self.data) => Ok(()),
@@ -328,8 +329,8 @@ impl Config {
         })?;
         between("snapshot_bytes_per_second", self.snapshot_bytes_per_second, 64 << 10, 1 << 40)?;
         between("backup_bytes_per_second", self.backup_bytes_per_second, 64 << 10, 1 << 40)?;
-        // `EnvFilter` treats any unknown word as a module name, so a misspelled level would silently disable all
-        // logging.
+        // `EnvFilter` treats any unknown word as a module name, so a misspelled level would silently disable
+        // all logging.
         let is_meant = |part: &str| {
             part.contains(['=', '[', ']']) || part.starts_with("balsa") || part.parse::<LevelFilter>().is_ok()
         };

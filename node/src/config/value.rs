@@ -1,8 +1,8 @@
 //! Parsers for setting values, shared by flags, environment variables and the settings file.
 //!
-//! Whitespace and quotes around a value are ignored, because container env files pass them through. A plain number is
-//! in the unit that ends the setting's name, and a number with its own unit (`5s`, `16MiB`) is converted. An ambiguous
-//! value such as `16M` is rejected with an error that gives both interpretations.
+//! Whitespace and quotes around a value are ignored, because container env files pass them through. A plain
+//! number is in the unit that ends the setting's name, and a number with its own unit (`5s`, `16MiB`) is
+//! converted. An ambiguous value such as `16M` is rejected with an error that gives both interpretations.
 
 use super::{InitialPeers, LogFormat, Roles};
 use crate::origins::AllowedOrigins;
@@ -53,16 +53,16 @@ impl<T: Value> TypedValueParser for Parser<T> {
     }
 }
 
-/// Makes clap treat empty environment variables as unset. Compose files and Helm charts often pass an empty variable
-/// for a value that the user has not set.
+/// Makes clap treat empty environment variables as unset. Compose files and Helm charts often pass an empty
+/// variable for a value that the user has not set.
 pub fn without_empty_variables(command: Command) -> Command {
     command.mut_args(|argument| {
         let is_empty = |name: &&OsStr| {
             std::env::var_os(name).is_some_and(|text| text.to_str().is_some_and(|text| bare(text).is_empty()))
         };
         match argument.get_env().filter(is_empty).map(|name| format!("{}=", name.display())) {
-            // To ignore an empty variable, make clap read `NAME=` instead, which cannot be a variable's name but looks
-            // the same in `--help`.
+            // To ignore an empty variable, make clap read `NAME=` instead, which cannot be a variable's name
+            // but looks the same in `--help`.
             Some(name) => argument.env(&*name.leak()).hide_env_values(true),
             None => argument,
         }
@@ -125,7 +125,8 @@ impl Value for Location {
     fn read(setting: &str, text: &OsStr) -> Result<Location, String> {
         match text.to_str().map(bare).filter(|text| Location::is_url(text)) {
             Some(url) => url.parse().map_err(|error: balsa_backup::Error| error.to_string()),
-            // The status and the log show a location, so a key that was put into the wrong setting must not become one.
+            // The status and the log show a location, so a key that was put into the wrong setting must not
+            // become one.
             None if text.to_str().is_some_and(|text| masked(text) != text) => {
                 Err("it contains a secret; expected s3://BUCKET/PREFIX/ or a path".into())
             }
@@ -135,8 +136,8 @@ impl Value for Location {
 }
 
 impl Value for SocketAddr {
-    /// Parses a listen address. The only host name allowed is `localhost`: any other would need DNS, and could resolve
-    /// to an address that this machine does not have yet.
+    /// Parses a listen address. The only host name allowed is `localhost`: any other would need DNS, and
+    /// could resolve to an address that this machine does not have yet.
     fn read(setting: &str, text: &OsStr) -> Result<SocketAddr, String> {
         let text = given(text)?;
         if let Ok(address) = text.parse() {

@@ -12,7 +12,8 @@ const FILE: &str = "addresses.json";
 pub(crate) struct Addresses {
     /// The addresses that `initial_peers` or `join` named at the last start.
     pub(crate) configured: BTreeSet<String>,
-    /// The members' peer addresses before the data was relocated. This node does not search for its cluster there.
+    /// The members' peer addresses before the data was relocated. This node does not search for its cluster
+    /// there.
     pub(crate) former: BTreeSet<String>,
     /// The former addresses that the engine does not dial either. They expire as the members follow.
     pub(crate) blocked: BTreeSet<String>,

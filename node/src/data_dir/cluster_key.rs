@@ -1,7 +1,7 @@
 //! The copy of the cluster key in the data directory, and the marker file that makes TLS mandatory for peers.
 //!
-//! A node falls back to the copy if the key disappears from its settings, so a configuration mistake cannot cut it off
-//! from the other members.
+//! A node falls back to the copy if the key disappears from its settings, so a configuration mistake cannot
+//! cut it off from the other members.
 
 use super::identity;
 use balsa_log::{DiskDir, durable_file};
@@ -46,8 +46,8 @@ pub fn save(folder: &DiskDir, file: &[u8]) -> io::Result<()> {
     folder.disk.sync_dir(&folder.path)
 }
 
-/// Returns whether the node rejects peers that do not have the cluster key. A node with an empty data directory does so
-/// from the start.
+/// Returns whether the node rejects peers that do not have the cluster key. A node with an empty data
+/// directory does so from the start.
 pub fn is_closed(folder: &Path) -> bool {
     folder.join(CLOSED).exists() || !folder.join(identity::FILE).exists()
 }

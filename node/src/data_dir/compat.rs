@@ -10,9 +10,9 @@ use std::path::Path;
 /// The permission bits of users who are neither the owner nor in the group.
 const OTHERS: u32 = 0o007;
 
-/// Denies other users access to the subdirectories that hold data. The data directory itself may be a mount point or
-/// contain unrelated files, so its permissions are not changed. Neither is the group's access, which Kubernetes'
-/// `fsGroup` relies on.
+/// Denies other users access to the subdirectories that hold data. The data directory itself may be a mount
+/// point or contain unrelated files, so its permissions are not changed. Neither is the group's access, which
+/// Kubernetes' `fsGroup` relies on.
 pub(crate) fn restrict_permissions(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;

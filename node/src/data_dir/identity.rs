@@ -1,8 +1,9 @@
-//! The node's persistent identity: its cluster ID and node ID, stored in `identity.json` in the data directory.
+//! The node's persistent identity: its cluster ID and node ID, stored in `identity.json` in the data
+//! directory.
 //!
-//! The identity is made durable before the node sends any message that depends on it, and a member's data is never
-//! reused under another node ID. If the file cannot be read, the node stops, because a node that guessed its identity
-//! could vote twice in one term.
+//! The identity is made durable before the node sends any message that depends on it, and a member's data is
+//! never reused under another node ID. If the file cannot be read, the node stops, because a node that
+//! guessed its identity could vote twice in one term.
 
 use balsa_engine::status::ClusterId;
 use balsa_log::{DiskDir, durable_file};
@@ -21,29 +22,30 @@ pub struct Identity {
     pub cluster: Option<ClusterId>,
     /// This node's ID.
     pub node: NodeId,
-    /// The node's member slot (its numbered position in the cluster), or `None` if it is joining and lets the cluster
-    /// assign one.
+    /// The node's member slot (its numbered position in the cluster), or `None` if it is joining and lets the
+    /// cluster assign one.
     pub slot: Option<u32>,
     /// The cluster's initial members if this node took part in bootstrap; empty if it joined later.
     pub initial_members: Vec<InitialMember>,
     /// Whether this node proposed the cluster's bootstrap to the other initial members.
     pub proposer: bool,
-    /// Whether bootstrap is complete. The node that proposed the bootstrap sets this once all initial members have
-    /// created their logs.
+    /// Whether bootstrap is complete. The node that proposed the bootstrap sets this once all initial members
+    /// have created their logs.
     pub bootstrapped: bool,
-    /// Whether the node has created its log, and so may have voted or acknowledged entries. If that log is lost, this
-    /// identity must never be used again.
+    /// Whether the node has created its log, and so may have voted or acknowledged entries. If that log is
+    /// lost, this identity must never be used again.
     pub begun: bool,
-    /// Whether the node is known to have been removed from its cluster. If so, this identity must never be used again.
+    /// Whether the node is known to have been removed from its cluster. If so, this identity must never be
+    /// used again.
     pub removed: bool,
-    /// The member slots and peer addresses of the other members when this node joined or was removed, used to find
-    /// the cluster again.
+    /// The member slots and peer addresses of the other members when this node joined or was removed, used to
+    /// find the cluster again.
     pub members: Vec<(u32, String)>,
 }
 
 impl Identity {
-    /// Creates the identity of a node that takes no part in bootstrap: a member of `cluster`, or a joining node if
-    /// `cluster` is `None`.
+    /// Creates the identity of a node that takes no part in bootstrap: a member of `cluster`, or a joining
+    /// node if `cluster` is `None`.
     pub fn without_bootstrap(cluster: Option<ClusterId>, node: NodeId, slot: Option<u32>) -> Identity {
         Identity {
             cluster,
@@ -157,8 +159,8 @@ pub fn save(folder: &DiskDir, identity: &Identity) -> Result<(), IdentityError> 
     Ok(durable_file::write(folder, FILE, text.as_bytes())?)
 }
 
-/// Deletes the identity file. This is safe only if the node has never voted or acknowledged entries under that
-/// identity.
+/// Deletes the identity file. This is safe only if the node has never voted or acknowledged entries under
+/// that identity.
 pub fn discard(folder: &DiskDir) -> Result<(), IdentityError> {
     folder.disk.remove(&folder.path.join(FILE))?;
     folder.disk.sync_dir(&folder.path)?;

@@ -1,8 +1,8 @@
 //! The incarnation number, which increases with every start of a node, even if the wall clock was set back.
 //!
-//! Peers use it to tell a restarted node's connections and requests from those of its previous process, so a late
-//! response is never matched to a new request. The last number is stored in the data directory. The number is also at
-//! least the current time in microseconds, so it still increases if that file is lost.
+//! Peers use it to tell a restarted node's connections and requests from those of its previous process, so a
+//! late response is never matched to a new request. The last number is stored in the data directory. The
+//! number is also at least the current time in microseconds, so it still increases if that file is lost.
 
 use balsa_log::DiskDir;
 use balsa_log::durable_file;
@@ -10,17 +10,19 @@ use std::io;
 
 /// Name of the file with the last incarnation number.
 pub const FILE: &str = "incarnation";
-/// Largest incarnation number (the number that identifies one start of a node). A request ID is the incarnation shifted
-/// left by 12 bits, and must fit into 64 bits.
+/// Largest incarnation number (the number that identifies one start of a node). A request ID is the
+/// incarnation shifted left by 12 bits, and must fit into 64 bits.
 const MAX: u64 = (1 << 52) - 1;
-/// Minimum increase of the incarnation number between two starts. A process that sends more than 2^12 requests uses the
-/// request IDs of the incarnations after its own, so the next start must skip those incarnations.
+/// Minimum increase of the incarnation number between two starts. A process that sends more than 2^12
+/// requests uses the request IDs of the incarnations after its own, so the next start must skip those
+/// incarnations.
 const APART: u64 = 1 << 20;
 
-/// Returns the incarnation number for a start at `now_us` (microseconds since the Unix epoch), and stores it durably.
+/// Returns the incarnation number for a start at `now_us` (microseconds since the Unix epoch), and stores it
+/// durably.
 ///
-/// If the disk is full, the number is not stored, because a full disk must not prevent startup. The next start then
-/// relies on the wall clock to exceed this number.
+/// If the disk is full, the number is not stored, because a full disk must not prevent startup. The next
+/// start then relies on the wall clock to exceed this number.
 pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
     let least = match durable_file::read(folder, FILE)? {
         None => 0,
@@ -43,7 +45,8 @@ pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
     Ok(next)
 }
 
-/// Stores the running process's number `current` again if the file does not contain it. Returns whether that was necessary.
+/// Stores the running process's number `current` again if the file does not contain it. Returns whether that
+/// was necessary.
 pub fn repair(folder: &DiskDir, current: u64) -> io::Result<bool> {
     let stored = durable_file::read(folder, FILE).ok().flatten().and_then(|bytes| parse(&bytes));
     if stored == Some(current) {

@@ -1,7 +1,8 @@
 //! A persistent timestamp of when the store on disk was last known to be up to date with the cluster.
 //!
-//! After a restart, it bounds the staleness of local reads until the node hears from a leader. It uses the wall clock,
-//! the only clock that survives a restart. If that clock is set back, the data appears fresher by the same amount.
+//! After a restart, it bounds the staleness of local reads until the node hears from a leader. It uses the
+//! wall clock, the only clock that survives a restart. If that clock is set back, the data appears fresher by
+//! the same amount.
 
 use balsa_log::DiskDir;
 use balsa_log::durable_file;
@@ -9,8 +10,8 @@ use std::time::{Duration, SystemTime};
 
 pub(super) const FILE: &str = "flushed";
 
-/// Records that the store on disk includes everything that the cluster had committed at time `at`. A failure is only
-/// logged: the next start then overestimates the data's age, which is safe.
+/// Records that the store on disk includes everything that the cluster had committed at time `at`. A failure
+/// is only logged: the next start then overestimates the data's age, which is safe.
 pub fn record(folder: &DiskDir, at: SystemTime) {
     let since_1970 = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     if let Err(error) = durable_file::write(folder, FILE, format!("{}\n", since_1970.as_millis()).as_bytes())
@@ -19,8 +20,8 @@ pub fn record(folder: &DiskDir, at: SystemTime) {
     }
 }
 
-/// Returns the last time at which the store on disk was recorded as up to date, or the Unix epoch if there is no
-/// record.
+/// Returns the last time at which the store on disk was recorded as up to date, or the Unix epoch if there is
+/// no record.
 pub fn read(folder: &DiskDir) -> SystemTime {
     let bytes = durable_file::read(folder, FILE).ok().flatten().unwrap_or_default();
     let since_1970_ms = String::from_utf8(bytes).ok().and_then(|text| text.strip_suffix('\n')?.parse().ok());

@@ -2,8 +2,9 @@
 //!
 //! The holder can also write its process ID to a PID file, for operators and scripts.
 //!
-//! Operators sometimes run repair commands as root on a service's data directory. When root releases the lock, the
-//! files that it created are handed to the directory's owner, so that the service can still open them.
+//! Operators sometimes run repair commands as root on a service's data directory. When root releases the
+//! lock, the files that it created are handed to the directory's owner, so that the service can still open
+//! them.
 
 use super::identity;
 use balsa_log::{Disk, RealDisk};
@@ -52,8 +53,8 @@ impl DataDirLock {
             folder: folder.to_owned(),
             why: match error.kind() {
                 _ if folder.is_file() => "it is a file".into(),
-                // In a container, the usual cause of a permission error is a volume that another user owns, so report
-                // the user ID.
+                // In a container, the usual cause of a permission error is a volume that another user owns,
+                // so report the user ID.
                 io::ErrorKind::PermissionDenied => {
                     format!("{error}; this process runs as user {}", rustix::process::geteuid())
                 }
@@ -74,8 +75,8 @@ impl DataDirLock {
 
     /// Writes this process's ID to `balsa.pid` in the data directory. A failure is only logged.
     ///
-    /// The file is deleted when the lock is dropped, so that a stale ID cannot lead anyone to kill an unrelated
-    /// process. It remains only if this process is killed.
+    /// The file is deleted when the lock is dropped, so that a stale ID cannot lead anyone to kill an
+    /// unrelated process. It remains only if this process is killed.
     pub fn write_pid(&mut self, folder: &Path) {
         let path = folder.join(PID_FILE);
         match std::fs::write(&path, format!("{}\n", std::process::id())) {
@@ -118,8 +119,8 @@ impl Drop for DataDirLock {
     }
 }
 
-/// Changes the owner of root's files in `folder` to the directory's owner. If `folder` has no identity file, it may not
-/// be a data directory, so only the lock file is changed.
+/// Changes the owner of root's files in `folder` to the directory's owner. If `folder` has no identity file,
+/// it may not be a data directory, so only the lock file is changed.
 fn leave_to_owner(folder: &Path) -> io::Result<()> {
     let opened = open(CWD, folder, OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
     let owner = fstat(&opened)?;
@@ -133,8 +134,8 @@ fn leave_to_owner(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Recursively changes the owner of root's files below `folder` to `owner`. Symbolic links are not followed, because
-/// the unprivileged owner may have created them.
+/// Recursively changes the owner of root's files below `folder` to `owner`. Symbolic links are not followed,
+/// because the unprivileged owner may have created them.
 fn leave_to(owner: &Stat, folder: OwnedFd) -> io::Result<()> {
     for entry in Dir::read_from(&folder)? {
         let entry = entry?;
@@ -147,7 +148,8 @@ fn leave_to(owner: &Stat, folder: OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Changes the owner of one directory entry to `owner` if root owns it. Returns whether the entry is a directory.
+/// Changes the owner of one directory entry to `owner` if root owns it. Returns whether the entry is a
+/// directory.
 fn leave_entry_to(owner: &Stat, folder: &OwnedFd, name: &CStr) -> io::Result<bool> {
     let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if found.st_uid == 0 {

@@ -1,5 +1,5 @@
-//! The files in a data directory other than the log and the store: the node's identity, the directory lock, the copy of
-//! the cluster key, and the markers of unfinished repairs.
+//! The files in a data directory other than the log and the store: the node's identity, the directory lock,
+//! the copy of the cluster key, and the markers of unfinished repairs.
 
 pub(crate) mod addresses;
 pub(crate) mod backup_state;

@@ -13,15 +13,16 @@ pub(crate) const RECOVERY: &str = "recovering.json";
 pub(crate) const RESTORE: &str = "restoring.json";
 /// Name of the temporary copy of a backup that `balsa-node restore` reads from a pipe.
 pub(crate) const INCOMING: &str = "incoming.backup";
-/// Name of the file that marks the store as the work of a restore at bootstrap, for as long as there is no log.
+/// Name of the file that marks the store as the work of a restore at bootstrap, for as long as there is no
+/// log.
 const INITIAL_RESTORE: &str = "restoring-at-bootstrap";
 /// Name of the file that `balsa-node restore --yes` creates first, and that remains if it fails.
 pub(crate) const EXPECTED: &str = "restore-expected";
 /// Prefix of the name of a [`ScratchDir`].
 const SCRATCH: &str = "sorting-";
 
-/// Returns the name of the repair command that was interrupted in this data directory, if any. A node must not start
-/// until that command has finished.
+/// Returns the name of the repair command that was interrupted in this data directory, if any. A node must
+/// not start until that command has finished.
 pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static str>> {
     for (file, command) in [(RECOVERY, "recover"), (RESTORE, "restore")] {
         if folder.disk.exists(&folder.path.join(file))? {
@@ -31,7 +32,8 @@ pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static
     Ok(None)
 }
 
-/// Returns whether a restore has left temporary files. It creates them before it records its progress in [`RESTORE`].
+/// Returns whether a restore has left temporary files. It creates them before it records its progress in
+/// [`RESTORE`].
 pub(crate) fn has_temporary_files(folder: &DiskDir) -> io::Result<bool> {
     Ok(folder.disk.exists(&folder.path.join(INCOMING))? || !ScratchDir::list(&folder.path)?.is_empty())
 }
@@ -44,7 +46,8 @@ pub(crate) fn is_under_repair(path: &Path) -> bool {
         || is_restore_expected(&folder).unwrap_or(false)
 }
 
-/// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's lock.
+/// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's
+/// lock.
 pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
     ScratchDir::sweep(&folder.path)?;
     let left = folder.path.join(INCOMING);
@@ -71,8 +74,8 @@ pub(crate) fn begin_initial_restore(folder: &DiskDir) -> io::Result<()> {
     durable_file::write(folder, INITIAL_RESTORE, b"")
 }
 
-/// Ends a restore at bootstrap, if one has begun. Creating the log commits the restore. Without a log, no cluster has used
-/// the restored store, so it is deleted.
+/// Ends a restore at bootstrap, if one has begun. Creating the log commits the restore. Without a log, no
+/// cluster has used the restored store, so it is deleted.
 pub(crate) fn end_initial_restore(folder: &DiskDir) -> io::Result<()> {
     let (disk, marker, state) = (&folder.disk, folder.path.join(INITIAL_RESTORE), folder.path.join("state"));
     if !disk.exists(&marker)? {
@@ -86,8 +89,8 @@ pub(crate) fn end_initial_restore(folder: &DiskDir) -> io::Result<()> {
     disk.sync_dir(&folder.path)
 }
 
-/// A temporary directory in which a restore sorts the keys of an etcd snapshot. It is inside the data directory, because the
-/// system's temporary directory may be small, read-only or in memory.
+/// A temporary directory in which a restore sorts the keys of an etcd snapshot. It is inside the data
+/// directory, because the system's temporary directory may be small, read-only or in memory.
 ///
 /// Dropping it deletes it, along with any directories that were created for it and are still empty.
 #[derive(Debug)]

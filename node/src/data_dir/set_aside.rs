@@ -6,13 +6,13 @@
 //! data/identity.json        replaced by a new identity that joins, and never bootstraps a cluster
 //! data/removed-OTHER        deleted, if the newer copy has all of its history
 //! ```
-//! The order makes this crash-safe: the identity stays marked as removed until everything has been moved, so the next
-//! start finishes the job. The remaining members hold every acknowledged write, so the old data is kept only for
-//! inspection. Older copies are deleted because a node that is repeatedly removed and added would otherwise fill its
-//! volume.
+//! The order makes this crash-safe: the identity stays marked as removed until everything has been moved, so
+//! the next start finishes the job. The remaining members hold every acknowledged write, so the old data is
+//! kept only for inspection. Older copies are deleted because a node that is repeatedly removed and added
+//! would otherwise fill its volume.
 //!
-//! The data of a diverged member may have the only copy of a write. It goes to `diverged-ID` instead, which only an operator
-//! deletes. A node that has such a directory does not set aside further diverged data.
+//! The data of a diverged member may have the only copy of a write. It goes to `diverged-ID` instead, which
+//! only an operator deletes. A node that has such a directory does not set aside further diverged data.
 
 use super::identity::{self, Identity, IdentityError};
 use super::last_flush;
@@ -25,15 +25,16 @@ use balsa_raft::NodeId;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Name prefix of a directory that holds a removed member's old data. The member's node ID follows the prefix.
+/// Name prefix of a directory that holds a removed member's old data. The member's node ID follows the
+/// prefix.
 pub const PREFIX: &str = "removed-";
 /// Name prefix of the directory that holds a diverged member's data. The member's node ID follows the prefix.
 pub const DIVERGED_PREFIX: &str = "diverged-";
 /// Name of the store's subdirectory.
 const STATE: &str = "state";
 
-/// Moves the data of the member `removed` into a subdirectory, and returns the new identity under which the node
-/// rejoins.
+/// Moves the data of the member `removed` into a subdirectory, and returns the new identity under which the
+/// node rejoins.
 pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
     move_data(folder, removed)?;
     let (disk, kept) = (&folder.disk, kept_in(folder, removed.node)?);
@@ -68,8 +69,8 @@ pub fn kept_in(folder: &DiskDir, removed: NodeId) -> io::Result<DiskDir> {
     Ok(DiskDir { disk: folder.disk.clone(), path: subdirectory(folder, prefix, removed) })
 }
 
-/// Creates the directory to which [`set_aside`] then moves this node's diverged data. Fails if there is an earlier one, or
-/// if the disk lacks the `needed_bytes` with which the node starts again.
+/// Creates the directory to which [`set_aside`] then moves this node's diverged data. Fails if there is an
+/// earlier one, or if the disk lacks the `needed_bytes` with which the node starts again.
 pub fn reserve_for_diverged(folder: &DiskDir, needed_bytes: u64) -> io::Result<()> {
     if folder.disk.free_bytes(&folder.path)? < needed_bytes {
         return Err(io::Error::other(format!("the disk needs {needed_bytes} free bytes")));
@@ -90,7 +91,8 @@ pub fn find_diverged(folder: &DiskDir) -> io::Result<Option<PathBuf>> {
     Ok(list(folder, DIVERGED_PREFIX)?.into_iter().next())
 }
 
-/// Returns the ID and the history of the removed member of `cluster` with the newest data that the directory keeps, if any.
+/// Returns the ID and the history of the removed member of `cluster` with the newest data that the directory
+/// keeps, if any.
 pub fn find_removed(folder: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
     let kept = list(folder, PREFIX).ok()?;
     kept.iter().filter_map(|path| history_in(folder, path, cluster)).max_by_key(|(_, history)| history.last())
@@ -121,7 +123,8 @@ fn history_in(folder: &DiskDir, path: &Path, cluster: ClusterId) -> Option<(Node
     Some((node, read_history(&kept, cluster, node)?))
 }
 
-/// Protects the data of the removed member `node` from automatic deletion, because it has turned out to be diverged.
+/// Protects the data of the removed member `node` from automatic deletion, because it has turned out to be
+/// diverged.
 pub fn keep_as_diverged(folder: &DiskDir, node: NodeId) -> Result<(), IdentityError> {
     let kept = kept_in(folder, node)?;
     if let Some(own) = identity::load(&kept)? {
@@ -141,8 +144,8 @@ fn subdirectory(folder: &DiskDir, prefix: &str, node: NodeId) -> PathBuf {
     folder.path.join(format!("{prefix}{:016x}", node.0))
 }
 
-/// Moves the log, the store and any snapshot installation records of `removed` to its set-aside directory, and saves a
-/// copy of its identity there. Idempotent: files moved by an earlier attempt stay where they are.
+/// Moves the log, the store and any snapshot installation records of `removed` to its set-aside directory,
+/// and saves a copy of its identity there. Idempotent: files moved by an earlier attempt stay where they are.
 pub fn move_data(folder: &DiskDir, removed: &Identity) -> Result<(), IdentityError> {
     assert!(removed.removed, "the data of a member is set aside: {removed:?}");
     let (disk, kept) = (&folder.disk, kept_in(folder, removed.node)?);

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The signals that terminals, `timeout`, service managers and resource limits send, and that end a process by default.
+/// The signals that terminals, `timeout`, service managers and resource limits send, and that end a process
+/// by default.
 const SIGNALS: [Signal; 8] = [
     Signal::INT,
     Signal::TERM,
@@ -35,7 +36,8 @@ pub fn delete_on_signals() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     {
         let _context = runtime.enter();
-        // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing the process.
+        // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing
+        // the process.
         drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
         for number in SIGNALS.into_iter().filter(|number| !balsa_sys::ignores(*number)) {
             let mut listener = signal(SignalKind::from_raw(number.as_raw()))?;

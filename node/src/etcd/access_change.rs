@@ -1,4 +1,5 @@
-//! Shared code of etcd's user and role calls, which read the roles and users, and then write one change with compare-and-swap.
+//! Shared code of etcd's user and role calls, which read the roles and users, and then write one change with
+//! compare-and-swap.
 
 use super::call::Call;
 use super::error::EtcdError;

@@ -1,4 +1,5 @@
-//! The part of etcd's Auth service that concerns logins, and whether they are required. `users` and `roles` have the rest.
+//! The part of etcd's Auth service that concerns logins, and whether they are required. `users` and `roles`
+//! have the rest.
 
 use super::access_change::{self, Change};
 use super::call::Call;
@@ -25,8 +26,9 @@ pub(super) async fn enable(call: Arc<Call>, _: Empty) -> Result<Done, EtcdError>
     .await
 }
 
-/// Handles etcd's `AuthStatus`. Setup scripts create the user `root` only if it reports that authentication is disabled, so it reports
-/// that while anonymous writes are allowed, and to administrators until that user exists.
+/// Handles etcd's `AuthStatus`. Setup scripts create the user `root` only if it reports that authentication
+/// is disabled, so it reports that while anonymous writes are allowed, and to administrators until that user
+/// exists.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
     let view = call.context.view();
     let is_open = view.access().anonymous().check(Permission::Write, Scope::Any).is_ok();
@@ -40,8 +42,9 @@ pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusR
     })
 }
 
-/// Handles etcd's `Authenticate`. Valid credentials are accepted even before authentication is enabled: a client that is
-/// told "not enabled" opens its streams anonymously, and would lose them once authentication is enabled.
+/// Handles etcd's `Authenticate`. Valid credentials are accepted even before authentication is enabled: a
+/// client that is told "not enabled" opens its streams anonymously, and would lose them once authentication
+/// is enabled.
 pub(super) async fn authenticate(
     call: Arc<Call>,
     request: AuthenticateRequest,
@@ -81,9 +84,11 @@ pub(super) async fn authenticate(
     })
 }
 
-/// Returns the token for a user's password. A password that is a valid token is returned as it is, whatever the user name.
+/// Returns the token for a user's password. A password that is a valid token is returned as it is, whatever
+/// the user name.
 async fn token_for(context: &RequestContext, password: &Password) -> Result<Option<String>, Error> {
-    // The client puts the returned token into a header, so it must not keep the line break or byte order mark of a file.
+    // The client puts the returned token into a header, so it must not keep the line break or byte order mark
+    // of a file.
     let token = secrets::bare_token(password.text.as_bytes());
     let mut attempt = context.next_request();
     let as_token = attempt.authenticate(&Credentials::of_token(&token)).await;

@@ -1,9 +1,9 @@
 //! A stream that removes an invalid `:authority` from HTTP/2 requests.
 //!
-//! Some gRPC clients put their list of endpoints into that header. etcd ignores it, but the h2 crate resets the request.
-//! The first request decides for its whole connection. If its authority is valid, all bytes pass unchanged. Otherwise,
-//! h2's own codec decodes every header block and encodes it again, because HPACK (RFC 7541) lets a block refer to earlier
-//! ones. Other frames are never changed.
+//! Some gRPC clients put their list of endpoints into that header. etcd ignores it, but the h2 crate resets
+//! the request. The first request decides for its whole connection. If its authority is valid, all bytes pass
+//! unchanged. Otherwise, h2's own codec decodes every header block and encodes it again, because HPACK
+//! (RFC 7541) lets a block refer to earlier ones. Other frames are never changed.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, StreamExt};
@@ -17,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
 
 /// The first bytes of an HTTP/2 connection (RFC 9113 section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The limit on a frame's payload and on a request's decoded headers, in bytes. The server must use the same limit.
+/// The limit on a frame's payload and on a request's decoded headers, in bytes. The server must use the same
+/// limit.
 pub(super) const FRAME_BYTES_MAX: u32 = 16 << 10;
 
 /// A client's stream, whose requests have either a valid `:authority` or none.
@@ -111,13 +112,14 @@ struct Rewriter {
 }
 
 impl Rewriter {
-    /// Processes the input until `output` has bytes for the server. It stops there, because a few bytes of HPACK can
-    /// expand to a whole frame.
+    /// Processes the input until `output` has bytes for the server. It stops there, because a few bytes of
+    /// HPACK can expand to a whole frame.
     fn advance(&mut self, output: &mut BytesMut) -> io::Result<Verdict> {
         match self.process(output) {
             Err(error) if self.is_rewriting => Err(error),
             Ok(Verdict::Continue) => Ok(Verdict::Continue),
-            // Nothing has been changed yet, so the server can handle an error as it does on any other connection.
+            // Nothing has been changed yet, so the server can handle an error as it does on any other
+            // connection.
             Ok(Verdict::Unchanged) | Err(_) => {
                 output.extend_from_slice(&self.first_block);
                 output.extend_from_slice(&self.input);
@@ -168,7 +170,8 @@ impl Rewriter {
         Ok(Verdict::Continue)
     }
 
-    /// Takes the next frame from the input, if it is complete. A frame starts with its payload's length in 24 bits.
+    /// Takes the next frame from the input, if it is complete. A frame starts with its payload's length in 24
+    /// bits.
     fn next_frame(&mut self) -> io::Result<Option<BytesMut>> {
         let Some(&[high, middle, low]) = self.input.first_chunk() else { return Ok(None) };
         let payload = u32::from_be_bytes([0, high, middle, low]);
@@ -186,7 +189,8 @@ fn new_codec() -> Codec<Join<Received, Vec<u8>>, Bytes> {
     codec
 }
 
-/// Encodes a decoded header block. The frame is built again, because h2 cannot encode the padding and priority flags.
+/// Encodes a decoded header block. The frame is built again, because h2 cannot encode the padding and
+/// priority flags.
 fn encode(codec: &mut Codec<Join<Received, Vec<u8>>, Bytes>, decoded: Headers) -> io::Result<Vec<u8>> {
     let (stream, is_end_stream) = (decoded.stream_id(), decoded.is_end_stream());
     let (pseudo, fields) = decoded.into_parts();
@@ -201,7 +205,8 @@ fn encode(codec: &mut Codec<Join<Received, Vec<u8>>, Bytes>, decoded: Headers) -
     }
 }
 
-/// The codec's input. A read is pending while it is empty; the [`Rewriter`] polls again when it has added a frame.
+/// The codec's input. A read is pending while it is empty; the [`Rewriter`] polls again when it has added a
+/// frame.
 #[derive(Default)]
 struct Received(BytesMut);
 
@@ -234,13 +239,14 @@ mod tests {
         [&length[1..], &[kind as u8, flags, 0, 0, 0, stream], payload].concat()
     }
 
-    /// Returns the HPACK encoding of `POST`, `http`, `/`, and of an authority that is added to the dynamic table.
+    /// Returns the HPACK encoding of `POST`, `http`, `/`, and of an authority that is added to the dynamic
+    /// table.
     fn first_block(authority: &str) -> Vec<u8> {
         [&[0x83, 0x86, 0x84, 0x41, authority.len() as u8], authority.as_bytes()].concat()
     }
 
-    /// Returns two requests. The first is split into two frames and has a body. The second is padded, and takes its
-    /// authority from the dynamic table.
+    /// Returns two requests. The first is split into two frames and has a body. The second is padded, and
+    /// takes its authority from the dynamic table.
     fn connection(authority: &str) -> Vec<u8> {
         let block = first_block(authority);
         let frames = [

@@ -19,7 +19,8 @@ const OTHER_WRITES_WAIT: Duration = Duration::from_millis(250);
 /// The gRPC metadata key in which etcd's clients send their authentication token.
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// Reads a request's credentials. etcd's clients send the token without a scheme, in `token` or in `Authorization`.
+/// Reads a request's credentials. etcd's clients send the token without a scheme, in `token` or in
+/// `Authorization`.
 pub(super) fn credentials<'a>(headers: &'a HeaderMap, certificate_name: Option<&'a str>) -> Credentials<'a> {
     let mut credentials = Credentials { certificate_name, ..Credentials::from_headers(headers) };
     let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
@@ -29,7 +30,8 @@ pub(super) fn credentials<'a>(headers: &'a HeaderMap, certificate_name: Option<&
     credentials
 }
 
-/// Summarizes a finished call for the metrics and logs. `path` is the gRPC method's name or its JSON gateway path.
+/// Summarizes a finished call for the metrics and logs. `path` is the gRPC method's name or its JSON gateway
+/// path.
 pub(super) fn summary<'a>(path: &'static str, error: Option<&'a EtcdError>) -> RequestSummary<'a> {
     let status = error.map_or(200, |error| error.http_status().as_u16());
     RequestSummary { method: "POST", route: path, path, status, error: error.map(|error| &*error.report) }
@@ -38,7 +40,8 @@ pub(super) fn summary<'a>(path: &'static str, error: Option<&'a EtcdError>) -> R
 /// An etcd API call: a unary call, a stream, or one request on a stream.
 pub(super) struct Call {
     pub(super) context: RequestContext,
-    /// This node's etcd port minus its client port, from which the addresses that members have not reported are inferred.
+    /// This node's etcd port minus its client port, from which the addresses that members have not reported
+    /// are inferred.
     pub(super) port_offset: i32,
     /// Whether the client wants the call to fail when this node has no leader.
     pub(super) needs_leader: bool,
@@ -90,7 +93,8 @@ impl Call {
         })
     }
 
-    /// Returns the newest revision that this node has applied or acknowledged, for a response that contains no keys.
+    /// Returns the newest revision that this node has applied or acknowledged, for a response that contains
+    /// no keys.
     pub(super) fn newest_revision(&self) -> u64 {
         self.context.view().revision().max(self.context.service.acknowledged_revision.load(Ordering::Relaxed))
     }
@@ -122,7 +126,8 @@ impl Call {
     ) -> Result<View, EtcdError> {
         self.ensure_revision().await?;
         if consistency == Consistency::Stale {
-            // An etcd member applies a write before it responds. A lagging follower keeps that promise only within a connection.
+            // An etcd member applies a write before it responds. A lagging follower keeps that promise only
+            // within a connection.
             let context = &self.context;
             context.wait_for_write(self.last_write.load(Ordering::Relaxed), context.deadline()).await?;
             let acknowledged = context.service.acknowledged_revision.load(Ordering::Relaxed);

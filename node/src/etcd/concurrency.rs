@@ -62,7 +62,8 @@ pub(super) async fn proclaim(call: Arc<Call>, request: ProclaimRequest) -> Resul
     }
 }
 
-/// Handles etcd's `Resign`, which ends a leadership. It succeeds without a change if that leadership is already over.
+/// Handles etcd's `Resign`, which ends a leadership. It succeeds without a change if that leadership is
+/// already over.
 pub(super) async fn resign(call: Arc<Call>, request: ResignRequest) -> Result<Done, EtcdError> {
     let size = request.encoded_len();
     let leader = request.leader.ok_or_else(missing_leader)?;
@@ -70,7 +71,8 @@ pub(super) async fn resign(call: Arc<Call>, request: ResignRequest) -> Result<Do
     Ok(write_as_leader(&call, &leader, delete, size).await.map_err(service_error)?.0)
 }
 
-/// Runs `write` if the leader's key still has its create revision. Returns the response, and whether `write` ran.
+/// Runs `write` if the leader's key still has its create revision. Returns the response, and whether `write`
+/// ran.
 async fn write_as_leader(
     call: &Call,
     leader: &LeaderKey,
@@ -94,7 +96,8 @@ pub(super) async fn leader(call: Arc<Call>, request: LeaderRequest) -> Result<Le
     Ok(leader_response(&call, view.revision(), key, &value))
 }
 
-/// Handles etcd's `Observe`, which streams the current leader, each value that it proclaims, and its successors.
+/// Handles etcd's `Observe`, which streams the current leader, each value that it proclaims, and its
+/// successors.
 pub(super) async fn observe(
     call: Arc<Call>,
     request: LeaderRequest,
@@ -142,7 +145,8 @@ impl Observer {
         }
     }
 
-    /// Reads the current leader, and continues the watch from there. Returns a response unless it was already sent.
+    /// Reads the current leader, and continues the watch from there. Returns a response unless it was already
+    /// sent.
     async fn read(&mut self) -> Result<Option<LeaderResponse>, EtcdError> {
         let view = authorized_view(&self.call, |caller| self.queue.check_read(caller))?;
         let first = self.queue.first(&self.call.next_request(), &view).await?;
@@ -177,8 +181,8 @@ fn missing_leader() -> EtcdError {
     EtcdError::plain(Code::Unknown, "\"leader\" field must be provided")
 }
 
-/// Gives an error the code `Unknown`, which etcd uses for all errors of these two services. An error keeps its code if
-/// that code makes clients retry or authenticate again.
+/// Gives an error the code `Unknown`, which etcd uses for all errors of these two services. An error keeps
+/// its code if that code makes clients retry or authenticate again.
 fn service_error(error: EtcdError) -> EtcdError {
     let keeps_code = error.is_transient() || error.code == Code::Unauthenticated;
     if keeps_code { error } else { EtcdError { code: Code::Unknown, ..error } }

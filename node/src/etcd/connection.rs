@@ -1,5 +1,5 @@
-//! Client connections of the etcd API: HTTP/2 for gRPC and HTTP/1.1 for the JSON gateway, both with or without TLS on
-//! the same port.
+//! Client connections of the etcd API: HTTP/2 for gRPC and HTTP/1.1 for the JSON gateway, both with or
+//! without TLS on the same port.
 
 use super::authority::{AuthorityFilter, FRAME_BYTES_MAX};
 use super::delayed_acks::DelayedAcks;
@@ -25,30 +25,31 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of concurrent gRPC calls on a connection. Clients multiplex all their calls on one connection.
+/// Maximum number of concurrent gRPC calls on a connection. Clients multiplex all their calls on one
+/// connection.
 const STREAMS_MAX: u32 = 16_384;
-/// Maximum number of calls that a client may cancel before the server has accepted them. A client that cancels more is
-/// disconnected.
+/// Maximum number of calls that a client may cancel before the server has accepted them. A client that
+/// cancels more is disconnected.
 const RESETS_MAX: usize = 4_096;
 /// The HTTP/2 flow control window of one gRPC call, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The HTTP/2 flow control window of a connection, in bytes.
 ///
 /// h2 charges almost 256 bytes for each small DATA frame that it buffers, and closes the connection
-/// (`too_many_data_frames`) when the total exceeds half of this window. A burst of keep-alives or watch requests must
-/// be stopped by the stream's window first, so the connection's window has to cover the charge for a full stream window
-/// of the smallest request, which takes 7 bytes.
+/// (`too_many_data_frames`) when the total exceeds half of this window. A burst of keep-alives or watch
+/// requests must be stopped by the stream's window first, so the connection's window has to cover the charge
+/// for a full stream window of the smallest request, which takes 7 bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 2 * 256 * (STREAM_WINDOW_BYTES / 7);
 /// Interval between HTTP/2 pings to an idle client.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a client may take to acknowledge a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// Interval at which a connected client's certificate is verified again, because the certificate may have expired or
-/// its CA may have been removed.
+/// Interval at which a connected client's certificate is verified again, because the certificate may have
+/// expired or its CA may have been removed.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Serves the etcd API on `listener` until `shutdown` resolves and the calls in flight have finished. `port_offset` is
-/// the etcd port minus the port of the HTTP API.
+/// Serves the etcd API on `listener` until `shutdown` resolves and the calls in flight have finished.
+/// `port_offset` is the etcd port minus the port of the HTTP API.
 pub async fn serve(
     listener: TcpListener,
     service: Arc<Service>,
@@ -156,8 +157,8 @@ impl ConnectionHandler for EtcdApi {
             sleep(limits.idle_timeout).await;
             !is_used.load(Ordering::Relaxed)
         };
-        // An HTTP/2 GOAWAY frame cannot lose a request, so HTTP/2 clients are told to reconnect elsewhere as soon as
-        // shutdown begins. HTTP/1.1 connections stay open until the node drains.
+        // An HTTP/2 GOAWAY frame cannot lose a request, so HTTP/2 clients are told to reconnect elsewhere as
+        // soon as shutdown begins. HTTP/1.1 connections stay open until the node drains.
         let mut leaving = state.clone();
         let http2_leaves = async {
             is_http2.notified().await;

@@ -1,8 +1,8 @@
 //! A stream that delays HTTP/2 PING acknowledgements until there is other data to send.
 //!
-//! gRPC clients send a PING whenever data arrives, to estimate the bandwidth-delay product. Immediate acknowledgements
-//! make up to half of all packets that a node sends, and each wakes the client. Bytes are only delayed, never
-//! reordered.
+//! gRPC clients send a PING whenever data arrives, to estimate the bandwidth-delay product. Immediate
+//! acknowledgements make up to half of all packets that a node sends, and each wakes the client. Bytes are
+//! only delayed, never reordered.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,12 +11,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// The frame header of a PING acknowledgement: length 8, type PING, flag ACK, stream 0 (RFC 9113 section 6.7).
+/// The frame header of a PING acknowledgement: length 8, type PING, flag ACK, stream 0 (RFC 9113 section
+/// 6.7).
 const ACK_HEAD: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
 const ACK_BYTES: usize = ACK_HEAD.len() + 8;
 /// Maximum delay of a PING acknowledgement.
 const ACK_WAIT: Duration = Duration::from_millis(10);
-/// Size of the write buffer, in bytes. Larger writes bypass it, after any delayed PING acknowledgement is flushed.
+/// Size of the write buffer, in bytes. Larger writes bypass it, after any delayed PING acknowledgement is
+/// flushed.
 const BUFFER_BYTES: usize = 4 << 10;
 
 /// A stream whose flush holds back a lone PING acknowledgement.
@@ -59,7 +61,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for DelayedAcks<S> {
         true
     }
 
-    /// h2 flushes whenever the connection's task wakes, which includes the timer for a delayed acknowledgement.
+    /// h2 flushes whenever the connection's task wakes, which includes the timer for a delayed
+    /// acknowledgement.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let unsent = self.stream.buffer();
         if unsent.len() == ACK_BYTES

@@ -53,9 +53,9 @@ impl EtcdError {
         EtcdError::new(Code::Unauthenticated, "invalid auth token")
     }
 
-    /// Adapts the error to a watch stream. After a transient error, the client should resume its watches on another
-    /// node. But any message other than "server stopped" ends the watches for good, so "no leader" is only sent to a
-    /// client that `needs_leader`.
+    /// Adapts the error to a watch stream. After a transient error, the client should resume its watches on
+    /// another node. But any message other than "server stopped" ends the watches for good, so "no leader" is
+    /// only sent to a client that `needs_leader`.
     pub(super) fn for_watches(self, needs_leader: bool) -> EtcdError {
         let keep = !self.is_transient() || (needs_leader && self == EtcdError::no_leader());
         if keep { self } else { EtcdError { report: self.report, ..EtcdError::stopped() } }
@@ -148,8 +148,8 @@ impl From<EtcdTxnError> for EtcdError {
     }
 }
 
-/// etcd's clients retry reads that fail with `Unavailable`. Where etcd has no message for an error, Balsa's own is
-/// used.
+/// etcd's clients retry reads that fail with `Unavailable`. Where etcd has no message for an error, Balsa's
+/// own is used.
 impl From<Error> for EtcdError {
     fn from(error: Error) -> EtcdError {
         let unavailable = |why: &Unavailable| match why {

@@ -39,8 +39,8 @@ pub(super) async fn ready(State(service): State<Arc<Service>>) -> impl IntoRespo
     plain_text(check_ready(&probe_context(service)).await)
 }
 
-/// Handles `GET /health`: checks liveness, free space and the quorum. Liveness probes skip the last two checks with
-/// query parameters.
+/// Handles `GET /health`: checks liveness, free space and the quorum. Liveness probes skip the last two
+/// checks with query parameters.
 pub(super) async fn health(
     State(service): State<Arc<Service>>,
     RawQuery(query): RawQuery,

@@ -80,7 +80,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for JoinedFrames<S> {
         true
     }
 
-    /// Skips the flush directly after a full frame. h2 flushes whenever its task wakes, so the frame goes out even if none follows.
+    /// Skips the flush directly after a full frame. h2 flushes whenever its task wakes, so the frame goes out
+    /// even if none follows.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if std::mem::take(&mut self.has_grown) {
             cx.waker().wake_by_ref();

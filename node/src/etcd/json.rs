@@ -1,5 +1,5 @@
-//! The JSON mapping of Protocol Buffers: 64-bit numbers are strings, bytes are base64, enums are names, and fields with
-//! their default value are omitted. Input may use camel case, and unknown fields are ignored.
+//! The JSON mapping of Protocol Buffers: 64-bit numbers are strings, bytes are base64, enums are names, and
+//! fields with their default value are omitted. Input may use camel case, and unknown fields are ignored.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -20,8 +20,8 @@ const CAPITALISED: [&str; 9] = [
     "hashedPassword",
 ];
 
-/// The exclusive limit on an integer that is written with a fraction or an exponent. Such a number is parsed as a
-/// float, which could round a larger one to a different integer.
+/// The exclusive limit on an integer that is written with a fraction or an exponent. Such a number is parsed
+/// as a float, which could round a larger one to a different integer.
 const FLOAT_MAX: f64 = 1e15;
 
 /// Returns whether a field has its default value, and is therefore omitted from the JSON.

@@ -43,7 +43,8 @@ impl KeyWatch {
         self.0.skip_to(revision);
     }
 
-    /// Waits for the next change. Fails if the node stops, is removed or damaged, or the caller no longer passes the permission check `may`.
+    /// Waits for the next change. Fails if the node stops, is removed or damaged, or the caller no longer
+    /// passes the permission check `may`.
     pub(super) async fn next(
         &mut self,
         call: &Call,
@@ -67,8 +68,8 @@ impl KeyWatch {
     }
 }
 
-/// Returns this node's latest state, if the caller's credentials are still valid and it passes the permission check
-/// `may`.
+/// Returns this node's latest state, if the caller's credentials are still valid and it passes the permission
+/// check `may`.
 pub(super) fn authorized_view(
     call: &Call,
     may: impl Fn(&Caller) -> Result<(), AccessError>,

@@ -111,7 +111,8 @@ fn count_operations(metrics: &Metrics, results: &[EtcdOpResult]) {
 pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, EtcdError> {
     let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
     let put = write(&call, EtcdTxn::of([EtcdOpKind::Put(step_put(request)?)]), size).await;
-    // When a put outside a transaction refers to both a missing lease and a missing key, etcd reports the lease.
+    // When a put outside a transaction refers to both a missing lease and a missing key, etcd reports the
+    // lease.
     let lacks_lease = |error: &EtcdError| {
         *error == RejectReason::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
     };
@@ -177,13 +178,14 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
     // etcd keeps the compaction revision readable and watchable, so the store must discard one revision less.
     let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
     let revision = kept.ok_or(EtcdError::from(RejectReason::Compacted))?;
-    // Propose the compaction even if its revision is already compacted: the command postpones automatic compaction,
-    // which would otherwise also overtake the client's next compaction request.
+    // Propose the compaction even if its revision is already compacted: the command postpones automatic
+    // compaction, which would otherwise also overtake the client's next compaction request.
     let is_late = view.compacted_revision() >= revision.max(1);
     match call.apply(Operation::Compact(Compact { revision, is_regular: true })).await? {
         CommandResult::Compacted(_) if is_late => Err(RejectReason::Compacted.into()),
         CommandResult::Compacted(_) => {
-            // A follower catches up, so that it serves no compacted revision afterwards. The compaction has succeeded either way.
+            // A follower catches up, so that it serves no compacted revision afterwards. The compaction has
+            // succeeded either way.
             let _ = call.context.confirm_read().await;
             Ok(Done { header: call.header(newest) })
         }
@@ -243,8 +245,8 @@ fn returns_values(steps: &EtcdTxn) -> bool {
     returns
 }
 
-/// Applies `size` to every put in all branches of a transaction, and returns the largest result, or 0 if there is no
-/// put.
+/// Applies `size` to every put in all branches of a transaction, and returns the largest result, or 0 if
+/// there is no put.
 fn largest_put(steps: &EtcdTxn, size: impl Fn(&EtcdPut) -> usize) -> usize {
     let mut largest = 0;
     steps.each(&mut |step| {
@@ -353,8 +355,8 @@ fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
     Ok(Comparison { span, relation: relation as i32, given: Some(given) })
 }
 
-/// Returns the keys that a transaction branch may put and the ranges that it may delete. Fails if any path through the
-/// branch writes a key twice, unless both writes are deletes.
+/// Returns the keys that a transaction branch may put and the ranges that it may delete. Fails if any path
+/// through the branch writes a key twice, unless both writes are deletes.
 fn check_duplicates(
     steps: &[balsa_store::command::EtcdOp],
 ) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
@@ -420,7 +422,8 @@ fn txn_response(chosen: ConditionalDone) -> TxnResponse {
     TxnResponse { header: Some(ResponseHeader::default()), succeeded: chosen.held, responses }
 }
 
-/// Converts the result of one operation in a transaction to etcd's response, whose header has only the revision.
+/// Converts the result of one operation in a transaction to etcd's response, whose header has only the
+/// revision.
 fn response_op(result: EtcdOpResult) -> ResponseOp {
     let header =
         Some(ResponseHeader { revision: result.revision.cast_signed(), ..ResponseHeader::default() });

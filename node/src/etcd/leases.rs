@@ -26,8 +26,8 @@ pub(crate) const TTL_SECONDS_MIN: i64 = 2;
 /// Maximum time to live of a lease, in seconds.
 pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Maximum number of keys that revoking a lease deletes at once. Any remaining keys are deleted gradually, as when a
-/// lease expires.
+/// Maximum number of keys that revoking a lease deletes at once. Any remaining keys are deleted gradually, as
+/// when a lease expires.
 const REVOKE_KEYS_MAX: u32 = 100_000;
 /// Maximum number of lease keep-alives in flight on one stream.
 const KEEP_ALIVES_IN_FLIGHT: usize = 256;
@@ -78,8 +78,8 @@ pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Don
     }
 }
 
-/// Handles etcd's `LeaseKeepAlive`. A client renews all its leases on one stream, so several renewals run concurrently.
-/// The responses keep the order of the requests.
+/// Handles etcd's `LeaseKeepAlive`. A client renews all its leases on one stream, so several renewals run
+/// concurrently. The responses keep the order of the requests.
 pub(super) fn keep_alive(
     call: Arc<Call>,
     requests: Messages<LeaseRequest>,
@@ -108,8 +108,8 @@ async fn keep_one(
     request: LeaseRequest,
 ) -> Result<LeaseKeepAliveResponse, EtcdError> {
     if call.context.caller.name() != stream.context.caller.name() {
-        // The stream's token is no longer valid. Report the invalid token, because a renewal as an anonymous caller
-        // would tell the client that its lease is gone.
+        // The stream's token is no longer valid. Report the invalid token, because a renewal as an anonymous
+        // caller would tell the client that its lease is gone.
         return Err(EtcdError::invalid_token());
     }
     call.ensure_revision().await?;
@@ -148,8 +148,8 @@ fn seconds(ms: u64) -> i64 {
     (ms / 1_000).cast_signed()
 }
 
-/// Handles etcd's `LeaseTimeToLive`, which returns the remaining time of any caller's lease, and those of its keys that
-/// this caller may read.
+/// Handles etcd's `LeaseTimeToLive`, which returns the remaining time of any caller's lease, and those of its
+/// keys that this caller may read.
 pub(super) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,

@@ -75,7 +75,8 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
                 "the CORRUPT alarm clears automatically once the store is repaired",
             ));
         }
-        // As in etcd, disarming never fails for lack of space. The response lists the alarm only if it has cleared.
+        // As in etcd, disarming never fails for lack of space. The response lists the alarm only if it has
+        // cleared.
         (DEACTIVATE, NO_SPACE, Some(_)) => {
             let has_cleared = wait_for_space(&call).await;
             no_space_alarm(&status).filter(|_| has_cleared).into_iter().collect()
@@ -92,7 +93,8 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
     Ok(AlarmResponse { header: call.header(call.newest_revision()), alarms })
 }
 
-/// Returns the alarm for full storage, if it is active. It is attributed to the leader, which rejects the writes.
+/// Returns the alarm for full storage, if it is active. It is attributed to the leader, which rejects the
+/// writes.
 fn no_space_alarm(status: &Status) -> Option<AlarmMember> {
     let member = status.leader.or(status.node).filter(|_| status.storage_full.is_some())?;
     Some(AlarmMember { memberID: member.0, alarm: NO_SPACE })
@@ -104,7 +106,8 @@ fn corrupt_alarms(status: &Status) -> impl Iterator<Item = AlarmMember> {
     damaged.map(|member| AlarmMember { memberID: member.id.0, alarm: CORRUPT })
 }
 
-/// Handles etcd's `Defragment`. Disk space is reclaimed automatically, so this only waits for that if the store is full.
+/// Handles etcd's `Defragment`. Disk space is reclaimed automatically, so this only waits for that if the
+/// store is full.
 pub(super) async fn defragment(call: Arc<Call>, _: Empty) -> Result<Empty, EtcdError> {
     wait_for_space(&call).await;
     Ok(Empty {})
@@ -128,7 +131,8 @@ pub(super) async fn hash(call: Arc<Call>, _: Empty) -> Result<HashResponse, Etcd
     Ok(HashResponse { header, hash })
 }
 
-/// Handles etcd's `HashKV`, which returns the hash of the keys at a revision. All members have the same hash for it.
+/// Handles etcd's `HashKV`, which returns the hash of the keys at a revision. All members have the same hash
+/// for it.
 pub(super) async fn hash_kv(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, EtcdError> {
     let view = call.linearizable_view(|caller| caller.check(Permission::Read, ALL)).await?;
     let newest = view.revision();

@@ -1,6 +1,7 @@
 //! etcd's Cluster service.
 //!
-//! Clients replace their endpoints with the URLs in the member list, so a member gets no URL rather than a wrong one.
+//! Clients replace their endpoints with the URLs in the member list, so a member gets no URL rather than a
+//! wrong one.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -37,8 +38,9 @@ pub(super) async fn list(
 
 /// Returns the address of a member's etcd API.
 ///
-/// A member has not reported its address if it runs an older build, or has been unreachable since this node started. The
-/// address is then inferred from its client address, provided that this gives the right result for all reported addresses.
+/// A member has not reported its address if it runs an older build, or has been unreachable since this node
+/// started. The address is then inferred from its client address, provided that this gives the right result
+/// for all reported addresses.
 fn etcd_address(member: &MemberStatus, members: &[MemberStatus], port_offset: i32) -> Option<String> {
     let inferred = |member: &MemberStatus| with_port_offset(&member.client_address, port_offset);
     let is_inferable = |member: &MemberStatus| match &member.etcd_address {

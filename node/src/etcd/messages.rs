@@ -1,4 +1,5 @@
-//! The messages of the etcd API. Each is defined once, for Protocol Buffers (gRPC) and for JSON (the gateway).
+//! The messages of the etcd API. Each is defined once, for Protocol Buffers (gRPC) and for JSON (the
+//! gateway).
 //!
 //! A `oneof` is declared as separate optional fields, which is the same on the wire.
 

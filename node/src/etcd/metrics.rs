@@ -1,7 +1,7 @@
 //! The etcd port's `/metrics` endpoint, and the counting of calls by method and gRPC status code.
 //!
-//! Invariant: every started call is counted as handled exactly once, and a stream only when it ends. Dashboards subtract
-//! the two counters to show the number of open streams.
+//! Invariant: every started call is counted as handled exactly once, and a stream only when it ends.
+//! Dashboards subtract the two counters to show the number of open streams.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -35,8 +35,8 @@ pub(super) async fn serve(State(service): State<Arc<Service>>, headers: HeaderMa
     }
 }
 
-/// A guard that counts a call as handled when it is dropped. A call that is dropped before it has a result was
-/// abandoned by its client, and counts as `Canceled`, which etcd's alerts do not treat as a failure.
+/// A guard that counts a call as handled when it is dropped. A call that is dropped before it has a result
+/// was abandoned by its client, and counts as `Canceled`, which etcd's alerts do not treat as a failure.
 pub(super) struct CountedCall {
     series: Arc<EtcdMethodSeries>,
     code: Code,
@@ -55,8 +55,8 @@ impl CountedCall {
         self.code = error.code;
     }
 
-    /// Counts a call that has a response. If the response carries a [`StreamEnd`], the call lasts as long as the
-    /// response's body.
+    /// Counts a call that has a response. If the response carries a [`StreamEnd`], the call lasts as long as
+    /// the response's body.
     pub(super) fn respond(
         mut self,
         service: &Arc<Service>,
@@ -130,8 +130,8 @@ impl StreamEnd {
             let response = ready!(responses.poll_next_unpin(context));
             let code = match &response {
                 Some(Ok(_)) => return Poll::Ready(response),
-                // A watch whose token expires ends with `Unavailable`, only to make the client reconnect with a new
-                // token. That is routine, and must not raise the alert on failed requests.
+                // A watch whose token expires ends with `Unavailable`, only to make the client reconnect with
+                // a new token. That is routine, and must not raise the alert on failed requests.
                 Some(Err(_)) if caller.has_expired() => Code::Unauthenticated,
                 Some(Err(error)) => error.code,
                 None => Code::Ok,

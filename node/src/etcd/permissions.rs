@@ -16,7 +16,8 @@ const UNBOUNDED: &[u8] = &[0];
 const TYPES: [&[Permission]; 3] =
     [&[Permission::Read], &[Permission::Write], &[Permission::Read, Permission::Write]];
 
-/// Returns Balsa's name for a role. `admin` is an ordinary name in etcd, so it must not reach the role with all permissions.
+/// Returns Balsa's name for a role. `admin` is an ordinary name in etcd, so it must not reach the role with
+/// all permissions.
 pub(super) fn stored_name(role: &str) -> Option<&str> {
     match role {
         ROOT => Some(ADMIN),

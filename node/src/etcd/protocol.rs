@@ -1,7 +1,7 @@
 //! The two encodings of etcd's messages: gRPC, and the JSON gateway.
 //!
-//! Unary messages are decoded and encoded here, so that their bytes count against the node's limits for as long as they
-//! are in memory. Streams of gRPC requests use tonic's codec.
+//! Unary messages are decoded and encoded here, so that their bytes count against the node's limits for as
+//! long as they are in memory. Streams of gRPC requests use tonic's codec.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -42,8 +42,8 @@ pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
 const DECOMPRESS_STEP_BYTES: usize = 1 << 10;
 /// The length of gRPC's message prefix: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
-/// How long the HTTP headers of a streaming response wait for the first message, so that headers and message travel in
-/// one packet.
+/// How long the HTTP headers of a streaming response wait for the first message, so that headers and message
+/// travel in one packet.
 const HEAD_WAIT: Duration = Duration::from_millis(50);
 
 /// How long the body of a rejected request is read.
@@ -96,8 +96,8 @@ impl Protocol {
 
     /// Reads and decodes the request of a unary call.
     ///
-    /// A large decompressed request comes with a permit, which the caller must hold for as long as the request. Otherwise a
-    /// client could occupy a thousand times more memory than it sends.
+    /// A large decompressed request comes with a permit, which the caller must hold for as long as the
+    /// request. Otherwise a client could occupy a thousand times more memory than it sends.
     pub(super) async fn read<Q: Message>(
         self,
         call: &Call,
@@ -180,8 +180,8 @@ impl Protocol {
         Ok(self.response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))))
     }
 
-    /// Returns the response of a unary call whose encoded message arrives in chunks. An error resets the HTTP/2 stream or
-    /// closes the HTTP/1.1 connection, so that a partial message never looks complete.
+    /// Returns the response of a unary call whose encoded message arrives in chunks. An error resets the
+    /// HTTP/2 stream or closes the HTTP/1.1 connection, so that a partial message never looks complete.
     pub(super) fn chunked_response(
         self,
         chunks: impl Stream<Item = Result<Bytes, IncompleteResponse>> + Send + 'static,
@@ -192,8 +192,8 @@ impl Protocol {
         end.attach(self.response(Body::new(StreamBody::new(frames))))
     }
 
-    /// Encodes a streaming response. With the JSON gateway, each message is a line. The stream breaks if the node's
-    /// memory budget for responses is exhausted, and the client reconnects.
+    /// Encodes a streaming response. With the JSON gateway, each message is a line. The stream breaks if the
+    /// node's memory budget for responses is exhausted, and the client reconnects.
     pub(super) async fn stream_response<A: StreamResponse>(
         self,
         call: &Call,
@@ -255,8 +255,8 @@ fn buffer() -> BufferSettings {
     BufferSettings::new(256, 32 << 10)
 }
 
-/// Converts an error in a stream of requests. A status with a source comes from the transport, which means that the client
-/// has gone, not that the call has failed.
+/// Converts an error in a stream of requests. A status with a source comes from the transport, which means
+/// that the client has gone, not that the call has failed.
 fn stream_error(status: &Status) -> EtcdError {
     let code = if std::error::Error::source(status).is_some() { Code::Cancelled } else { status.code() };
     EtcdError::plain(code, status.message())
@@ -266,7 +266,8 @@ fn unreadable(why: impl ToString) -> EtcdError {
     EtcdError::plain(Code::InvalidArgument, why)
 }
 
-/// The bytes of a request that is being received or decompressed. They count against the limit on writes in flight.
+/// The bytes of a request that is being received or decompressed. They count against the limit on writes in
+/// flight.
 struct RequestBuffer<'a> {
     call: &'a Call,
     bytes: BytesMut,
@@ -316,7 +317,8 @@ async fn decompress<'a>(
     Ok(buffer)
 }
 
-/// Reads the body of a rejected request. Otherwise HTTP/2 resets its stream, and curl reports that instead of the response.
+/// Reads the body of a rejected request. Otherwise HTTP/2 resets its stream, and curl reports that instead of
+/// the response.
 pub(super) async fn discard(mut body: impl hyper::body::Body + Unpin) {
     let reading = async { while body.frame().await.is_some_and(|frame| frame.is_ok()) {} };
     let _ = tokio::time::timeout(DISCARD_WAIT, reading).await;

@@ -1,12 +1,12 @@
 //! The queue of keys behind etcd's Lock and Election services.
 //!
-//! The layout is that of the Go client's `concurrency` package, so both exclude each other. Each contender has the key
-//! `<name>/<lease ID in hex>`, and the key with the lowest create revision is first. A waiter watches only its
-//! predecessor, so a handover wakes one call.
+//! The layout is that of the Go client's `concurrency` package, so both exclude each other. Each contender
+//! has the key `<name>/<lease ID in hex>`, and the key with the lowest create revision is first. A waiter
+//! watches only its predecessor, so a handover wakes one call.
 //!
-//! A call that fails or is cancelled withdraws its key in the background. By then the client may have retried with the
-//! same lease on any node, and acquired the lock with that key. Every call therefore writes the key, even if it exists,
-//! and withdraws it only if its own write is still the last one.
+//! A call that fails or is cancelled withdraws its key in the background. By then the client may have retried
+//! with the same lease on any node, and acquired the lock with that key. Every call therefore writes the key,
+//! even if it exists, and withdraws it only if its own write is still the last one.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -32,7 +32,8 @@ use tonic::Code;
 const DEFAULT_TTL_SECONDS: i64 = 60;
 /// Delay before a waiter retries a read that failed, for example during a leader change.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-/// How long a failed call delays its response until its key is withdrawn, so that a stopping node can finish that.
+/// How long a failed call delays its response until its key is withdrawn, so that a stopping node can finish
+/// that.
 const WITHDRAW_WAIT: Duration = Duration::from_secs(1);
 
 /// The keys of one lock or election.
@@ -73,8 +74,8 @@ impl Queue {
         read_one(call, view, self.by_age(SortOrder::Ascending)).await
     }
 
-    /// Adds the key of `lease` to the queue, and waits until it is first. Without a `value`, an existing key keeps its
-    /// value. The wait has no deadline. If the future fails or is dropped, the key is withdrawn.
+    /// Adds the key of `lease` to the queue, and waits until it is first. Without a `value`, an existing key
+    /// keeps its value. The wait has no deadline. If the future fails or is dropped, the key is withdrawn.
     pub(super) async fn acquire(
         &self,
         call: &Arc<Call>,
@@ -83,8 +84,8 @@ impl Queue {
     ) -> Result<Acquired, EtcdError> {
         call.context.authorize_if(|caller| self.check_read(caller)).await?;
         let lease = lease_or_new(call, lease).await?;
-        // The put runs in its own task, so that its outcome is known even if the call is cancelled. The runtime then
-        // drops the task's result, which withdraws the key.
+        // The put runs in its own task, so that its outcome is known even if the call is cancelled. The
+        // runtime then drops the task's result, which withdraws the key.
         let joining = tokio::spawn(Waiter::join(Arc::clone(call), self.clone(), lease, value));
         let mut waiter = joining.await.map_err(|error| EtcdError::plain(Code::Internal, error))??;
         let result = tokio::select! {
@@ -220,14 +221,15 @@ impl Waiter {
         }
     }
 
-    /// Returns the key's place and the revision of that result. The read is linearizable, because a lagging node would
-    /// otherwise grant the lock to a key that is already deleted.
+    /// Returns the key's place and the revision of that result. The read is linearizable, because a lagging
+    /// node would otherwise grant the lock to a key that is already deleted.
     async fn place(&self) -> Result<(Place, u64), EtcdError> {
         authorized_view(&self.call, |caller| self.check(caller))?;
         let call = self.call.next_request();
         let view = call.linearizable_view(|caller| self.check(caller)).await?;
         let own = Select { span: Span::one(self.key.clone()), keys_only: true, ..Select::default() };
-        // The keys of an expired lease are deleted gradually, so the key alone does not show that its lease is alive.
+        // The keys of an expired lease are deleted gradually, so the key alone does not show that its lease
+        // is alive.
         let is_alive = read_one(&call, &view, own).await?.is_some_and(|(_, own)| {
             own.create_revision == self.create_revision && (own.lease == 0 || view.lease(own.lease).is_some())
         });
@@ -246,7 +248,8 @@ impl Waiter {
         self.is_settled = true;
         let mut withdraw = delete(self.key.clone());
         if self.create_revision != self.put_revision {
-            // An earlier call created the key. If the key is first, that call may have given the lock to its client.
+            // An earlier call created the key. If the key is first, that call may have given the lock to its
+            // client.
             let none_older = CompareTarget::Created(self.create_revision.cast_signed() - 1);
             withdraw = branch(self.queue.span.clone(), Relation::Greater, none_older, None, Some(withdraw));
         }

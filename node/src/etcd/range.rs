@@ -1,8 +1,9 @@
-//! etcd's `Range` and `RangeStream` calls. A small response is buffered, and a large one in key order is streamed.
+//! etcd's `Range` and `RangeStream` calls. A small response is buffered, and a large one in key order is
+//! streamed.
 //!
-//! gRPC sends the length of a message before its content, so a large `Range` is first measured from the lengths of its
-//! values, and then sent page by page. Concatenated Protocol Buffers messages decode as one merged message, so each
-//! page is encoded as a `RangeResponse` that has only `kvs`.
+//! gRPC sends the length of a message before its content, so a large `Range` is first measured from the
+//! lengths of its values, and then sent page by page. Concatenated Protocol Buffers messages decode as one
+//! merged message, so each page is encoded as a `RangeResponse` that has only `kvs`.
 
 use super::call::Call;
 use super::error::EtcdError;
@@ -20,7 +21,8 @@ use std::iter::once;
 use std::sync::Arc;
 use tonic::Code;
 
-/// A range in key order is streamed if it needs more than the memory budget for responses divided by this number.
+/// A range in key order is streamed if it needs more than the memory budget for responses divided by this
+/// number.
 const STREAMED_DIVISOR: usize = 16;
 /// `RangeStream` splits a larger result. gRPC clients accept 4 MiB by default.
 const MESSAGE_BYTES: usize = 2 << 20;
@@ -46,8 +48,8 @@ pub(super) async fn serve_stream(call: Arc<Call>, request: RangeRequest) -> Resu
     Ok(RangeStream { last, pages: Some((read, Pages(cursor))) })
 }
 
-/// Reads a range. If its items are in key order and exceed `bytes_max`, returns a cursor for them, and a response with only
-/// the header and the count.
+/// Reads a range. If its items are in key order and exceed `bytes_max`, returns a cursor for them, and a
+/// response with only the header and the count.
 async fn start(
     call: &Call,
     request: &RangeRequest,
@@ -122,8 +124,8 @@ impl UnaryResponse for RangeStream {
 
 /// Returns the message for each page, or `None` for a page without items.
 ///
-/// As with etcd, the last items share their message with the header, and no message before that one is empty. Kubernetes
-/// stops reading once it has a full page, and rejects an empty message that is not the last.
+/// As with etcd, the last items share their message with the header, and no message before that one is empty.
+/// Kubernetes stops reading once it has a full page, and rejects an empty message that is not the last.
 fn stream_messages(
     mut pages: Pages,
     last: RangeResponse,

@@ -1,7 +1,8 @@
 //! etcd's require-leader flag (`hasleader`), with which a client asks a member without a leader to fail fast.
 //!
-//! etcd rejects every such call while an election is in progress. Balsa does so only for calls that etcd's client
-//! retries. Any other call waits for the election before it starts, for at most three election timeouts.
+//! etcd rejects every such call while an election is in progress. Balsa does so only for calls that etcd's
+//! client retries. Any other call waits for the election before it starts, for at most three election
+//! timeouts.
 //!
 //! Invariant: a unary KV or Lease call that fails with "no leader" has changed nothing.
 
@@ -14,7 +15,8 @@ use hyper::header::HeaderMap;
 use std::sync::Arc;
 use std::task::Poll;
 
-/// The gRPC metadata key that the etcd client's `WithRequireLeader` option sets, and its name at the JSON gateway.
+/// The gRPC metadata key that the etcd client's `WithRequireLeader` option sets, and its name at the JSON
+/// gateway.
 const HEADERS: [&str; 2] = ["hasleader", "grpc-metadata-hasleader"];
 
 /// The path prefixes of the calls that etcd's Go client retries on another member after "no leader".
@@ -42,8 +44,8 @@ pub(super) async fn check(service: &Service, path: &str) -> Result<(), EtcdError
     if service.has_leader() { Ok(()) } else { Err(EtcdError::no_leader()) }
 }
 
-/// Runs `work`, and cancels it if the leader is lost before `call` has submitted a write. A submitted write may still
-/// be committed, so it runs until its outcome is known or its deadline passes.
+/// Runs `work`, and cancels it if the leader is lost before `call` has submitted a write. A submitted write
+/// may still be committed, so it runs until its outcome is known or its deadline passes.
 pub(super) async fn cancel_unless_written<T>(
     call: &Call,
     work: impl Future<Output = Result<T, EtcdError>>,

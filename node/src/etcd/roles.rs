@@ -119,8 +119,8 @@ pub(super) async fn revoke(call: Arc<Call>, request: RevokePermissionRequest) ->
     .await
 }
 
-/// Removes the permission on the same keys as `like`, and returns whether there was one. The permission for the locks of the HTTP
-/// API stays, because etcd's clients do not see it.
+/// Removes the permission on the same keys as `like`, and returns whether there was one. The permission for
+/// the locks of the HTTP API stays, because etcd's clients do not see it.
 fn remove_permission(role: &mut Role, like: &Rule) -> bool {
     let mut existed = false;
     role.allow.retain_mut(|rule| {

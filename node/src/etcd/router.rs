@@ -1,5 +1,5 @@
-//! The routing table of etcd's methods, with their gRPC and JSON gateway paths, and the processing that all calls
-//! share.
+//! The routing table of etcd's methods, with their gRPC and JSON gateway paths, and the processing that all
+//! calls share.
 
 use super::call::{self, Call};
 use super::error::EtcdError;
@@ -33,7 +33,8 @@ use tonic::Code;
 use tower::ServiceExt;
 use tracing::Instrument;
 
-/// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use instead.
+/// The etcd features that Balsa offers in another way: path prefixes, the feature, and the command to use
+/// instead.
 #[rustfmt::skip]
 const UNIMPLEMENTED: [([&str; 2], &str, &str); 4] = [
     (["/etcdserverpb.Maintenance/Downgrade", "/v3/maintenance/downgrade"], "downgrades", "balsa-node serve --feature-level"),
@@ -42,7 +43,8 @@ const UNIMPLEMENTED: [([&str; 2], &str, &str); 4] = [
     (["/etcdserverpb.Auth/AuthDisable", "/v3/auth/disable"], "disabling authentication", "balsa role put anonymous --allow =admin"),
 ];
 
-/// The methods that are served on a connection beyond the connection limit: renewals, releases and administration.
+/// The methods that are served on a connection beyond the connection limit: renewals, releases and
+/// administration.
 const PRIORITY_METHODS: [&str; 8] = [
     "LeaseKeepAlive",
     "LeaseRevoke",
@@ -76,8 +78,8 @@ struct Version {
 
 /// Dispatches requests to their handlers.
 pub(super) struct Router {
-    /// The etcd methods by path. Paths have no variable parts, and routing them through axum would add a tenth to the
-    /// cost of a read.
+    /// The etcd methods by path. Paths have no variable parts, and routing them through axum would add a
+    /// tenth to the cost of a read.
     calls: HashMap<String, Arc<Route>>,
     others: axum::Router,
 }
@@ -404,7 +406,8 @@ impl Route {
             return Box::pin(self.reject(&call, body, error)).await;
         }
         let response = (self.handler)(self.protocol, Arc::clone(&call), body);
-        // Other calls can have effects that `Call::has_written` does not report, such as a leadership transfer.
+        // Other calls can have effects that `Call::has_written` does not report, such as a leadership
+        // transfer.
         if needs_leader && matches!(self.kind, Range | Put | Delete | Txn | Lease) {
             return Box::pin(require_leader::cancel_unless_written(&call, response)).await;
         }
@@ -433,8 +436,8 @@ impl Route {
         }
         let mut credentials = call::credentials(headers, client.certificate_name.as_deref());
         if !self.needs_permission {
-            // A client still sends its expired token when it requests a new one. Rejecting that request would make the
-            // client retry forever.
+            // A client still sends its expired token when it requests a new one. Rejecting that request would
+            // make the client retry forever.
             (credentials.authorization, credentials.password) = (None, None);
         }
         context.authenticate(&credentials).await?;

@@ -1,4 +1,5 @@
-//! etcd's `Maintenance.Snapshot`, which streams a Balsa backup with the trailer that `etcdctl snapshot save` checks.
+//! etcd's `Maintenance.Snapshot`, which streams a Balsa backup with the trailer that `etcdctl snapshot save`
+//! checks.
 //!
 //! Invariant: the stream ends without an error only after the last byte of a complete backup.
 
@@ -14,7 +15,8 @@ use futures_util::{TryStreamExt, stream};
 use std::sync::Arc;
 use tonic::Code;
 
-/// The maximum size of the blob in one message, in bytes. gRPC clients reject messages above 4 MiB by default.
+/// The maximum size of the blob in one message, in bytes. gRPC clients reject messages above 4 MiB by
+/// default.
 const BLOB_BYTES_MAX: usize = 256 << 10;
 
 /// Starts a backup, with the same permission, limits and audit record as `GET /v1/backup`.
@@ -51,8 +53,8 @@ impl Transfer {
             self.unsent = part;
         }
         let blob = self.unsent.split_to(self.unsent.len().min(BLOB_BYTES_MAX));
-        // A backup's length is not known in advance, so this is a lower bound. It is 0 only in the last message, because
-        // some clients stop reading at 0.
+        // A backup's length is not known in advance, so this is a lower bound. It is 0 only in the last
+        // message, because some clients stop reading at 0.
         let remaining = self.unsent.len() + if self.backup.is_complete() { 0 } else { Trailer::BYTES_MIN };
         Ok(Some(SnapshotResponse {
             header: self.header.take(),

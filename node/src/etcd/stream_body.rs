@@ -1,7 +1,7 @@
 //! The body of a streaming response, as gRPC messages or as the JSON gateway's lines.
 //!
-//! A large message is encoded piece by piece while the client reads it. tonic's encoder would buffer the whole message for each
-//! stream, and keep that buffer for as long as the stream lasts.
+//! A large message is encoded piece by piece while the client reads it. tonic's encoder would buffer the
+//! whole message for each stream, and keep that buffer for as long as the stream lasts.
 
 use super::error::{ErrorBody, EtcdError};
 use axum::Error;
@@ -22,8 +22,8 @@ pub(super) enum Encoded {
 
 /// A message of a streaming response.
 pub(super) trait StreamResponse: Send + 'static {
-    /// The size up to which ready gRPC messages are sent together. The default keeps a batch of lease renewals too small to need
-    /// the memory budget for responses.
+    /// The size up to which ready gRPC messages are sent together. The default keeps a batch of lease
+    /// renewals too small to need the memory budget for responses.
     const BATCH_BYTES: usize = 2 << 10;
 
     /// Appends the next piece of the gRPC message.
@@ -97,7 +97,8 @@ pub(super) fn grpc<A: StreamResponse>(
     })
 }
 
-/// Encodes responses as lines. Lines are never joined, because some clients parse each HTTP chunk as one message.
+/// Encodes responses as lines. Lines are never joined, because some clients parse each HTTP chunk as one
+/// message.
 pub(super) fn lines<A: StreamResponse>(
     mut responses: impl Stream<Item = Result<A, EtcdError>> + Unpin,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Error>> {

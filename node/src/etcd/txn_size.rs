@@ -1,5 +1,5 @@
-//! Limits on the size of a transaction. An operation takes two bytes on the wire and hundreds in memory, so operations are
-//! also counted before a request is decoded.
+//! Limits on the size of a transaction. An operation takes two bytes on the wire and hundreds in memory, so
+//! operations are also counted before a request is decoded.
 
 use super::error::EtcdError;
 use super::messages::TxnRequest;
@@ -7,10 +7,11 @@ use crate::service::Limits;
 use balsa_engine::limit::Limit;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// The limit on the total number of comparisons and operations in a transaction, unless `etcd_txn_ops` needs more.
+/// The limit on the total number of comparisons and operations in a transaction, unless `etcd_txn_ops` needs
+/// more.
 const ALL_OPS_MAX: usize = 4_096;
-/// Maximum nesting depth of transactions. Each nested transaction adds two levels to the encoded log entry, and every
-/// node would stop at an entry deeper than the 100 levels that it can decode.
+/// Maximum nesting depth of transactions. Each nested transaction adds two levels to the encoded log entry,
+/// and every node would stop at an entry deeper than the 100 levels that it can decode.
 const DEPTH_MAX: usize = 32;
 /// Maximum number of JSON values in one comparison or operation of a transaction.
 const JSON_VALUES_PER_OP: usize = 20;
@@ -18,32 +19,32 @@ const JSON_VALUES_PER_OP: usize = 20;
 const COMPARE_TAG: u32 = 1;
 const TXN_TAG: u32 = 4;
 
-/// Returns the maximum size of a request body, in bytes. It allows for JSON, whose field names and base64 make a
-/// request larger.
+/// Returns the maximum size of a request body, in bytes. It allows for JSON, whose field names and base64
+/// make a request larger.
 pub(super) fn body_bytes_max(limits: &Limits) -> usize {
     2 * limits.etcd_request_bytes.max(Limits::default().etcd_request_bytes) + (1 << 20)
 }
 
-/// Returns the maximum total number of comparisons and operations in a transaction, over all branches and nesting
-/// levels. It allows the comparisons and both branches to have the maximum width.
+/// Returns the maximum total number of comparisons and operations in a transaction, over all branches and
+/// nesting levels. It allows the comparisons and both branches to have the maximum width.
 fn all_ops_max(limits: &Limits) -> usize {
     ALL_OPS_MAX.max(3 * limits.etcd_txn_ops)
 }
 
-/// Rejects a transaction that is too wide, is nested too deeply, or has too many comparisons and operations in total.
-/// A nested transaction may only use the width that the enclosing ones leave.
+/// Rejects a transaction that is too wide, is nested too deeply, or has too many comparisons and operations
+/// in total. A nested transaction may only use the width that the enclosing ones leave.
 pub(super) fn check(txn: &TxnRequest, limits: &Limits) -> Result<(), EtcdError> {
     within(parts(txn, limits.etcd_txn_ops, DEPTH_MAX), all_ops_max(limits))
 }
 
-/// Rejects a transaction before it is decoded if it is nested too deeply or has too many comparisons and operations in
-/// total.
+/// Rejects a transaction before it is decoded if it is nested too deeply or has too many comparisons and
+/// operations in total.
 pub(super) fn check_encoded(txn: &[u8], limits: &Limits) -> Result<(), EtcdError> {
     within(encoded_parts(txn, DEPTH_MAX), all_ops_max(limits))
 }
 
-/// Rejects a request with more JSON values than the largest allowed transaction. It counts commas and opening brackets
-/// and braces, which cannot occur in the base64 of keys and values.
+/// Rejects a request with more JSON values than the largest allowed transaction. It counts commas and opening
+/// brackets and braces, which cannot occur in the base64 of keys and values.
 pub(super) fn check_json(request: &[u8], limits: &Limits) -> Result<(), EtcdError> {
     let values = request.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
     within(Some(values), JSON_VALUES_PER_OP * all_ops_max(limits))
@@ -58,8 +59,8 @@ fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
     }
 }
 
-/// Counts the comparisons and operations in a transaction. Returns `None` if it has more than `width` comparisons or
-/// operations in a branch, or is nested deeper than `depth`.
+/// Counts the comparisons and operations in a transaction. Returns `None` if it has more than `width`
+/// comparisons or operations in a branch, or is nested deeper than `depth`.
 fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     let widths = [txn.compare.len(), txn.success.len(), txn.failure.len()];
     let (width, depth) = (width.checked_sub(*widths.iter().max()?)?, depth.checked_sub(1)?);
@@ -67,7 +68,8 @@ fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     inner.map(|txn| parts(txn, width, depth)).chain(widths.map(Some)).sum()
 }
 
-/// Counts the comparisons and operations in an encoded transaction. Returns `None` if its nesting exceeds `depth`.
+/// Counts the comparisons and operations in an encoded transaction. Returns `None` if its nesting exceeds
+/// `depth`.
 fn encoded_parts(txn: &[u8], depth: usize) -> Option<usize> {
     let depth = depth.checked_sub(1)?;
     let of_part = |(tag, part)| {
@@ -77,8 +79,8 @@ fn encoded_parts(txn: &[u8], depth: usize) -> Option<usize> {
     fields(txn).map(of_part).sum()
 }
 
-/// Iterates over the length-delimited fields of a Protocol Buffers message, with their field numbers. Stops where the
-/// decoder would fail.
+/// Iterates over the length-delimited fields of a Protocol Buffers message, with their field numbers. Stops
+/// where the decoder would fail.
 fn fields(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !rest.is_empty() {

@@ -1,4 +1,5 @@
-//! etcd's user calls. A user's roles are those that list it as a member, and the user `root` is always an administrator.
+//! etcd's user calls. A user's roles are those that list it as a member, and the user `root` is always an
+//! administrator.
 
 use super::access_change::{Change, administrator_view, apply, authorize};
 use super::call::Call;
@@ -79,8 +80,8 @@ pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done
 
 /// Fails if a new user would take over the roles or leases of another principal.
 ///
-/// A role may list a user before it is added. That is presumed unless a certificate could have the name, or the role is an
-/// administrator's that the settings do not declare.
+/// A role may list a user before it is added. That is presumed unless a certificate could have the name, or
+/// the role is an administrator's that the settings do not declare.
 fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdError> {
     let service = &call.context.service;
     let certificates = service.client_certificates.as_ref();
@@ -112,7 +113,8 @@ fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdE
     Err(EtcdError::plain(Code::FailedPrecondition, format!("the name `{name}` is taken: {why}")))
 }
 
-/// Replaces a user's password. As in etcd, an empty one makes logins impossible. Setting the same password keeps logins valid.
+/// Replaces a user's password. As in etcd, an empty one makes logins impossible. Setting the same password
+/// keeps logins valid.
 pub(super) async fn change_password(
     call: Arc<Call>,
     request: ChangePasswordRequest,

@@ -1,16 +1,16 @@
-//! etcd's Watch service: any number of watches on one stream. [`Multiplex`] decides what to send next, and this module
-//! encodes the responses.
+//! etcd's Watch service: any number of watches on one stream. [`Multiplex`] decides what to send next, and
+//! this module encodes the responses.
 //!
-//! A stream only runs while its connection can send more. A client that does not read therefore holds up only its own
-//! watches, which later catch up from history.
+//! A stream only runs while its connection can send more. A client that does not read therefore holds up only
+//! its own watches, which later catch up from history.
 //!
-//! A client resumes a watch from the last revision that it was sent. Unlike etcd, Balsa compacts by default, so a quiet
-//! watch could not be resumed after many unrelated writes. Such a watch is therefore sent unrequested progress
-//! notifications, but only when automatic compaction is about to pass its revision, and before this node ends the
-//! stream.
+//! A client resumes a watch from the last revision that it was sent. Unlike etcd, Balsa compacts by default,
+//! so a quiet watch could not be resumed after many unrelated writes. Such a watch is therefore sent
+//! unrequested progress notifications, but only when automatic compaction is about to pass its revision, and
+//! before this node ends the stream.
 //!
-//! A stream that does not require a leader stays open without a quorum. Periodic progress notifications pause, because
-//! each needs a quorum's confirmation.
+//! A stream that does not require a leader stays open without a quorum. Periodic progress notifications
+//! pause, because each needs a quorum's confirmation.
 
 mod denied;
 mod reply;
@@ -44,7 +44,8 @@ use tonic::Code;
 
 /// Approximate size of each fragment of a large watch response, in bytes, for clients that accept fragments.
 const FRAGMENT_BYTES: usize = 1 << 20;
-/// The approximate memory limit for the requests of a stream that are handled together, and share one ReadIndex.
+/// The approximate memory limit for the requests of a stream that are handled together, and share one
+/// ReadIndex.
 const REQUESTS_BYTES: usize = 32 << 10;
 /// The watch ID in responses that apply to no watch, or to all watches of the stream.
 const NO_WATCH: i64 = -1;
@@ -79,14 +80,16 @@ struct Session {
     call: Arc<Call>,
     watcher: Watcher,
     requests: stream::Fuse<Messages<WatchRequest>>,
-    /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a response.
+    /// Queued responses. They are sent before any other work, so nothing comes between the fragments of a
+    /// response.
     responses: VecDeque<WatchReply>,
     multiplex: Multiplex,
     watches: BTreeMap<i64, WatchSettings>,
     next_id: i64,
     news: ChangedWatches,
     head: Receiver<Head>,
-    /// The state of the watch hub (which distributes changes to watches) when it last woke all watches of this stream.
+    /// The state of the watch hub (which distributes changes to watches) when it last woke all watches of
+    /// this stream.
     seen: Head,
     /// When all watches were last sent a progress notification to stay ahead of age-based history compaction.
     refreshed: Instant,
@@ -118,12 +121,13 @@ struct WatchSettings {
 }
 
 impl Session {
-    /// Returns the next watch response, or `None` if the client has closed its side of the stream and no watch is left.
+    /// Returns the next watch response, or `None` if the client has closed its side of the stream and no
+    /// watch is left.
     async fn next(&mut self) -> Result<Option<WatchReply>, EtcdError> {
         while self.responses.is_empty() {
             match self.multiplex.next(self.watcher.ring()) {
-                // When the stream is ending, drop a watch that is still catching up, so that it does not delay the
-                // failover of the other watches.
+                // When the stream is ending, drop a watch that is still catching up, so that it does not
+                // delay the failover of the other watches.
                 Some(Step::ReadHistory(id)) if self.ending.is_some() => self.multiplex.abandon(id),
                 Some(Step::ReadHistory(id)) => self.read_history(id).await?,
                 Some(step) => self.carry_out(step)?,
@@ -135,8 +139,8 @@ impl Session {
         Ok(self.responses.pop_front())
     }
 
-    /// Begins a round (one pass over the stream's watches that have something to send), and handles the client's
-    /// requests, if any. Waits for new work if the round has none.
+    /// Begins a round (one pass over the stream's watches that have something to send), and handles the
+    /// client's requests, if any. Waits for new work if the round has none.
     async fn begin_round(&mut self) -> Result<(), EtcdError> {
         while let Some(Some(ids)) = self.news.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
@@ -165,7 +169,8 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a notification from the watch hub that concerns all watches, such as shutdown or the loss of the leader.
+    /// Handles a notification from the watch hub that concerns all watches, such as shutdown or the loss of
+    /// the leader.
     fn follow_hub(&mut self) {
         let head = *self.head.borrow_and_update();
         let before = std::mem::replace(&mut self.seen, head);
@@ -185,8 +190,8 @@ impl Session {
         self.refresh_before_compaction(head.newest.revision);
     }
 
-    /// Sends a progress notification to watches that would resume from the older half of the history that automatic
-    /// compaction keeps.
+    /// Sends a progress notification to watches that would resume from the older half of the history that
+    /// automatic compaction keeps.
     fn refresh_before_compaction(&mut self, newest: u64) {
         let limits = self.call.context.limits();
         if limits.history_age.is_some_and(|age| self.refreshed.elapsed() >= age / 2) {
@@ -197,8 +202,8 @@ impl Session {
         }
     }
 
-    /// Begins the last pass over the watches of a stream that is ending, or returns the error that ends the stream once
-    /// that pass is over.
+    /// Begins the last pass over the watches of a stream that is ending, or returns the error that ends the
+    /// stream once that pass is over.
     fn finish(&mut self) -> Result<(), EtcdError> {
         if let Some(ending) = self.ending.take_if(|ending| ending.has_last_round_begun) {
             return Err(ending.error);
@@ -223,8 +228,8 @@ impl Session {
         Ok(requests)
     }
 
-    /// Handles requests that have arrived together. Once this node has caught up for the first new watch, it is recent
-    /// enough for the others.
+    /// Handles requests that have arrived together. Once this node has caught up for the first new watch, it
+    /// is recent enough for the others.
     async fn handle(&mut self, requests: Vec<WatchRequest>) -> Result<(), EtcdError> {
         let mut start = Start::AfterReadIndex;
         for request in requests {
@@ -243,8 +248,8 @@ impl Session {
         Ok(())
     }
 
-    /// Creates a watch or rejects it. A transient error ends the whole stream, because a client retries only after its
-    /// stream has ended.
+    /// Creates a watch or rejects it. A transient error ends the whole stream, because a client retries only
+    /// after its stream has ended.
     async fn create(&mut self, create: WatchCreateRequest, start: Start) -> Result<WatchResponse, EtcdError> {
         if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
             return Ok(self.canceled(NO_WATCH, "mvcc: duplicate watch ID provided on the WatchStream"));
@@ -292,8 +297,8 @@ impl Session {
         self.next_id - 1
     }
 
-    /// Cancels the watches that the caller is no longer authorized for. Runs after reading newer changes, and before
-    /// sending them.
+    /// Cancels the watches that the caller is no longer authorized for. Runs after reading newer changes, and
+    /// before sending them.
     fn reauthorize(&mut self) -> Result<(), EtcdError> {
         match self.watcher.reauthorize() {
             Permissions::Unchanged => return Ok(()),
@@ -338,8 +343,8 @@ impl Session {
             Step::Progress(id, revision) => {
                 self.responses.push_back(self.response(id.unwrap_or(NO_WATCH), revision).into())
             }
-            // The revision's events are too large to send. Cancel the watch as if that revision were compacted, which
-            // makes the client list the keys again.
+            // The revision's events are too large to send. Cancel the watch as if that revision were
+            // compacted, which makes the client list the keys again.
             Step::TooLarge(id, revision) => self.cancel(id, revision + 1, ""),
             Step::Unreadable(id, HistoryError::Compacted { oldest }) => self.cancel(id, oldest + 1, ""),
             Step::Unreadable(_, error) => {
@@ -403,9 +408,9 @@ impl Session {
 
 /// Authorizes a new watch, and returns the revision after which it starts by default.
 ///
-/// The read is linearizable, so that a client that has just written a key does not receive that write. Without a
-/// quorum, a stream that does not require a leader uses this node's revision, because an error would end all its
-/// watches.
+/// The read is linearizable, so that a client that has just written a key does not receive that write.
+/// Without a quorum, a stream that does not require a leader uses this node's revision, because an error
+/// would end all its watches.
 async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64, EtcdError> {
     let context = &call.context;
     call.context.trace.uses(span.into());
@@ -428,8 +433,8 @@ async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64,
 
 /// Returns the key range and the event types that a watch request selects.
 fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError> {
-    // Copy the key, because the request's bytes would keep the connection's buffer alive for as long as the watch
-    // lasts.
+    // Copy the key, because the request's bytes would keep the connection's buffer alive for as long as the
+    // watch lasts.
     let key = Bytes::copy_from_slice(if create.key.is_empty() { &[0] } else { &create.key });
     let span = span(&key, &Bytes::copy_from_slice(&create.range_end))?;
     if create.start_revision < 0 {

@@ -1,8 +1,9 @@
 //! A limit on a countable resource that one client cannot use up for the others.
 //!
-//! Anyone may claim up to the limit. Beyond it, a reserve of one eighth is open to clients that hold almost nothing. One principal
-//! may have many clients, so a second eighth is open to the principals that hold less than most of the limit. A budget may
-//! also stop a single connection at four fifths of what the others leave.
+//! Anyone may claim up to the limit. Beyond it, a reserve of one eighth is open to clients that hold almost
+//! nothing. One principal may have many clients, so a second eighth is open to the principals that hold less
+//! than most of the limit. A budget may also stop a single connection at four fifths of what the others
+//! leave.
 
 use super::{Holder, Share};
 use parking_lot::{Mutex, MutexGuard};
@@ -15,12 +16,13 @@ use std::sync::atomic::Ordering::Relaxed;
 const RESERVE_DIVISOR: usize = 8;
 /// A client may use the reserve while it holds at most the limit divided by this number.
 const LIGHT_CLIENT_DIVISOR: usize = 32;
-/// Beyond the limit, a principal gets more while it holds at most this many times the free part of both reserves.
+/// Beyond the limit, a principal gets more while it holds at most this many times the free part of both
+/// reserves.
 const PRINCIPAL_TO_FREE: usize = 3;
 /// A connection gets no more once it holds this many times what is still free.
 const CONNECTION_TO_FREE: usize = 4;
-/// Claims are charged to their holders only while the use is above the limit divided by this number. Below it, a claim takes
-/// no lock.
+/// Claims are charged to their holders only while the use is above the limit divided by this number. Below
+/// it, a claim takes no lock.
 const UNCHARGED_DIVISOR: usize = 8;
 
 /// A limit and its current use. Clones share both.
@@ -30,7 +32,8 @@ pub(crate) struct Budget(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     limit: AtomicUsize,
-    /// The sum of all claims. It includes a rejected claim for a moment, so two that race may both be rejected.
+    /// The sum of all claims. It includes a rejected claim for a moment, so two that race may both be
+    /// rejected.
     used: AtomicUsize,
     charged: Mutex<HashMap<Share, usize>>,
     has_connection_shares: bool,
@@ -48,7 +51,8 @@ pub(crate) struct Claim {
     charged: usize,
 }
 
-/// A charge to a principal for a resource that was claimed before the principal was known. It is released on drop.
+/// A charge to a principal for a resource that was claimed before the principal was known. It is released on
+/// drop.
 #[derive(Debug)]
 pub(crate) struct Attribution {
     budget: Budget,
@@ -66,7 +70,8 @@ impl Budget {
         Budget(Arc::new(Shared { limit: limit.into(), has_connection_shares: true, ..Shared::default() }))
     }
 
-    /// Returns the highest limit that fits into `total` together with the reserve for the clients of one principal.
+    /// Returns the highest limit that fits into `total` together with the reserve for the clients of one
+    /// principal.
     pub(crate) fn limit_within(total: usize) -> usize {
         total - total.div_ceil(RESERVE_DIVISOR + 1)
     }
@@ -96,8 +101,8 @@ impl Budget {
         Claim { budget: self.clone(), holder, amount, charged: amount }
     }
 
-    /// Claims one unit for a holder whose principal is not known yet. Behind a proxy, it shares its address with a dominant
-    /// principal, so it may then use three quarters of the reserve.
+    /// Claims one unit for a holder whose principal is not known yet. Behind a proxy, it shares its address
+    /// with a dominant principal, so it may then use three quarters of the reserve.
     pub(crate) fn claim_unattributed(&self, holder: Holder) -> Option<Claim> {
         self.claim(holder, 1).or_else(|| {
             let has_reserve = self.used() < self.limit() + self.limit() / RESERVE_DIVISOR * 3 / 4;
@@ -110,8 +115,8 @@ impl Budget {
         self.used() > self.limit() / UNCHARGED_DIVISOR
     }
 
-    /// Charges one unit that is already claimed to the holder's principal. A principal with more than half of the limit gets only
-    /// the first half of the reserve.
+    /// Charges one unit that is already claimed to the holder's principal. A principal with more than half of
+    /// the limit gets only the first half of the reserve.
     pub(crate) fn attribute(&self, holder: Holder) -> Option<Attribution> {
         let limit = self.limit();
         if self.held_by_principal(holder) > limit / 2 && self.used() > limit + limit / RESERVE_DIVISOR / 2 {
@@ -129,7 +134,8 @@ impl Budget {
         }
     }
 
-    /// If four fifths of the limit are used, returns the principal that holds more than half of it, and its charged amount.
+    /// If four fifths of the limit are used, returns the principal that holds more than half of it, and its
+    /// charged amount.
     pub(crate) fn dominant(&self) -> Option<(String, usize)> {
         let (holder, name) = self.0.dominant.lock().clone()?;
         let (held, limit) = (self.held_by_principal(holder), self.limit());

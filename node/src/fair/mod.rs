@@ -1,8 +1,9 @@
-//! Fair sharing of the node's resources among clients: a [`Budget`] rejects at its limit, and a [`FairSemaphore`] queues.
+//! Fair sharing of the node's resources among clients: a [`Budget`] rejects at its limit, and a
+//! [`FairSemaphore`] queues.
 //!
-//! Shares exist on three levels. A principal has one, however many machines it uses. A *client* is a principal at an IP address,
-//! however many connections it opens. A single connection has a share too, because clients behind a proxy look alike, and HTTP/2
-//! lets one connection make thousands of requests.
+//! Shares exist on three levels. A principal has one, however many machines it uses. A *client* is a
+//! principal at an IP address, however many connections it opens. A single connection has a share too,
+//! because clients behind a proxy look alike, and HTTP/2 lets one connection make thousands of requests.
 
 mod budget;
 mod semaphore;

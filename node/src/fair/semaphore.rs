@@ -1,6 +1,7 @@
 //! A semaphore in which no principal, client or connection can build up a long queue ahead of the others.
 //!
-//! A request first takes a permit of its connection, then those of its client and its principal, and only then joins the common queue.
+//! A request first takes a permit of its connection, then those of its client and its principal, and only
+//! then joins the common queue.
 
 use super::{Holder, Share};
 use parking_lot::Mutex;

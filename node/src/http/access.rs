@@ -77,7 +77,8 @@ pub(super) async fn put_role(
     let role = roles::read(&name, request).map_err(HttpError::Field)?;
     let _only_change = begin_role_change(&context).await?;
     let before = state_before_change(&context).await?;
-    // Editing a role must not raise the feature level, so in an older cluster this node checks the precondition.
+    // Editing a role must not raise the feature level, so in an older cluster this node checks the
+    // precondition.
     let store_checks = before.position().level() >= ROLE_CONDITIONS_LEVEL;
     let is_retry = before.access().roles().get(&name) == Some(&role);
     if !store_checks && !is_retry && expected_tag.is_some_and(|tag| tag != roles_tag(&before)) {
@@ -121,12 +122,14 @@ pub(super) async fn delete_role(
         .into_response())
 }
 
-/// Returns the entity tag of all roles, which changes with every change to a role or a token. Like a revision, it is never 0.
+/// Returns the entity tag of all roles, which changes with every change to a role or a token. Like a
+/// revision, it is never 0.
 fn roles_tag(view: &View) -> u64 {
     view.position().access + 1
 }
 
-/// Returns the `ETag` header, unless the client's `If-Match` might reach a member of an older build, which would reject it.
+/// Returns the `ETag` header, unless the client's `If-Match` might reach a member of an older build, which
+/// would reject it.
 fn etag(context: &RequestContext, view: &View) -> Option<Etag> {
     let is_older = |version: &str| ["0.1.", "0.2."].iter().any(|release| version.starts_with(release));
     let has_older =
@@ -140,8 +143,8 @@ async fn begin_role_change(context: &RequestContext) -> Result<MutexGuard<'_, ()
     Ok(context.service.role_change.lock().await)
 }
 
-/// Returns the store's committed state before an access control change, so that the audit log can describe what
-/// changed.
+/// Returns the store's committed state before an access control change, so that the audit log can describe
+/// what changed.
 async fn state_before_change(context: &RequestContext) -> Result<View, Error> {
     context.confirm_read().await?;
     context.view_for(Permission::Admin, ALL)
@@ -168,8 +171,8 @@ pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> R
     Ok(Json(wire::Tokens { tokens }).into_response())
 }
 
-/// Handles `POST /v1/tokens`, which creates an access token. The response is not recorded for retries, because it
-/// contains the token's secret.
+/// Handles `POST /v1/tokens`, which creates an access token. The response is not recorded for retries,
+/// because it contains the token's secret.
 pub(super) async fn new_token(
     context: RequestContext,
     head: RequestHead,
@@ -196,8 +199,8 @@ pub(super) async fn new_token(
     Ok(Json(wire::TokenMade { token: text, id, name, ttl_ms }).into_response())
 }
 
-/// Handles `DELETE /v1/tokens/{id}`. A whole token is accepted in place of its ID, so that a leaked token is easy to
-/// revoke.
+/// Handles `DELETE /v1/tokens/{id}`. A whole token is accepted in place of its ID, so that a leaked token is
+/// easy to revoke.
 pub(super) async fn revoke_token(
     context: RequestContext,
     head: RequestHead,

@@ -1,7 +1,7 @@
 //! Tracks the phase of an HTTP connection, and whether its client has disconnected.
 //!
-//! Only the connection's own task writes this state. The fields are atomic only because request extensions must be
-//! `Sync`.
+//! Only the connection's own task writes this state. The fields are atomic only because request extensions
+//! must be `Sync`.
 
 use super::relay::HeadState;
 use crate::service::{ClientStream, ConnectionInfo, Disconnect};
@@ -37,15 +37,16 @@ pub(super) struct Activity {
     pub(super) connection: ConnectionInfo,
     opened: Instant,
     phase: AtomicU8,
-    /// When the timer of the connection's current phase started, in milliseconds after the connection was opened.
+    /// When the timer of the connection's current phase started, in milliseconds after the connection was
+    /// opened.
     since_ms: AtomicU64,
     /// Whether the URL of the current request contains a `#`.
     has_fragment: AtomicBool,
-    /// Whether the headers of a watch response have been sent, so that the relay (which streams the body without hyper)
-    /// can take over the connection.
+    /// Whether the headers of a watch response have been sent, so that the relay (which streams the body
+    /// without hyper) can take over the connection.
     head: Arc<HeadState>,
-    /// Whether a request is waiting for the client to disconnect, and whether the client has done so: [`UNMONITORED`],
-    /// [`MONITORED`] or [`DISCONNECTED`].
+    /// Whether a request is waiting for the client to disconnect, and whether the client has done so:
+    /// [`UNMONITORED`], [`MONITORED`] or [`DISCONNECTED`].
     disconnect: AtomicU8,
     /// Whether the client may still be sending the body of a rejected request.
     may_be_sending: AtomicBool,
@@ -91,7 +92,8 @@ impl Activity {
         self.disconnect.store(UNMONITORED, Ordering::Relaxed);
     }
 
-    /// Returns the connection's phase and how long it has lasted. The duration is meaningless while responding.
+    /// Returns the connection's phase and how long it has lasted. The duration is meaningless while
+    /// responding.
     pub(super) fn get(&self) -> (Phase, Duration) {
         let phase = match self.phase.load(Ordering::Relaxed) {
             0 => Phase::Idle,
@@ -106,8 +108,8 @@ impl Activity {
         u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns whether the URL of the current request contains a `#`, and clears the flag. Hyper silently drops the `#`
-    /// and the rest of the URL.
+    /// Returns whether the URL of the current request contains a `#`, and clears the flag. Hyper silently
+    /// drops the `#` and the rest of the URL.
     pub(super) fn take_fragment(&self) -> bool {
         self.has_fragment.swap(false, Ordering::Relaxed)
     }
@@ -127,20 +129,21 @@ impl Activity {
     }
 }
 
-/// Returns whether these bytes begin a request whose URL contains a `#`. The `#` is missed if the request line arrives
-/// in pieces.
+/// Returns whether these bytes begin a request whose URL contains a `#`. The `#` is missed if the request
+/// line arrives in pieces.
 fn begins_with_fragment(bytes: &[u8]) -> bool {
     let line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     line.contains(&b'#') && line.windows(8).any(|end| end == b" HTTP/1.")
 }
 
-/// Hyper reads nothing from the connection while a handler runs, so [`TrackedStream`] checks for a client disconnect
-/// instead, but only while a request is waiting for a disconnect.
+/// Hyper reads nothing from the connection while a handler runs, so [`TrackedStream`] checks for a client
+/// disconnect instead, but only while a request is waiting for a disconnect.
 impl Disconnect for Activity {
     async fn disconnected(&self) {
         poll_fn(|_| match self.disconnect.fetch_max(MONITORED, Ordering::Relaxed) {
             DISCONNECTED => Poll::Ready(()),
-            // No waker is needed: on a disconnect, the stream wakes the connection's task, which polls the request.
+            // No waker is needed: on a disconnect, the stream wakes the connection's task, which polls the
+            // request.
             _ => Poll::Pending,
         })
         .await;
@@ -148,8 +151,8 @@ impl Disconnect for Activity {
 
     async fn is_disconnected(&self) -> bool {
         self.disconnect.fetch_max(MONITORED, Ordering::Relaxed);
-        // Yield twice so that a disconnect is noticed: the runtime checks for I/O only between two polls of a task, and
-        // within a poll the stream is polled after the request.
+        // Yield twice so that a disconnect is noticed: the runtime checks for I/O only between two polls of a
+        // task, and within a poll the stream is polled after the request.
         for _ in 0..2 {
             yield_now().await;
         }

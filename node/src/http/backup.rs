@@ -1,5 +1,5 @@
-//! `GET /v1/backup`: a streaming download of the whole store. If the stream fails, hyper breaks the connection, so an incomplete
-//! backup never looks complete.
+//! `GET /v1/backup`: a streaming download of the whole store. If the stream fails, hyper breaks the
+//! connection, so an incomplete backup never looks complete.
 
 use super::conditions;
 use super::error::HttpError;

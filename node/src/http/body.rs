@@ -106,8 +106,8 @@ pub(super) struct NewValue {
 pub(super) enum Format {
     /// The value is the field `value` of a JSON object.
     Json,
-    /// The value is the field `value` of a JSON object, but the body is labelled as a form, as `curl -d` does by
-    /// default.
+    /// The value is the field `value` of a JSON object, but the body is labelled as a form, as `curl -d` does
+    /// by default.
     JsonAsForm,
     /// The value is the whole body, which is JSON.
     BareJson,
@@ -169,7 +169,8 @@ pub(super) fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, Bo
     Ok(Format::Raw(text.to_owned()))
 }
 
-/// Returns whether a raw value may have this content type. Values written through the etcd API have an empty type.
+/// Returns whether a raw value may have this content type. Values written through the etcd API have an empty
+/// type.
 pub(super) fn is_storable_type(text: &str) -> bool {
     let essence = text.split(';').next().unwrap_or(text).trim();
     text.len() <= CONTENT_TYPE_BYTES_MAX
@@ -245,7 +246,8 @@ fn is_text(body: &[u8]) -> bool {
     !matches!(body.trim_ascii_start(), [] | [b'{' | b'[', ..]) && common_mistake(body).is_none()
 }
 
-/// Returns an explanation of a common JSON mistake, for which the parser would only name the unexpected character.
+/// Returns an explanation of a common JSON mistake, for which the parser would only name the unexpected
+/// character.
 fn common_mistake(body: &[u8]) -> Option<&'static str> {
     match body.trim_ascii_start() {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, _, ..] | [_, 0, ..] => {

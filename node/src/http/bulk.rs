@@ -109,7 +109,8 @@ fn parse_change(context: &RequestContext, at: usize, change: wire::BulkChange) -
     Ok(BulkChange { key: key.into(), revision, ..BulkChange::default() })
 }
 
-/// Fails below the feature level. Proposing the write would raise it, and so end rollback without anybody's decision.
+/// Fails below the feature level. Proposing the write would raise it, and so end rollback without anybody's
+/// decision.
 async fn require_level(context: &RequestContext) -> Result<(), Error> {
     let level = || context.view().position().level();
     if level() < BULK_LEVEL {
@@ -122,8 +123,8 @@ async fn require_level(context: &RequestContext) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns an equivalent condition with the latest possible revision. This node searches the history, so that applying the write
-/// does not hold up all members for that long.
+/// Returns an equivalent condition with the latest possible revision. This node searches the history, so that
+/// applying the write does not hold up all members for that long.
 async fn advance(context: &RequestContext, condition: wire::Unchanged) -> Result<Unchanged, Error> {
     let range = KeyInterval::from_prefix(&condition.prefix);
     context.prepare_read(Consistency::Linearizable, Permission::Read, range.scope()).await?;

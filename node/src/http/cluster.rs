@@ -35,8 +35,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     head.query(&[])?;
     let status = context.status();
     let view = context.view();
-    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the caller may
-    // not read.
+    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the
+    // caller may not read.
     let may_read_all = context.caller.reauthorized(&view).check(Permission::Read, ALL).is_ok();
     let store = StoreState {
         applied_index: view.applied_index(),
@@ -96,8 +96,8 @@ pub(super) async fn samples(context: RequestContext, head: RequestHead) -> Resul
     Ok(Json(context.service.recent.load().response(after, recent::now_ms())).into_response())
 }
 
-/// The response to `GET /v1/cluster`. It extends [`ClusterAnswer`], which cannot gain fields without breaking programs
-/// that construct it.
+/// The response to `GET /v1/cluster`. It extends [`ClusterAnswer`], which cannot gain fields without breaking
+/// programs that construct it.
 #[derive(Serialize)]
 struct ClusterResponse {
     #[serde(flatten)]

@@ -1,8 +1,8 @@
 //! Conditional requests with `If-Match` and `If-None-Match` (RFC 9110 section 13).
 //!
-//! Writes accept only the header forms that mean one revision, and reject all other forms, because ignoring a condition
-//! would cause lost updates. Reads accept every valid form that browsers, caches and proxies send, including lists and
-//! entity tags that a proxy has made weak.
+//! Writes accept only the header forms that mean one revision, and reject all other forms, because ignoring a
+//! condition would cause lost updates. Reads accept every valid form that browsers, caches and proxies send,
+//! including lists and entity tags that a proxy has made weak.
 
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
@@ -72,8 +72,8 @@ pub(super) fn for_role(headers: &HeaderMap) -> Result<Option<u64>, ConditionErro
     }
 }
 
-/// The conditional headers of a single-key read. Date conditions are ignored, because keys have no modification date
-/// (RFC 9110 section 13.1.3).
+/// The conditional headers of a single-key read. Date conditions are ignored, because keys have no
+/// modification date (RFC 9110 section 13.1.3).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct ReadConditions {
     if_match: Option<Tags>,
@@ -110,8 +110,8 @@ pub(super) fn for_read(headers: &HeaderMap) -> Result<ReadConditions, ConditionE
     })
 }
 
-/// Checks the conditional headers of a read whose responses have no `ETag`. Rejects `If-Match` and `If-None-Match: *`.
-/// Dates and other entity tags say nothing about such a response, and are ignored.
+/// Checks the conditional headers of a read whose responses have no `ETag`. Rejects `If-Match` and
+/// `If-None-Match: *`. Dates and other entity tags say nothing about such a response, and are ignored.
 pub(super) fn check_without_etag(headers: &HeaderMap) -> Result<(), ConditionError> {
     let is_any = headers.get_all(IF_NONE_MATCH).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
     for (header, is_rejected) in [(IF_MATCH, headers.contains_key(IF_MATCH)), (IF_NONE_MATCH, is_any)] {
@@ -132,8 +132,8 @@ pub(super) fn reject(headers: &HeaderMap) -> Result<(), ConditionError> {
     Ok(())
 }
 
-/// Returns a 304 response. Its body has no known size, because axum would otherwise add `Content-Length: 0`, which is not the
-/// length of the representation (RFC 9110 section 8.6).
+/// Returns a 304 response. Its body has no known size, because axum would otherwise add `Content-Length: 0`,
+/// which is not the length of the representation (RFC 9110 section 8.6).
 pub(super) fn not_modified() -> Response {
     (StatusCode::NOT_MODIFIED, Body::from_stream(stream::empty::<Result<Bytes, Infallible>>()))
         .into_response()
@@ -176,8 +176,8 @@ enum Comparison {
 struct Tags {
     /// Whether the header is `*`, which matches any revision.
     any: bool,
-    /// The revisions that the entity tags name. A tag that is not a revision was not issued by Balsa, and matches
-    /// nothing.
+    /// The revisions that the entity tags name. A tag that is not a revision was not issued by Balsa, and
+    /// matches nothing.
     revisions: Vec<u64>,
 }
 
@@ -274,7 +274,8 @@ mod tests {
             (&[("if-none-match", " \"1\" ,, W/\"12\",")], NotModified),
             (&[("if-none-match", "\"1\""), ("if-none-match", "\"12\"")], NotModified),
             (&[("if-none-match", "\"1\", \"2\"")], Send),
-            // Entity tags from other servers, and Balsa's own tags after a compressing proxy has rewritten them.
+            // Entity tags from other servers, and Balsa's own tags after a compressing proxy has rewritten
+            // them.
             (&[("if-none-match", "\"12-gzip\"")], Send),
             (&[("if-none-match", "\"a, \", \"12\"")], NotModified),
             (&[("if-none-match", "\"012\", \"\"")], Send),

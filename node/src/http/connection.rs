@@ -1,8 +1,8 @@
 //! HTTP/1.1 connections: timeouts, graceful shutdown, and the handover of watches to [`relay`].
 //!
-//! Each connection is a task. Its [`Activity`] is recorded as bytes are transferred and checked periodically, so that
-//! requests need no timers of their own. An idle connection is closed after `idle_timeout`, and a request whose headers
-//! do not arrive in time gets a 408.
+//! Each connection is a task. Its [`Activity`] is recorded as bytes are transferred and checked periodically,
+//! so that requests need no timers of their own. An idle connection is closed after `idle_timeout`, and a
+//! request whose headers do not arrive in time gets a 408.
 
 use super::activity::{Activity, Phase, TrackedStream};
 use super::error::HttpError;
@@ -35,8 +35,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Maximum size of a request line and its headers, in bytes: enough for the longest key, percent-encoded, and many
-/// headers.
+/// Maximum size of a request line and its headers, in bytes: enough for the longest key, percent-encoded, and
+/// many headers.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
 /// How many bytes of a request are read before responding, on a connection that exceeds the connection limit.
 const REJECT_READ_BYTES: usize = 1024;
@@ -68,8 +68,8 @@ impl ConnectionHandler for HttpApi {
     const PROTOCOLS: Protocols = Protocols::Http1;
 
     async fn serve(&self, mut connection: Connection) {
-        // Box hyper's connection future, so that its memory is freed when the connection starts to stream a watch
-        // without hyper.
+        // Box hyper's connection future, so that its memory is freed when the connection starts to stream a
+        // watch without hyper.
         let Some(handover) = Box::pin(self.serve_requests(&mut connection)).await else { return };
         let Connection { stream, state } = &mut connection;
         tokio::select! {
@@ -99,8 +99,8 @@ impl ConnectionHandler for HttpApi {
 }
 
 impl HttpApi {
-    /// Serves requests with hyper until the connection ends, or until the headers of a watch response have been sent
-    /// and `relay` takes over to stream its body.
+    /// Serves requests with hyper until the connection ends, or until the headers of a watch response have
+    /// been sent and `relay` takes over to stream its body.
     async fn serve_requests(&self, connection: &mut Connection) -> Option<Handover> {
         let Connection { stream, state } = connection;
         let limits = &self.service.connection_limits;
@@ -113,7 +113,8 @@ impl HttpApi {
             let has_body = !request.body().is_end_stream();
             request.extensions_mut().insert(Arc::clone(&activity));
             let (activity, handover) = (&activity, &handover);
-            // Box the response future, because hyper keeps the space for it even while the connection is idle.
+            // Box the response future, because hyper keeps the space for it even while the connection is
+            // idle.
             let responding = Box::pin(self.respond(request));
             async move {
                 let mut response = responding.await;
@@ -128,8 +129,8 @@ impl HttpApi {
             }
         });
         let mut builder = http1::Builder::new();
-        // A client that half-closes the connection still wants its response. Hyper's header timeout is disabled,
-        // because it would need a timer for each request.
+        // A client that half-closes the connection still wants its response. Hyper's header timeout is
+        // disabled, because it would need a timer for each request.
         builder.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
         let mut http = builder.serve_connection(io, service);
 
@@ -206,7 +207,8 @@ impl HttpApi {
         let _ = builder.serve_connection(io, service).await;
     }
 
-    /// Writes a response without hyper, on a connection where no request was parsed, and closes the connection.
+    /// Writes a response without hyper, on a connection where no request was parsed, and closes the
+    /// connection.
     async fn respond_and_close(&self, stream: &mut ClientStream, response: Response) {
         let (parts, body) = self.add_common_headers(response).into_parts();
         let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
@@ -239,8 +241,8 @@ fn requested_path(head: &str) -> Option<Cow<'_, str>> {
     Some(path::normalize(target.split([' ', '?', '\r']).next()?, None))
 }
 
-/// Half-closes a connection, then discards input until the client closes it too. Closing while the client still sends would
-/// reset the connection, and the client might not see the response (RFC 9112 section 9.6).
+/// Half-closes a connection, then discards input until the client closes it too. Closing while the client
+/// still sends would reset the connection, and the client might not see the response (RFC 9112 section 9.6).
 async fn lingering_close(stream: &mut ClientStream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut scratch = vec![0; 16 << 10];

@@ -1,5 +1,5 @@
-//! The web console: static files below `/ui/`. The files contain no cluster data, because the browser uses the API like
-//! any other client.
+//! The web console: static files below `/ui/`. The files contain no cluster data, because the browser uses
+//! the API like any other client.
 
 use super::conditions;
 use super::error::HttpError;
@@ -15,8 +15,8 @@ use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
 
-/// The console's Content Security Policy: scripts and styles come from this node only, no text becomes HTML, and no
-/// other page can frame the console.
+/// The console's Content Security Policy: scripts and styles come from this node only, no text becomes HTML,
+/// and no other page can frame the console.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri \
                       'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 const INDEX: &str = "index.html";
@@ -64,7 +64,8 @@ static BUILD: LazyLock<String> = LazyLock::new(|| {
 });
 
 impl File {
-    /// Returns the file's contents. Debug builds read them from the source tree, so that edits need no rebuild.
+    /// Returns the file's contents. Debug builds read them from the source tree, so that edits need no
+    /// rebuild.
     fn contents(&self) -> Cow<'static, [u8]> {
         if cfg!(debug_assertions) {
             let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/console/");

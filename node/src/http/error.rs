@@ -1,7 +1,7 @@
 //! Translates errors into problem documents (RFC 9457).
 //!
-//! The status, the code and the outcome of every error are decided here. The outcome tells a client whether its failed write
-//! was applied, so only responses to writes contain it.
+//! The status, the code and the outcome of every error are decided here. The outcome tells a client whether
+//! its failed write was applied, so only responses to writes contain it.
 
 use super::body::BodyError;
 use super::conditions::ConditionError;
@@ -95,8 +95,8 @@ pub(super) enum HttpError {
     Metrics(String),
 }
 
-/// Renders the error without the field that says whether a write was applied. The error is also attached to the
-/// response, so that the middleware can record it and add that field for a write.
+/// Renders the error without the field that says whether a write was applied. The error is also attached to
+/// the response, so that the middleware can record it and add that field for a write.
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let mut response = self.to_response(None);
@@ -115,8 +115,8 @@ impl HttpError {
     pub(super) fn outcome(&self) -> Outcome {
         match self {
             HttpError::Service(
-                // With these errors the write's outcome is unknown: an earlier attempt may have held the lock, or may
-                // have been applied.
+                // With these errors the write's outcome is unknown: an earlier attempt may have held the
+                // lock, or may have been applied.
                 Error::LockLost { replayed: true }
                 | Error::SessionExpired
                 | Error::Admin(AdminError::Unknown { .. })

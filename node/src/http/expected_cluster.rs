@@ -1,4 +1,5 @@
-//! The query parameter `expected_cluster`, with which any request can name the only cluster that may serve it.
+//! The query parameter `expected_cluster`, with which any request can name the only cluster that may serve
+//! it.
 
 use super::error::HttpError;
 use crate::service::Service;
@@ -10,8 +11,8 @@ use balsa_wire::header::EXPECTED_CLUSTER_PARAMETER;
 #[derive(Clone)]
 struct Expected(Vec<String>);
 
-/// Moves the parameter out of the query. It must not be a part of a write's fingerprint, because a retry at a node before 0.5 lacks
-/// it.
+/// Moves the parameter out of the query. It must not be a part of a write's fingerprint, because a retry at a
+/// node before 0.5 lacks it.
 pub(super) fn take(mut request: Request) -> Request {
     let uri = request.uri();
     let Some(query) = uri.query().filter(|query| query.contains(EXPECTED_CLUSTER_PARAMETER)) else {

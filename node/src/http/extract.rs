@@ -103,7 +103,8 @@ impl RequestHead {
         self.uri.path().strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or_default()
     }
 
-    /// Returns the decoded name of the key, lock or role in the path. Unlike axum's `Path`, this rejects malformed escapes.
+    /// Returns the decoded name of the key, lock or role in the path. Unlike axum's `Path`, this rejects
+    /// malformed escapes.
     pub(super) fn name(&self) -> Result<Cow<'_, str>, HttpError> {
         percent::decode(self.path_parameter()).map_err(HttpError::Path)
     }

@@ -1,7 +1,7 @@
 //! Lists one level of the key hierarchy, like a directory: `GET /v1/kv?prefix=P&delimiter=/`.
 //!
-//! A folder is a common key prefix up to the next delimiter. Its keys are counted up to a limit and then skipped, so
-//! the cost of a listing depends on the listing's size, not on the number of keys in its folders.
+//! A folder is a common key prefix up to the next delimiter. Its keys are counted up to a limit and then
+//! skipped, so the cost of a listing depends on the listing's size, not on the number of keys in its folders.
 
 use super::item::Item;
 use super::page::{PAGE_BYTES_MAX, PageEnd};
@@ -15,13 +15,14 @@ use std::ops::Bound;
 
 /// Maximum number of keys that a listing counts in one folder (common key prefix).
 const FOLDER_COUNT_MAX: usize = 1_000;
-/// Maximum number of keys that one listing counts across all its folders (common key prefixes). Past this limit, only
-/// the first key of each folder is counted.
+/// Maximum number of keys that one listing counts across all its folders (common key prefixes). Past this
+/// limit, only the first key of each folder is counted.
 const COUNTED_MAX: usize = 50_000;
-/// Maximum number of keys that a listing reads from the store at a time, as long as it finds no folder (common key
-/// prefix).
+/// Maximum number of keys that a listing reads from the store at a time, as long as it finds no folder
+/// (common key prefix).
 const STEP_MAX: usize = 256;
-/// The byte that is appended to a folder's name in a pagination cursor, to continue after all keys in the folder.
+/// The byte that is appended to a folder's name in a pagination cursor, to continue after all keys in the
+/// folder.
 const AFTER_FOLDER: u8 = 0xFF;
 
 /// One level of the key hierarchy, defined by a prefix and a delimiter.
@@ -45,7 +46,8 @@ impl Level {
 #[derive(Default)]
 pub(super) struct Listing {
     items: Vec<(Bytes, Value)>,
-    /// Each folder (common key prefix), the number of its keys, and whether it has more keys than were counted.
+    /// Each folder (common key prefix), the number of its keys, and whether it has more keys than were
+    /// counted.
     folders: Vec<(Bytes, usize, bool)>,
     more: bool,
     /// The position after which the next page of the listing continues.
@@ -64,7 +66,8 @@ pub(super) fn list(
     let mut from = scan.start.map(Bytes::copy_from_slice);
     let (mut step, mut bytes, mut counted) = (1, 0, 0);
     loop {
-        // Skip to the true end of the folder, because keys that are not UTF-8 may sort after the cursor's 0xFF marker.
+        // Skip to the true end of the folder, because keys that are not UTF-8 may sort after the cursor's
+        // 0xFF marker.
         if let Bound::Excluded(last) = &from
             && let Some(folder) = level.folder(last).filter(|folder| last[folder.len()..] == [AFTER_FOLDER])
             && let Some(end) = end_of_prefix(&folder)
@@ -87,8 +90,8 @@ pub(super) fn list(
                 continue;
             };
             let end = end_of_prefix(&folder);
-            // Count only the folder's keys that are inside the requested key range: the caller may not be allowed to
-            // read the rest.
+            // Count only the folder's keys that are inside the requested key range: the caller may not be
+            // allowed to read the rest.
             let begins = match scan.start {
                 Bound::Included(start) | Bound::Excluded(start) if *start > folder[..] => scan.start,
                 _ => Bound::Included(&folder[..]),

@@ -1,4 +1,5 @@
-//! Response headers. The types here implement [`IntoResponseParts`], so handlers return them in a tuple with the body.
+//! Response headers. The types here implement [`IntoResponseParts`], so handlers return them in a tuple with
+//! the body.
 
 use axum::http::header::{ETAG, VARY};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -18,14 +19,15 @@ const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(header::IDEMPOT
 /// Tells caches that the representation depends on `Accept`.
 pub(super) const VARY_ACCEPT: [(HeaderName, HeaderValue); 1] = [(VARY, HeaderValue::from_static("Accept"))];
 
-/// The `Balsa-Revision` header: the store revision that a response reflects. [`StatusHeaders::add_to`] raises it to the
-/// node's current revision if that is higher.
+/// The `Balsa-Revision` header: the store revision that a response reflects. [`StatusHeaders::add_to`] raises
+/// it to the node's current revision if that is higher.
 pub(super) struct Revision(pub(super) u64);
 
 /// The `ETag` header, which holds the revision of a key.
 pub(super) struct Etag(pub(super) u64);
 
-/// The `Idempotency-Replayed` header: whether the response is the recorded one of an earlier, identical request.
+/// The `Idempotency-Replayed` header: whether the response is the recorded one of an earlier, identical
+/// request.
 pub(super) struct Replayed(pub(super) bool);
 
 /// `Balsa-Applied-Age-Ms`: the maximum age of the state that a stale read saw, in milliseconds.
@@ -104,8 +106,8 @@ impl StatusHeaders {
             && self.leader.as_deref() == status.leader_client_address()
     }
 
-    /// Adds the status headers to a response. `revision` is the node's revision; if the handler has set a newer one,
-    /// that one is kept.
+    /// Adds the status headers to a response. `revision` is the node's revision; if the handler has set a
+    /// newer one, that one is kept.
     pub(super) fn add_to(&self, headers: &mut HeaderMap, revision: u64) {
         let values = [(CLUSTER, &self.cluster_value), (TERM, &self.term_value), (LEADER, &self.leader_value)];
         for (name, value) in values {

@@ -1,4 +1,5 @@
-//! `/livez`, `/readyz`, `/metrics` and `/`, for probes and scrapers. These endpoints accept any query parameters.
+//! `/livez`, `/readyz`, `/metrics` and `/`, for probes and scrapers. These endpoints accept any query
+//! parameters.
 
 use super::console;
 use super::error::HttpError;

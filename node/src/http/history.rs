@@ -67,8 +67,9 @@ fn to_wire(Summary { revision, stamp, put, deleted, keys }: Summary) -> Revision
     RevisionSummary { revision, time_ms, author, put, deleted, keys }
 }
 
-/// `GET /v1/revision`: returns the revision at a time, or the time of a revision. It names no author, because the caller
-/// may lack access to the revision's keys. With `key`, it also searches the history that is kept for that key.
+/// `GET /v1/revision`: returns the revision at a time, or the time of a revision. It names no author, because
+/// the caller may lack access to the revision's keys. With `key`, it also searches the history that is kept
+/// for that key.
 pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let Query { at, key, .. } = head.query(query::REVISION)?;
     context.confirm_read().await?;
@@ -95,7 +96,8 @@ pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Resu
     Ok(Json(RevisionTime { revision, time_ms: stamp.map(|stamp| stamp.unix_ms) }).into_response())
 }
 
-/// `POST /v1/compact`: discards the history before a revision. Of the prefixes that keep theirs, only `prefix` is included.
+/// `POST /v1/compact`: discards the history before a revision. Of the prefixes that keep theirs, only
+/// `prefix` is included.
 pub(super) async fn compact(
     context: RequestContext,
     head: RequestHead,

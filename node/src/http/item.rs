@@ -1,7 +1,7 @@
 //! The JSON representation of a key and its value.
 //!
-//! [`Item`] has the shape of [`balsa_wire::kv::Item`], which clients parse. It borrows from the store instead of copying, and
-//! can also represent a key that is not UTF-8.
+//! [`Item`] has the shape of [`balsa_wire::kv::Item`], which clients parse. It borrows from the store instead
+//! of copying, and can also represent a key that is not UTF-8.
 
 use balsa_store::command::Value;
 use balsa_wire::base64;
@@ -92,8 +92,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The response field `prev`, with a key's previous value: absent unless requested, and `null` if the key did not
-/// exist.
+/// The response field `prev`, with a key's previous value: absent unless requested, and `null` if the key did
+/// not exist.
 pub(super) type Previous<'a> = Option<Option<Item<'a>>>;
 
 /// Returns the field `prev` for a key that had the value `stored`.

@@ -93,7 +93,8 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         .into_response())
 }
 
-/// Returns a JSON response with `data_bytes` of keys and values. Unlike [`Json`], it allocates the body and the headers only once.
+/// Returns a JSON response with `data_bytes` of keys and values. Unlike [`Json`], it allocates the body and
+/// the headers only once.
 fn sized_json(body: &impl Serialize, data_bytes: usize) -> Result<Response, Error> {
     const FIELD_BYTES: usize = 160;
     const HEADERS: usize = 9;
@@ -232,8 +233,8 @@ pub(super) async fn clear(
     Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
-/// Returns a response with a value's bytes and its content type. A user supplied the bytes and the type, so browsers
-/// must not run the response as a web page.
+/// Returns a response with a value's bytes and its content type. A user supplied the bytes and the type, so
+/// browsers must not run the response as a web page.
 fn raw_response(value: &Value) -> Response {
     let content_type = match value.content_type.as_deref() {
         None => Some(HeaderValue::from_static("application/json")),
@@ -246,8 +247,8 @@ fn raw_response(value: &Value) -> Response {
     headers.extend(content_type.map(|content_type| (CONTENT_TYPE, content_type)));
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Over plain HTTP, browsers do not report which site loads a script or an image, so tell the browser to block
-    // cross-origin loads itself.
+    // Over plain HTTP, browsers do not report which site loads a script or an image, so tell the browser to
+    // block cross-origin loads itself.
     headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
     response
 }
@@ -263,7 +264,8 @@ fn accepts_raw(headers: &HeaderMap) -> bool {
     headers.contains_key(ACCEPT) && weight_of("application/octet-stream") > weight_of("application/json")
 }
 
-/// Returns the weight of a media range in an `Accept` header, in thousandths, if the range names the type `wanted`.
+/// Returns the weight of a media range in an `Accept` header, in thousandths, if the range names the type
+/// `wanted`.
 fn weight(range: &str, wanted: &str) -> Option<u32> {
     let mut parts = range.split(';').map(str::trim);
     if !parts.next()?.eq_ignore_ascii_case(wanted) {

@@ -24,13 +24,14 @@ use serde::Serialize;
 pub const TTL_MS: std::ops::RangeInclusive<u64> = 100..=365 * 86_400_000;
 /// Describes a valid time to live, for error messages.
 pub(super) const TTL_EXPECTED: &str = "a number with the unit ms, s, m, h or d, from 100ms to 8760h";
-/// Maximum number of a lease's keys that one log entry deletes. The remaining keys of a larger lease are deleted
-/// gradually.
+/// Maximum number of a lease's keys that one log entry deletes. The remaining keys of a larger lease are
+/// deleted gradually.
 const KEYS_MAX: u32 = 256;
 /// Maximum number of leases, or of a lease's keys, in one response.
 const LIST_MAX: usize = 1_000;
 
-/// A [`LeaseState`] with its owner. Adding the field to the published type would break code that constructs it.
+/// A [`LeaseState`] with its owner. Adding the field to the published type would break code that constructs
+/// it.
 #[derive(Serialize)]
 struct OwnedLease {
     #[serde(flatten)]
@@ -123,7 +124,8 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let sees_all = rights.check(Permission::Read, ALL).is_ok();
     let found = view.lease(lease).filter(|_| is_own != Some(false) || sees_all);
     let found = found.ok_or_else(no_lease)?;
-    // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each cleared key.
+    // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each
+    // cleared key.
     let mut keys = context.read_history(move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;
     let may_read = |key: &Bytes| rights.check(Permission::Read, Scope::One(key)).is_ok();
     if is_own.is_none() && !keys.iter().all(may_read) {

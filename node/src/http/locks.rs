@@ -1,5 +1,5 @@
-//! The lock endpoints: `/v1/locks` and `/v1/locks/{name}`, where names may contain slashes. [`LockWaiter`] waits for a
-//! lock that is held.
+//! The lock endpoints: `/v1/locks` and `/v1/locks/{name}`, where names may contain slashes. [`LockWaiter`]
+//! waits for a lock that is held.
 
 use super::activity::Activity;
 use super::body::{self, BodyError};
@@ -29,8 +29,8 @@ use std::time::Duration;
 
 /// The default time to live of the lease that is created for a lock, in milliseconds.
 const TTL_MS: u64 = 10_000;
-/// Maximum time that a client without a lease may wait for a lock, in milliseconds. Only this timeout removes such a
-/// client from the lock's queue once it is gone.
+/// Maximum time that a client without a lease may wait for a lock, in milliseconds. Only this timeout removes
+/// such a client from the lock's queue once it is gone.
 const WAIT_MS_MAX: u64 = 600_000;
 /// Maximum time that a client with a lease may wait for a lock, in milliseconds: a year.
 pub const LEASED_WAIT_MS_MAX: u64 = 8_760 * 3_600_000;
@@ -56,8 +56,8 @@ pub(super) async fn acquire(
     let wait = Duration::from_millis(command.wait_ms);
     let is_resumable = write.request_id.is_some();
     let (entry, replayed) = write.execute::<LockQueued>(Operation::AcquireLock(command)).await?;
-    // Release the write's admission permit before waiting for the lock: lock waiters are limited by the size of the
-    // lock queues, not by write admission control.
+    // Release the write's admission permit before waiting for the lock: lock waiters are limited by the size
+    // of the lock queues, not by write admission control.
     drop((request, write));
     let waiter = LockWaiter {
         context: &context,
@@ -67,8 +67,8 @@ pub(super) async fn acquire(
         is_resumable,
         replayed,
     };
-    // A request that did not arrive on a client connection gets a placeholder connection state, which never reports a
-    // disconnect.
+    // A request that did not arrive on a client connection gets a placeholder connection state, which never
+    // reports a disconnect.
     let client = connection
         .map_or_else(|| Arc::new(Activity::new(context.trace.connection)), |Extension(activity)| activity);
     waiter.acquire(&*client).await?;
@@ -121,7 +121,8 @@ fn to_command(context: &RequestContext, name: &str, request: &Acquire) -> Result
 /// Parses the `Balsa-Owner` header, with which a client names itself as a lock's holder.
 fn owner(head: &RequestHead) -> Result<String, HttpError> {
     let Some(owner) = head.headers.get(header::OWNER) else { return Ok(String::new()) };
-    // An owner name that cannot be percent-decoded is taken literally, because it may contain a literal percent sign.
+    // An owner name that cannot be percent-decoded is taken literally, because it may contain a literal
+    // percent sign.
     let decoded = owner.to_str().ok().map(|owner| percent::decode(owner).unwrap_or(Cow::Borrowed(owner)));
     decoded
         .filter(|owner| owner.len() <= header::OWNER_BYTES_MAX)

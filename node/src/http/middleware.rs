@@ -1,5 +1,5 @@
-//! The middleware around every HTTP handler: tracing, metrics, audit, the memory budget for responses, and cleanup
-//! after errors.
+//! The middleware around every HTTP handler: tracing, metrics, audit, the memory budget for responses, and
+//! cleanup after errors.
 
 use super::activity::Activity;
 use super::body::BodyError;
@@ -19,8 +19,8 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
-/// A response extension that marks a POST that changed nothing, so that its response may be rejected like that of a
-/// read when the memory budget for responses is exhausted.
+/// A response extension that marks a POST that changed nothing, so that its response may be rejected like
+/// that of a read when the memory budget for responses is exhausted.
 #[derive(Clone, Copy)]
 pub(super) struct ReadOnly;
 

@@ -1,15 +1,16 @@
-//! The HTTP API. It translates requests into calls to the [service layer](crate::service), and results into responses.
+//! The HTTP API. It translates requests into calls to the [service layer](crate::service), and results into
+//! responses.
 //!
 //! In reading order:
 //! - `connection`, `activity`: HTTP/1.1 connections and their timeouts. `relay` sends the bodies of watches.
 //! - `router`, `path`, `middleware`, `extract`: the axum router, its layers and its extractors.
-//! - `kv`, `range`, `folders`, `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`, `access`, `principals`, `health`,
-//!   `console`: the handlers, one file for each resource.
+//! - `kv`, `range`, `folders`, `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`,
+//!   `access`, `principals`, `health`, `console`: the handlers, one file for each resource.
 //! - [`query`], `conditions`, `expected_cluster`, `request_id`, `receive`, `body`: request parsing.
 //! - `error`, `headers`, `item`, `page`, `sse`: response bodies and headers.
 //!
-//! Invariants: a request that this module rejects was never proposed. Unsupported parts of a request are rejected, never
-//! ignored, except for the parameters of health checks.
+//! Invariants: a request that this module rejects was never proposed. Unsupported parts of a request are
+//! rejected, never ignored, except for the parameters of health checks.
 
 mod access;
 mod activity;

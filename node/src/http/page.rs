@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-/// Approximate maximum size of a page of keys, in bytes. It limits both the raw keys and values and their JSON
-/// encoding.
+/// Approximate maximum size of a page of keys, in bytes. It limits both the raw keys and values and their
+/// JSON encoding.
 pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// A pagination cursor: the position and revision at which a page of keys begins.

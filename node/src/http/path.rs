@@ -5,8 +5,8 @@ use axum::extract::Request;
 use balsa_wire::percent;
 use std::borrow::Cow;
 
-/// The names that cannot be used as keys at `/{key}`, because an endpoint is served at that path or may be in the
-/// future.
+/// The names that cannot be used as keys at `/{key}`, because an endpoint is served at that path or may be in
+/// the future.
 pub const RESERVED: [&str; 9] =
     ["v1", "clear", "metrics", "livez", "readyz", "healthz", "ui", "openapi.json", "favicon.ico"];
 
@@ -26,9 +26,9 @@ pub(super) fn normalize_request(mut request: Request) -> Request {
     request
 }
 
-/// Removes redundant slashes from a request path, and decodes reserved names. Extra leading slashes are redundant,
-/// because clients often join a base URL that ends in a slash with a path that begins with one. So is a trailing slash,
-/// unless a name could follow it. Inside keys and lock names, every slash counts.
+/// Removes redundant slashes from a request path, and decodes reserved names. Extra leading slashes are
+/// redundant, because clients often join a base URL that ends in a slash with a path that begins with one. So
+/// is a trailing slash, unless a name could follow it. Inside keys and lock names, every slash counts.
 pub(super) fn normalize<'a>(path: &'a str, query: Option<&str>) -> Cow<'a, str> {
     if path == "*" {
         return "/".into(); // load balancers send the path `*` with OPTIONS

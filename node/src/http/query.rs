@@ -1,5 +1,5 @@
-//! Parses query parameters. They are percent-decoded (`+` is a space), and each is allowed at most once. All endpoints
-//! except the health checks reject an unknown parameter with an error that names it.
+//! Parses query parameters. They are percent-decoded (`+` is a space), and each is allowed at most once. All
+//! endpoints except the health checks reject an unknown parameter with an error that names it.
 
 use crate::service::Consistency;
 use balsa_store::Order;
@@ -322,8 +322,8 @@ pub fn parse(query: Option<&str>, allowed: &[Param]) -> Result<Query, QueryError
     Ok(parsed)
 }
 
-/// Returns whether a health check requests details. Other systems send all kinds of parameters with their checks, and a
-/// healthy node must not fail a check because of an unknown parameter.
+/// Returns whether a health check requests details. Other systems send all kinds of parameters with their
+/// checks, and a healthy node must not fail a check because of an unknown parameter.
 pub fn is_verbose(query: Option<&str>, allowed: &[Param]) -> bool {
     let mut parts = query.unwrap_or_default().split('&');
     parts.any(|part| parse(Some(part), allowed).is_ok_and(|query| query.verbose))

@@ -1,10 +1,11 @@
 //! Key ranges: `GET` and `DELETE /v1/kv`.
 //!
-//! A range is read in pages. A page is limited in items and bytes, and has a cursor for the next page. The cursor
-//! contains the revision, so that all pages show the same state. A range is deleted in batches, each at its own
-//! revision, so that other requests are not held up. A retry with the same request ID replays the results of the
-//! finished batches, and continues from there. A replay goes through the log and is as slow as the batch itself, so
-//! clients that retry send each batch as a request of its own, with `one_batch` and a cursor.
+//! A range is read in pages. A page is limited in items and bytes, and has a cursor for the next page. The
+//! cursor contains the revision, so that all pages show the same state. A range is deleted in batches, each
+//! at its own revision, so that other requests are not held up. A retry with the same request ID replays the
+//! results of the finished batches, and continues from there. A replay goes through the log and is as slow as
+//! the batch itself, so clients that retry send each batch as a request of its own, with `one_batch` and a
+//! cursor.
 
 use super::body;
 use super::conditions;
@@ -38,8 +39,8 @@ use std::time::{Duration, Instant};
 const PAGE_ITEMS_MAX: u64 = 1_000;
 /// Maximum number of keys that one `?count_only` request counts.
 const COUNT_MAX: u64 = 100_000;
-/// A search for a range's first existing key counts as slow above this duration, because repeating it while the delete
-/// is applied would hold up other writes.
+/// A search for a range's first existing key counts as slow above this duration, because repeating it while
+/// the delete is applied would hold up other writes.
 const SLOW_SEARCH: Duration = Duration::from_millis(5);
 
 /// A range of keys, with an inclusive start and an exclusive end. Without an end, it includes all later keys.
@@ -75,8 +76,8 @@ impl KeyInterval {
             .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
     }
 
-    /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty if
-    /// `first` is `None`.
+    /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty
+    /// if `first` is `None`.
     fn beginning_at(self, first: Option<Bytes>) -> KeyInterval {
         match first {
             Some(key) => KeyInterval { start: key, end: self.end },
@@ -197,8 +198,8 @@ struct PageResponse {
 }
 
 impl PageResponse {
-    /// Serializes a page's items one by one, and ends the page early if it grows too large. JSON escaping can make a
-    /// value up to six times as long.
+    /// Serializes a page's items one by one, and ends the page early if it grows too large. JSON escaping can
+    /// make a value up to six times as long.
     fn new(page: &Page, keys_only: bool, revision: u64) -> PageResponse {
         let (mut items, mut bytes, mut last) = (Vec::with_capacity(page.items.len()), 0, None);
         for (key, value) in &page.items {
@@ -293,8 +294,9 @@ fn remaining_range(span: KeyInterval, query: &Query) -> Result<KeyInterval, Http
     Ok(span.beginning_at(Some(cursor.key)))
 }
 
-/// Moves the start of a range delete to the range's first existing key if that key took long to find, because many keys
-/// before it were deleted. Otherwise applying the deletion would repeat the search, and all writes would wait for it.
+/// Moves the start of a range delete to the range's first existing key if that key took long to find, because
+/// many keys before it were deleted. Otherwise applying the deletion would repeat the search, and all writes
+/// would wait for it.
 async fn skip_tombstones(context: &RequestContext, span: KeyInterval) -> Result<KeyInterval, Error> {
     let over = span.scope();
     context.authorize(Permission::Write, over).await?;

@@ -52,14 +52,15 @@ impl AdmittedWrite<'_> {
         self.context.write(operation, WriteOptions { request_id, permit: Some(&self.permit), reverts: None })
     }
 
-    /// Returns the options for one of the several operations of this request, counted from 0. A retry of the request replays
-    /// the results of the finished ones.
+    /// Returns the options for one of the several operations of this request, counted from 0. A retry of the
+    /// request replays the results of the finished ones.
     pub(super) fn options_of_part(&self, part: u64) -> WriteOptions<'_> {
         let request_id = self.request_id.as_ref().map(|request| id_of_part(request, part));
         WriteOptions { request_id, permit: Some(&self.permit), reverts: None }
     }
 
-    /// Executes an operation with [`Self::options_of_part`]. `reverts` is the oldest revision that the rest of a revert needs.
+    /// Executes an operation with [`Self::options_of_part`]. `reverts` is the oldest revision that the rest
+    /// of a revert needs.
     pub(super) fn execute_part<T: WriteResult>(
         &self,
         part: u64,
@@ -70,7 +71,8 @@ impl AdmittedWrite<'_> {
     }
 }
 
-/// Returns the ID for a part of a request. After the first part, it is an idempotency key that no client can send.
+/// Returns the ID for a part of a request. After the first part, it is an idempotency key that no client can
+/// send.
 fn id_of_part(request: &RequestId, part: u64) -> RequestId {
     let (name, fingerprint) = match request {
         _ if part == 0 => return request.clone(),
@@ -82,8 +84,9 @@ fn id_of_part(request: &RequestId, part: u64) -> RequestId {
     RequestId::Key(IdempotencyKey { key: format!("{name}\0{part}"), fingerprint })
 }
 
-/// Passes a write through admission control and reads its body of at most `limit_bytes`. Memory for a large body is
-/// reserved only when the client has begun to send it, so that slow clients do not hold up other clients.
+/// Passes a write through admission control and reads its body of at most `limit_bytes`. Memory for a large
+/// body is reserved only when the client has begun to send it, so that slow clients do not hold up other
+/// clients.
 pub(super) async fn read_write<'a>(
     context: &'a RequestContext,
     head: &RequestHead,
@@ -102,8 +105,8 @@ pub(super) async fn read_write<'a>(
     Ok(AdmittedWrite { body, request_id, context, permit })
 }
 
-/// Executes a write whose body must be missing or an empty object. Returns the result, and whether it was replayed from
-/// an earlier attempt.
+/// Executes a write whose body must be missing or an empty object. Returns the result, and whether it was
+/// replayed from an earlier attempt.
 pub(super) async fn write_without_body<T: WriteResult>(
     context: &RequestContext,
     head: &RequestHead,
@@ -120,8 +123,8 @@ pub(super) async fn read_small(context: &RequestContext, body: Body) -> Result<B
     read(context, body, SMALL_BYTES, |_| Ok(())).await
 }
 
-/// Reads all of `body`, which must have at most `limit_bytes` and arrive within the request timeout. Calls `reserve` with the
-/// total capacity before it uses more memory than [`SMALL_BYTES`].
+/// Reads all of `body`, which must have at most `limit_bytes` and arrive within the request timeout. Calls
+/// `reserve` with the total capacity before it uses more memory than [`SMALL_BYTES`].
 async fn read(
     context: &RequestContext,
     mut body: Body,
@@ -148,8 +151,8 @@ async fn read(
             if bytes > limit_bytes {
                 return Err(BodyError::TooLarge { limit: Limit::BodyBytes, what: "body", limit_bytes }.into());
             }
-            // Without a `Content-Length`, memory for the body is reserved incrementally, because most bodies are far
-            // smaller than the size limit.
+            // Without a `Content-Length`, memory for the body is reserved incrementally, because most bodies
+            // are far smaller than the size limit.
             let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
             let capacity = capacity.clamp(bytes, limit_bytes);
             if bytes > SMALL_BYTES {
@@ -171,9 +174,11 @@ async fn read(
     }
 }
 
-/// Arranges for the unread part of a request's body to be sent to the returned receiver when the handler drops it.
+/// Arranges for the unread part of a request's body to be sent to the returned receiver when the handler
+/// drops it.
 ///
-/// Returns `None` if there is no body, or with `Expect: 100-continue`, where reading would tell the client to send it.
+/// Returns `None` if there is no body, or with `Expect: 100-continue`, where reading would tell the client to
+/// send it.
 pub(super) fn recover_unread(request: &mut Request) -> Option<oneshot::Receiver<Body>> {
     if request.body().is_end_stream() || request.headers().contains_key(EXPECT) {
         return None;
@@ -218,8 +223,8 @@ impl Drop for RecoverableBody {
     }
 }
 
-/// Reads and discards the rest of a rejected request's body, within limits. A client whose connection closes while it is still
-/// sending would see a reset instead of the response.
+/// Reads and discards the rest of a rejected request's body, within limits. A client whose connection closes
+/// while it is still sending would see a reset instead of the response.
 pub(super) async fn drain(mut body: Body) {
     if body.size_hint().lower() > DRAIN_BYTES {
         return;

@@ -1,9 +1,9 @@
 //! The relay that sends the body of a watch response. No other response uses it.
 //!
-//! Hyper keeps buffers of 16 KiB and more on each connection. With ten thousand watchers, these buffers would take most
-//! of the node's memory. So once hyper has sent the headers of a response that is marked [`Relayed`], this module takes
-//! over the connection and writes the body as chunks (RFC 9112 section 7.1). From then on, input is only read to detect
-//! a disconnect.
+//! Hyper keeps buffers of 16 KiB and more on each connection. With ten thousand watchers, these buffers would
+//! take most of the node's memory. So once hyper has sent the headers of a response that is marked
+//! [`Relayed`], this module takes over the connection and writes the body as chunks (RFC 9112 section 7.1).
+//! From then on, input is only read to detect a disconnect.
 
 use crate::service::ClientStream;
 use axum::body::{Body, BodyDataStream};
@@ -59,8 +59,8 @@ impl HeadState {
     }
 }
 
-/// Takes the body of a [`Relayed`] response, and leaves hyper a placeholder that never yields. Hyper polls a body only
-/// after it has written the headers, so the placeholder records in `head` that they are written.
+/// Takes the body of a [`Relayed`] response, and leaves hyper a placeholder that never yields. Hyper polls a
+/// body only after it has written the headers, so the placeholder records in `head` that they are written.
 pub(super) fn take(response: &mut Response, head: &Arc<HeadState>, is_chunked: bool) -> Option<Handover> {
     response.extensions().get::<Relayed>()?;
     let head = Arc::clone(head);
@@ -103,15 +103,16 @@ pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_ti
             stream.flush().await?; // flush, because TLS may buffer the last record
             std::io::Result::Ok(())
         };
-        // A client that stops reading is disconnected, and can resume its watch from the last event that it received.
+        // A client that stops reading is disconnected, and can resume its watch from the last event that it
+        // received.
         if !matches!(timeout(write_timeout, writing).await, Ok(Ok(()))) || has_ended {
             return;
         }
     }
 }
 
-/// Waits for the next body frame and joins it with all further frames that are ready. Also returns whether the body has
-/// ended.
+/// Waits for the next body frame and joins it with all further frames that are ready. Also returns whether
+/// the body has ended.
 async fn gather(body: &mut BodyDataStream) -> (Bytes, bool) {
     let mut ready: Vec<Bytes> = Vec::new();
     let has_ended = poll_fn(|cx| {

@@ -1,9 +1,9 @@
-//! Request IDs, by which the retry of a write is recognised: `Idempotency-Key` or `Balsa-Session`, with a fingerprint
-//! of the request.
+//! Request IDs, by which the retry of a write is recognised: `Idempotency-Key` or `Balsa-Session`, with a
+//! fingerprint of the request.
 //!
-//! The fingerprint is stored with the recorded responses, in snapshots and on disk, so its definition never changes
-//! within a command version. It covers everything that the response depends on, each part with its length, so that
-//! different requests never produce the same bytes.
+//! The fingerprint is stored with the recorded responses, in snapshots and on disk, so its definition never
+//! changes within a command version. It covers everything that the response depends on, each part with its
+//! length, so that different requests never produce the same bytes.
 
 use balsa_store::command::{IdempotencyKey, RequestId, SessionRequest};
 use bytes::Bytes;
@@ -40,8 +40,8 @@ pub(super) enum RequestIdError {
     },
 }
 
-/// The parsed `Idempotency-Key` or `Balsa-Session` header. The request's fingerprint is added once the body has been
-/// read.
+/// The parsed `Idempotency-Key` or `Balsa-Session` header. The request's fingerprint is added once the body
+/// has been read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum RequestIdHeader {
     /// The value of an `Idempotency-Key` header.
@@ -87,8 +87,8 @@ pub(super) fn parse(headers: &HeaderMap) -> Result<Option<RequestIdHeader>, Requ
     Ok(Some(RequestIdHeader::Session { session, sequence, lowest_unfinished }))
 }
 
-/// Rejects `Idempotency-Key` and `Balsa-Session` on a request whose response is not recorded, because a retry could not
-/// be recognised.
+/// Rejects `Idempotency-Key` and `Balsa-Session` on a request whose response is not recorded, because a retry
+/// could not be recognised.
 pub(super) fn reject(headers: &HeaderMap) -> Result<(), RequestIdError> {
     for header in [KEY, SESSION] {
         if headers.contains_key(&header) {
@@ -99,8 +99,8 @@ pub(super) fn reject(headers: &HeaderMap) -> Result<(), RequestIdError> {
 }
 
 impl RequestIdHeader {
-    /// Combines the `Idempotency-Key` or `Balsa-Session` header with the request's fingerprint into the request ID that
-    /// is stored in the Raft log.
+    /// Combines the `Idempotency-Key` or `Balsa-Session` header with the request's fingerprint into the
+    /// request ID that is stored in the Raft log.
     pub(super) fn into_request_id(
         self,
         method: &Method,
@@ -118,7 +118,8 @@ impl RequestIdHeader {
     }
 }
 
-/// Returns a request's fingerprint: the XXH3-128 hash of its method, target, content type, conditions and body.
+/// Returns a request's fingerprint: the XXH3-128 hash of its method, target, content type, conditions and
+/// body.
 fn fingerprint(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Bytes {
     let header = |name| headers.get(name).map_or(&b""[..], |value| value.as_bytes());
     let target = uri.path_and_query().map_or("", |target| target.as_str());

@@ -31,8 +31,8 @@ const OPENAPI: &[u8] = include_bytes!("../../../docs/openapi.json");
 pub struct HttpApi {
     pub(super) service: Arc<Service>,
     router: Router,
-    /// The cached response headers for the node's latest status. The first response after a status change replaces
-    /// them.
+    /// The cached response headers for the node's latest status. The first response after a status change
+    /// replaces them.
     status_headers: ArcSwap<StatusHeaders>,
 }
 
@@ -65,8 +65,8 @@ impl HttpApi {
     /// Adds the headers that every response has.
     pub(super) fn add_common_headers(&self, mut response: Response) -> Response {
         let headers = response.headers_mut();
-        // Without `Cache-Control: no-store`, caches would guess a lifetime (RFC 9111 section 4.2.2), and confuse the
-        // representations of a key, which share one `ETag`.
+        // Without `Cache-Control: no-store`, caches would guess a lifetime (RFC 9111 section 4.2.2), and
+        // confuse the representations of a key, which share one `ETag`.
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
         if self.service.is_stopping() {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
@@ -84,7 +84,8 @@ impl HttpApi {
     }
 }
 
-/// Returns the CORS policy for an allowed origin. It excludes cookies and stored passwords, so a page must present its own token.
+/// Returns the CORS policy for an allowed origin. It excludes cookies and stored passwords, so a page must
+/// present its own token.
 fn cors() -> CorsLayer {
     CorsLayer::very_permissive()
         .allow_credentials(false)
@@ -95,8 +96,8 @@ fn cors() -> CorsLayer {
 fn router(service: &Arc<Service>) -> Router {
     let endpoint = |route, handlers: MethodRouter<RouteState>| -> MethodRouter {
         let state = RouteState { service: Arc::clone(service), route };
-        // Provide the state before adding the middleware layer, so that axum builds each wrapped handler once instead
-        // of for every request.
+        // Provide the state before adding the middleware layer, so that axum builds each wrapped handler once
+        // instead of for every request.
         handlers.with_state(state.clone()).layer(from_fn_with_state(state, middleware::observe))
     };
     let unknown = || endpoint(Route::Nothing, any(not_found));
@@ -114,8 +115,8 @@ fn router(service: &Arc<Service>) -> Router {
             Route::KvKey | Route::Increment | Route::Lock => {
                 router.route(before, endpoint(route, any(name_missing)))
             }
-            // Route a path with an empty ID in the middle to "not found", because axum would otherwise accept the empty
-            // ID.
+            // Route a path with an empty ID in the middle to "not found", because axum would otherwise accept
+            // the empty ID.
             _ if !after.is_empty() => router.route(&format!("{before}{after}"), unknown()),
             _ => router,
         };

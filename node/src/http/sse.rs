@@ -1,7 +1,7 @@
 //! Encodes watch events as server-sent events (WHATWG HTML standard, section 9.2).
 //!
-//! Event data may contain line breaks, because JSON values are kept byte for byte. Each line becomes its own `data:`
-//! field. Clients join the lines with line feeds, which does not change the meaning of the JSON.
+//! Event data may contain line breaks, because JSON values are kept byte for byte. Each line becomes its own
+//! `data:` field. Clients join the lines with line feeds, which does not change the meaning of the JSON.
 
 use super::item::{self, Item, Key, Previous};
 use crate::watch::{Event, EventKind, Revision};
@@ -13,11 +13,12 @@ use std::sync::Arc;
 /// The content type of a stream of server-sent events.
 pub(super) const CONTENT_TYPE: &str = "text/event-stream";
 
-/// The size limit of a frame. The relay copies frames, and must not copy a whole large event for each watcher.
+/// The size limit of a frame. The relay copies frames, and must not copy a whole large event for each
+/// watcher.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// The events of a revision as server-sent events, in slices of the encoding that all watchers share. Only the revision's last
-/// event has an `id` field.
+/// The events of a revision as server-sent events, in slices of the encoding that all watchers share. Only
+/// the revision's last event has an `id` field.
 #[derive(Default)]
 pub(super) struct Frames {
     events: std::vec::IntoIter<Arc<Event>>,

@@ -1,4 +1,5 @@
-//! `GET /v1/top`: the heaviest callers and prefixes. It needs no quorum, so that it works in an overloaded cluster.
+//! `GET /v1/top`: the heaviest callers and prefixes. It needs no quorum, so that it works in an overloaded
+//! cluster.
 
 use super::error::HttpError;
 use super::extract::RequestHead;

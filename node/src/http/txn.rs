@@ -1,6 +1,7 @@
 //! `POST /v1/txn`: a transaction, with conditions and operations on several keys at one revision.
 //!
-//! Each condition and operation is parsed separately, so that an error can name the invalid one by its JSON path.
+//! Each condition and operation is parsed separately, so that an error can name the invalid one by its JSON
+//! path.
 
 use super::body::{self, BodyError};
 use super::error::HttpError;
@@ -103,7 +104,8 @@ pub(super) fn body_bytes_max(limits: &Limits) -> usize {
     base64::encoded_len(limits.untyped_value_bytes()).max(limits.escaped_value_bytes()) + ENVELOPE_BYTES
 }
 
-/// Checks that all values that a transaction writes or compares together fit within the size limit of a single value.
+/// Checks that all values that a transaction writes or compares together fit within the size limit of a
+/// single value.
 fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
     let size = |value: &[u8], is_json: bool| if is_json { unescaped_len(value) } else { value.len() };
     let mut bytes = 0;
@@ -125,8 +127,8 @@ fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
     Ok(())
 }
 
-/// Limits the range reads in each branch of a transaction. Their results are recorded for retries, and must fit into a
-/// message between nodes, including each item's metadata.
+/// Limits the range reads in each branch of a transaction. Their results are recorded for retries, and must
+/// fit into a message between nodes, including each item's metadata.
 fn check_ranges(txn: &Txn) -> Result<(), TxnRejected> {
     for (branch, ops) in [("then", &txn.then), ("else", &txn.otherwise)] {
         let mut items = 0;
@@ -170,8 +172,8 @@ fn parse_txn(context: &RequestContext, parts: &RawTxn) -> Result<Txn, HttpError>
 fn parse_part<T: DeserializeOwned>(path: &str, part: &RawValue) -> Result<T, HttpError> {
     serde_json::from_str(part.get()).map_err(|error| {
         let why = body::describe_json_error(&error);
-        // Drop the JSON parser's line and column, which are relative to one condition or operation instead of the whole
-        // request.
+        // Drop the JSON parser's line and column, which are relative to one condition or operation instead of
+        // the whole request.
         at_path(path, invalid("", why.rsplit_once(" at line ").map_or(&why[..], |(why, _)| why)))
     })
 }
@@ -194,7 +196,8 @@ fn parse_op(path: &str, part: &RawValue) -> Result<Op, HttpError> {
     })
 }
 
-/// An invalid condition, operation or field of a transaction: its JSON path relative to its parent, and the reason.
+/// An invalid condition, operation or field of a transaction: its JSON path relative to its parent, and the
+/// reason.
 type Invalid = (String, String);
 
 fn at_path(path: &str, (below, why): Invalid) -> HttpError {
@@ -316,7 +319,8 @@ enum OpResult<'a> {
     Range { items: Vec<Item<'a>>, more: bool },
 }
 
-/// Combines the result of a transaction's operation with the operation's key, which the store does not repeat.
+/// Combines the result of a transaction's operation with the operation's key, which the store does not
+/// repeat.
 fn op_result<'a>(result: &'a TxnResult, op: &'a TxnOp) -> Option<OpResult<'a>> {
     let key: &[u8] = match &op.kind {
         Some(TxnOpKind::Get(key) | TxnOpKind::Delete(key)) => key,

@@ -1,4 +1,5 @@
-//! `POST /v1/undo`: reverts one batch of the keys that a set of revisions changed, and keeps all other writes.
+//! `POST /v1/undo`: reverts one batch of the keys that a set of revisions changed, and keeps all other
+//! writes.
 
 use super::error::{HttpError, denial};
 use super::extract::RequestHead;
@@ -45,7 +46,8 @@ pub(super) async fn post(
     let expected = r#"{"revisions": "2-4,7", "prefix"?: PREFIX, "cursor"?: CURSOR, "dry_run"?: true}"#;
     let undo = Arc::new(Undo::new(&context, body::parse(&write.body, expected)?)?);
     let mut written = Revisions::default();
-    // Each conflict removes a key from the write, and only earlier attempts can be replayed, so this loop ends.
+    // Each conflict removes a key from the write, and only earlier attempts can be replayed, so this loop
+    // ends.
     for attempt in 0.. {
         let (mut batch, mut response) = plan(&context, &undo).await?;
         let has_room = check_space(&context, &undo, &batch);
@@ -161,7 +163,8 @@ impl Undo {
     }
 }
 
-/// Plans the batch on the current state. Also returns the parts of the response that the batch does not determine.
+/// Plans the batch on the current state. Also returns the parts of the response that the batch does not
+/// determine.
 async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch, RevertAnswer), Error> {
     context.prepare_read(Consistency::Linearizable, Permission::Read, undo.scope()).await?;
     let (view, undo) = (
@@ -190,8 +193,8 @@ async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch
     context.read_history(read).await
 }
 
-/// Fails if a batch would not fit. A revert of several batches must not fill the store, because the cluster would then make room
-/// by compacting the history that the other batches need.
+/// Fails if a batch would not fit. A revert of several batches must not fill the store, because the cluster
+/// would then make room by compacting the history that the other batches need.
 fn check_space(context: &RequestContext, undo: &Undo, batch: &RevertBatch) -> Result<(), Error> {
     if batch.stored_bytes == 0 {
         return Ok(());

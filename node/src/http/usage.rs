@@ -1,6 +1,8 @@
-//! `GET /v1/usage`: the space that the folders under a prefix take, measured by scanning one view of the store.
+//! `GET /v1/usage`: the space that the folders under a prefix take, measured by scanning one view of the
+//! store.
 //!
-//! The store retains the values at its oldest revision, and those that were put since. History is the part that is not current.
+//! The store retains the values at its oldest revision, and those that were put since. History is the part
+//! that is not current.
 
 use super::error::HttpError;
 use super::extract::RequestHead;

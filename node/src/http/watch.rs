@@ -1,8 +1,8 @@
 //! `GET /v1/watch`: changes as server-sent events.
 //!
 //! The response is a streaming body that asks the service's [`Watch`] for the next events whenever the
-//! connection can send more. A client that does not read is disconnected after a while, and can resume from history
-//! with `Last-Event-ID`.
+//! connection can send more. A client that does not read is disconnected after a while, and can resume from
+//! history with `Last-Event-ID`.
 
 use super::conditions;
 use super::error::HttpError;
@@ -86,8 +86,8 @@ fn is_event_source(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(accepts))
 }
 
-/// Tells an `EventSource` to reconnect. This response replaces a 503, because any status but 200 stops an `EventSource`
-/// for good (WHATWG HTML standard, section 9.2.3).
+/// Tells an `EventSource` to reconnect. This response replaces a 503, because any status but 200 stops an
+/// `EventSource` for good (WHATWG HTML standard, section 9.2.3).
 pub(super) fn retry_later(why: &str) -> Response {
     ([(CONTENT_TYPE, sse::CONTENT_TYPE)], sse::retry_later(why)).into_response()
 }

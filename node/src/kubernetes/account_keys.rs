@@ -1,5 +1,5 @@
-//! Fetches the public keys that verify Kubernetes service account tokens. The keys are cached in the data directory, so
-//! that a node can start while the API server is down.
+//! Fetches the public keys that verify Kubernetes service account tokens. The keys are cached in the data
+//! directory, so that a node can start while the API server is down.
 
 use super::Api;
 use super::error::{ApiError, FileError};
@@ -17,8 +17,8 @@ use std::time::Duration;
 const CACHE_FILE: &str = "service-account-keys.json";
 /// Minimum time between two fetches of the service account keys.
 const FETCH_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which the service account keys are refreshed even if no token refers to an unknown key, so that revoked
-/// keys are dropped.
+/// Interval at which the service account keys are refreshed even if no token refers to an unknown key, so
+/// that revoked keys are dropped.
 const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Returns a task that keeps `accounts` supplied with the Kubernetes cluster's current service account keys.
@@ -33,8 +33,8 @@ pub fn follow_account_keys(
     follow(api, config.kubernetes_jwks.clone(), issuers, folder, accounts)
 }
 
-/// Refreshes the service account keys forever, from `file` if given and otherwise from the API server. Tokens are
-/// accepted from `issuers` and from the issuer of the Pod's own token.
+/// Refreshes the service account keys forever, from `file` if given and otherwise from the API server. Tokens
+/// are accepted from `issuers` and from the issuer of the Pod's own token.
 async fn follow(
     api: Api,
     file: Option<PathBuf>,

@@ -1,9 +1,10 @@
-//! A minimal Kubernetes API client that reads the node's StatefulSet, and reads and writes the bootstrap marker.
+//! A minimal Kubernetes API client that reads the node's StatefulSet, and reads and writes the bootstrap
+//! marker.
 //!
-//! Each request opens its own connection, because requests are rare: the leader sends about two per second, and other
-//! nodes fewer. The token and the CA certificate are reread for each request, because Kubernetes rotates them. The
-//! requests for the cluster key, the service account keys and the roles are in `key_secret.rs`, `account_keys.rs` and
-//! `roles.rs`.
+//! Each request opens its own connection, because requests are rare: the leader sends about two per second,
+//! and other nodes fewer. The token and the CA certificate are reread for each request, because Kubernetes
+//! rotates them. The requests for the cluster key, the service account keys and the roles are in
+//! `key_secret.rs`, `account_keys.rs` and `roles.rs`.
 
 use super::decide::{StatefulSet, StatefulSetLookup};
 use super::error::{ApiError, FileError, RequestError};
@@ -42,8 +43,8 @@ pub struct Api {
     stateful_set: Arc<str>,
 }
 
-/// The bootstrap marker: a ConfigMap that records which cluster was bootstrapped in this StatefulSet. It is stored
-/// outside the members' volumes, so it survives their loss.
+/// The bootstrap marker: a ConfigMap that records which cluster was bootstrapped in this StatefulSet. It is
+/// stored outside the members' volumes, so it survives their loss.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MarkContents {
     /// The ID of the bootstrapped cluster, or `None` before the first bootstrap.
@@ -151,8 +152,8 @@ struct MarkData {
 }
 
 impl Api {
-    /// Creates a client from the API server's URL, the directory with the Pod's credentials, and the StatefulSet's
-    /// name.
+    /// Creates a client from the API server's URL, the directory with the Pod's credentials, and the
+    /// StatefulSet's name.
     pub fn new(url: &str, account: PathBuf, stateful_set: &str) -> Api {
         Api {
             url: url.trim_end_matches('/').into(),
@@ -166,7 +167,8 @@ impl Api {
         self.name_of("founding")
     }
 
-    /// Returns the name of an object that the Helm chart creates: the StatefulSet's name with the suffix `what`.
+    /// Returns the name of an object that the Helm chart creates: the StatefulSet's name with the suffix
+    /// `what`.
     pub(super) fn name_of(&self, what: &str) -> String {
         format!("{}-{what}", self.stateful_set)
     }
@@ -192,9 +194,9 @@ impl Api {
         }
     }
 
-    /// Returns the member slots and peer addresses of the StatefulSet's other Pods, derived by replacing the ordinal in
-    /// `own_address`. The list is empty if `own_address` is not a Pod's DNS name. Returns `None` if the StatefulSet
-    /// cannot be read.
+    /// Returns the member slots and peer addresses of the StatefulSet's other Pods, derived by replacing the
+    /// ordinal in `own_address`. The list is empty if `own_address` is not a Pod's DNS name. Returns `None`
+    /// if the StatefulSet cannot be read.
     pub async fn peers(&self, own_address: &str, own_slot: u32) -> Option<Vec<(u32, String)>> {
         match self.stateful_set().await {
             StatefulSetLookup::Found(set) => {
@@ -213,14 +215,14 @@ impl Api {
         }
     }
 
-    /// Returns whether the bootstrap marker (the ConfigMap that records the cluster's ID) can be read and names a
-    /// cluster.
+    /// Returns whether the bootstrap marker (the ConfigMap that records the cluster's ID) can be read and
+    /// names a cluster.
     pub async fn has_mark(&self) -> bool {
         self.mark().await.is_ok_and(|mark| mark.cluster.is_some())
     }
 
-    /// Writes the ID `cluster` to the bootstrap marker ConfigMap, unless the ConfigMap has changed since `read` was
-    /// fetched.
+    /// Writes the ID `cluster` to the bootstrap marker ConfigMap, unless the ConfigMap has changed since
+    /// `read` was fetched.
     pub async fn write_mark(
         &self,
         read: &MarkContents,

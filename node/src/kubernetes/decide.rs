@@ -1,18 +1,18 @@
 //! Pure rules that decide which member the leader removes after a StatefulSet is scaled in.
 //!
-//! - A decision needs a freshly read StatefulSet with at least one replica. No member is removed if the StatefulSet is
-//!   missing, being deleted or scaled to zero, or if the API server does not respond, because the Pods may come back
-//!   with their volumes.
-//! - Members are removed one at a time, and only by a leader that stays. A leader that is itself scaled in first
-//!   transfers leadership to a voter that stays.
-//! - No member is removed until the replica count has been stable for `ENDPOINT_REMOVAL_DELAY`. Until then, Services
-//!   may still route clients to the departing Pods, and a removed member cannot serve them. The delay also leaves time
-//!   to correct a mistyped replica count.
-//! - The least valuable member is removed first: learners, then unresponsive voters, then the highest slot, which
-//!   matches the order in which a StatefulSet deletes Pods.
+//! - A decision needs a freshly read StatefulSet with at least one replica. No member is removed if the
+//!   StatefulSet is missing, being deleted or scaled to zero, or if the API server does not respond, because
+//!   the Pods may come back with their volumes.
+//! - Members are removed one at a time, and only by a leader that stays. A leader that is itself scaled in
+//!   first transfers leadership to a voter that stays.
+//! - No member is removed until the replica count has been stable for `ENDPOINT_REMOVAL_DELAY`. Until then,
+//!   Services may still route clients to the departing Pods, and a removed member cannot serve them. The
+//!   delay also leaves time to correct a mistyped replica count.
+//! - The least valuable member is removed first: learners, then unresponsive voters, then the highest slot,
+//!   which matches the order in which a StatefulSet deletes Pods.
 //!
-//! This module does not check whether a removal would lose the quorum. The engine rejects such a removal, and the
-//! leader retries later.
+//! This module does not check whether a removal would lose the quorum. The engine rejects such a removal, and
+//! the leader retries later.
 
 use super::ENDPOINT_REMOVAL_DELAY;
 use balsa_engine::status::{MemberStatus, Status};
@@ -83,8 +83,8 @@ impl StatefulSetLookup {
         }
     }
 
-    /// Returns whether the StatefulSet includes the Pod for member slot `slot`. `Ok(false)` means that the Pod was
-    /// scaled in.
+    /// Returns whether the StatefulSet includes the Pod for member slot `slot`. `Ok(false)` means that the
+    /// Pod was scaled in.
     pub fn wants(&self, slot: u32) -> Result<bool, Inconclusive> {
         self.conclusive().map(|set| set.wants(slot))
     }
@@ -106,7 +106,8 @@ pub enum Decision {
         /// The member slot (Pod ordinal) of the member to remove.
         slot: u32,
     },
-    /// Transfer leadership, because the leader's own Pod was scaled in. The new leader continues the removals.
+    /// Transfer leadership, because the leader's own Pod was scaled in. The new leader continues the
+    /// removals.
     HandOver {
         /// The ID of the new leader.
         to: NodeId,
@@ -146,8 +147,8 @@ impl fmt::Display for NoChangeReason {
     }
 }
 
-/// Returns the leader's next step toward a membership that matches the StatefulSet. `unchanged_for` is how long the
-/// leader has seen the same set of desired Pods.
+/// Returns the leader's next step toward a membership that matches the StatefulSet. `unchanged_for` is how
+/// long the leader has seen the same set of desired Pods.
 pub fn decide(seen: &StatefulSetLookup, unchanged_for: Duration, status: &Status) -> Decision {
     let set = match seen.conclusive() {
         Ok(set) => set,

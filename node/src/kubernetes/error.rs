@@ -8,7 +8,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// An error from reading or writing a Kubernetes object. Callers retry, because any of these conditions can be temporary.
+/// An error from reading or writing a Kubernetes object. Callers retry, because any of these conditions can
+/// be temporary.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     /// A request to the API server at this URL got no response.

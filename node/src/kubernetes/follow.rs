@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 
 /// Interval at which the leader reads its StatefulSet.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before the next read of the StatefulSet after a membership change. It is short because more changes may be
-/// pending.
+/// Delay before the next read of the StatefulSet after a membership change. It is short because more changes
+/// may be pending.
 const NEXT_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for one member removal or leadership transfer.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs forever. While this node is the leader, removes the members that were scaled in and repairs the bootstrap marker.
+/// Runs forever. While this node is the leader, removes the members that were scaled in and repairs the
+/// bootstrap marker.
 pub async fn follow(api: Api, handle: Handle) {
     let mut follower = Reconciler {
         api,
@@ -38,12 +39,14 @@ pub async fn follow(api: Api, handle: Handle) {
 struct Reconciler {
     api: Api,
     handle: Handle,
-    /// The last term in which this node was the leader. The rest of the reconcile state is reset when the term changes.
+    /// The last term in which this node was the leader. The rest of the reconcile state is reset when the
+    /// term changes.
     term: Term,
     /// The first ordinal and replica count last read from the StatefulSet. `since` is when they last changed.
     wanted: Option<(u32, u32)>,
     since: Instant,
-    /// Whether this leader has verified, in this term, that the bootstrap marker ConfigMap names this cluster.
+    /// Whether this leader has verified, in this term, that the bootstrap marker ConfigMap names this
+    /// cluster.
     marked: bool,
     told: LastWarning,
     mark_warning: LastWarning,
@@ -126,8 +129,8 @@ impl Reconciler {
         }
     }
 
-    /// Rewrites the bootstrap marker if it is missing or names another cluster, such as the one that this cluster was
-    /// recovered from. Does nothing once the marker was verified in this term.
+    /// Rewrites the bootstrap marker if it is missing or names another cluster, such as the one that this
+    /// cluster was recovered from. Does nothing once the marker was verified in this term.
     async fn maybe_mark(&mut self) {
         let Some(cluster) = self.handle.status().cluster.filter(|_| !self.marked) else { return };
         match mark(&self.api, cluster).await {
@@ -185,10 +188,11 @@ async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
     }
 }
 
-/// Resolves once the StatefulSet includes the Pod of `slot`, so that a node that was removed while running can rejoin.
+/// Resolves once the StatefulSet includes the Pod of `slot`, so that a node that was removed while running
+/// can rejoin.
 ///
-/// Kubernetes usually stops such a Pod soon. But if the StatefulSet was scaled out again immediately, or an operator
-/// removed the member by hand, the Pod would otherwise stay idle forever.
+/// Kubernetes usually stops such a Pod soon. But if the StatefulSet was scaled out again immediately, or an
+/// operator removed the member by hand, the Pod would otherwise stay idle forever.
 pub async fn wanted_again(api: &Api, slot: u32) {
     loop {
         if api.stateful_set().await.wants(slot) == Ok(true) {

@@ -1,5 +1,5 @@
-//! Stores the cluster key in a Kubernetes Secret, and publishes the CA certificates for clients in a ConfigMap. The
-//! Helm chart creates both objects empty, and the nodes fill them.
+//! Stores the cluster key in a Kubernetes Secret, and publishes the CA certificates for clients in a
+//! ConfigMap. The Helm chart creates both objects empty, and the nodes fill them.
 
 use super::api::PatchOutcome;
 use super::{Api, ApiError};
@@ -9,8 +9,8 @@ use serde_json::json;
 
 /// Name of the Secret's field that holds the cluster key.
 const KEY: &str = "cluster.key";
-/// Field that `kubectl balsa restore` adds to the bootstrap marker if the backup may contain roles. The restored cluster
-/// then needs a key, because the roles would lock out nodes that have none.
+/// Field that `kubectl balsa restore` adds to the bootstrap marker if the backup may contain roles. The
+/// restored cluster then needs a key, because the roles would lock out nodes that have none.
 const NEEDS_KEY: &str = "needs_key";
 
 /// The node's state that determines whether it may fill an empty cluster key Secret.
@@ -18,18 +18,19 @@ const NEEDS_KEY: &str = "needs_key";
 pub struct KeyBootstrap<'a> {
     /// The copy of the cluster key from the node's data directory, if any.
     pub copy: Option<&'a [u8]>,
-    /// Whether the node's data directory has an identity file, which means that it has begun to bootstrap or join a
-    /// cluster.
+    /// Whether the node's data directory has an identity file, which means that it has begun to bootstrap or
+    /// join a cluster.
     pub is_member: bool,
     /// Whether the node has the lowest member slot among the initial members.
     pub is_first: bool,
-    /// Whether the node's settings require a cluster key. If so, a key is generated even for a cluster that was
-    /// bootstrapped without one.
+    /// Whether the node's settings require a cluster key. If so, a key is generated even for a cluster that
+    /// was bootstrapped without one.
     pub needs_key: bool,
 }
 
 impl Api {
-    /// Reads the cluster key from this Secret, and fills an empty Secret if `claim` allows it. Returns `None` if the cluster has no key.
+    /// Reads the cluster key from this Secret, and fills an empty Secret if `claim` allows it. Returns `None`
+    /// if the cluster has no key.
     pub async fn cluster_key(
         &self,
         secret: &str,
@@ -49,8 +50,9 @@ impl Api {
                     if is_bootstrapped && !claim.needs_key && !self.data_needs_key().await? {
                         return Ok(None);
                     }
-                    // In an existing cluster, only a member may generate a cluster key. A new node cannot know that the
-                    // cluster has no key yet: a member with a copy would refill the Secret within seconds.
+                    // In an existing cluster, only a member may generate a cluster key. A new node cannot
+                    // know that the cluster has no key yet: a member with a copy would refill the Secret
+                    // within seconds.
                     let may_make = if is_bootstrapped { claim.is_member } else { claim.is_first };
                     if !may_make {
                         return Err(ApiError::KeyPending(secret.to_owned()));
@@ -97,8 +99,8 @@ mod tests {
     use axum::extract::Request;
     use serde_json::Value;
 
-    /// Returns the cluster key that a node with no copy on disk gets if the key's Secret is empty and the bootstrap
-    /// marker ConfigMap has the data `mark`.
+    /// Returns the cluster key that a node with no copy on disk gets if the key's Secret is empty and the
+    /// bootstrap marker ConfigMap has the data `mark`.
     async fn key_beside(mark: Value, is_member: bool) -> Result<Option<Vec<u8>>, ApiError> {
         let mark = json!({"metadata": {}, "data": mark}).to_string();
         let routes = axum::Router::new().fallback(async move |request: Request| {

@@ -1,22 +1,24 @@
 //! The `balsa-node pre-stop` command, which the kubelet runs as the Pod's preStop hook.
 //!
-//! If the Pod was scaled in, the hook waits until the leader has removed its member, because committing the removal may
-//! need that member's vote and log. In every other case (a rolling update, a drain, a deleted Pod or StatefulSet,
-//! `replicas: 0`), the Pod will come back as the same member, so the hook transfers leadership and lets it stop.
+//! If the Pod was scaled in, the hook waits until the leader has removed its member, because committing the
+//! removal may need that member's vote and log. In every other case (a rolling update, a drain, a deleted Pod
+//! or StatefulSet, `replicas: 0`), the Pod will come back as the same member, so the hook transfers
+//! leadership and lets it stop.
 //!
-//! Kubernetes stops a Pod and removes it from Services at the same time, so clients keep connecting for a while. A Pod
-//! that will come back therefore keeps serving for `ENDPOINT_REMOVAL_DELAY`. It waits longer, up to `STOP_DELAY_MAX`,
-//! in two cases that a rolling update does not prevent:
+//! Kubernetes stops a Pod and removes it from Services at the same time, so clients keep connecting for a
+//! while. A Pod that will come back therefore keeps serving for `ENDPOINT_REMOVAL_DELAY`. It waits longer, up
+//! to `STOP_DELAY_MAX`, in two cases that a rolling update does not prevent:
 //!
-//! - Another member is down or cannot acknowledge writes, so stopping this one would lose the quorum. A rolling update
-//!   does not check the other Pods before it starts.
-//! - Another Pod has only just become ready. Before Kubernetes 1.34, the update of a StatefulSet with parallel Pod
-//!   management ignores `minReadySeconds`.
+//! - Another member is down or cannot acknowledge writes, so stopping this one would lose the quorum. A
+//!   rolling update does not check the other Pods before it starts.
+//! - Another Pod has only just become ready. Before Kubernetes 1.34, the update of a StatefulSet with
+//!   parallel Pod management ignores `minReadySeconds`.
 //!
 //! These waits end early enough for a graceful shutdown within the Pod's grace period.
 //!
-//! The chart's pre-upgrade hook also runs this command, in a Pod without a node, to validate new settings with any
-//! released image. It relies on the command failing for invalid settings, and succeeding if no node responds.
+//! The chart's pre-upgrade hook also runs this command, in a Pod without a node, to validate new settings
+//! with any released image. It relies on the command failing for invalid settings, and succeeding if no node
+//! responds.
 
 use super::decide::{Inconclusive, StatefulSetLookup};
 use super::{Api, ENDPOINT_REMOVAL_DELAY};
@@ -34,8 +36,8 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which the preStop hook retries if the API server or the node does not respond, before it lets the Pod stop.
-/// The Pod may have been scaled in, and then its member should be removed first.
+/// Time for which the preStop hook retries if the API server or the node does not respond, before it lets the
+/// Pod stop. The Pod may have been scaled in, and then its member should be removed first.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for which a Pod delays a restart because the other members need it for a quorum.
 const STOP_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -51,7 +53,8 @@ pub enum StopReason {
     Removed,
     /// The Pod was scaled in, and its node is not a cluster member.
     NoMember,
-    /// The Pod was not scaled in, so it will restart as the same member. Leadership was transferred if possible.
+    /// The Pod was not scaled in, so it will restart as the same member. Leadership was transferred if
+    /// possible.
     HandedOver,
     /// The Pod's node process does not respond, so the hook has nothing to wait for.
     NodeGone,
@@ -86,7 +89,8 @@ struct PreStopTimes {
     waited: Duration,
     /// Time since the preStop hook last got responses from both the Kubernetes API server and the local node.
     silent: Duration,
-    /// Maximum time that the preStop hook delays a Pod that will restart, derived from the Pod's grace period.
+    /// Maximum time that the preStop hook delays a Pod that will restart, derived from the Pod's grace
+    /// period.
     limit: Duration,
 }
 
@@ -115,8 +119,8 @@ fn step(
     }
 }
 
-/// Waits until the Pod of the node with this configuration may stop. After a scale-in, this waits without a timeout
-/// until the member has been removed; the kubelet kills the hook when the Pod's grace period ends.
+/// Waits until the Pod of the node with this configuration may stop. After a scale-in, this waits without a
+/// timeout until the member has been removed; the kubelet kills the hook when the Pod's grace period ends.
 pub async fn wait(config: &Config) -> anyhow::Result<StopReason> {
     let api = config
         .kubernetes()
@@ -168,8 +172,9 @@ async fn wait_for(pod: &impl Pod, slot: u32, stop_time: Duration) -> StopReason 
     }
 }
 
-/// Returns the part of the Pod's grace period that the preStop hook may use, reserving `stop_time` for the node's
-/// shutdown. Shutdown rarely takes that long, so the hook always gets at least a third of the grace period.
+/// Returns the part of the Pod's grace period that the preStop hook may use, reserving `stop_time` for the
+/// node's shutdown. Shutdown rarely takes that long, so the hook always gets at least a third of the grace
+/// period.
 fn waiting_time(grace_period: Duration, stop_time: Duration) -> Duration {
     grace_period.saturating_sub(stop_time).max(grace_period / 3)
 }
@@ -253,7 +258,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Builds the cluster status that the node in member slot 0 reports, with one member for each entry of `health`.
+    /// Builds the cluster status that the node in member slot 0 reports, with one member for each entry of
+    /// `health`.
     fn told(phase: &str, leader: Option<&str>, health: &[&str]) -> ClusterAnswer {
         let member = |(id, health): (usize, &str)| {
             serde_json::json!({"id": id.to_string(), "slot": id, "membership": "voter", "leader": false, "health": health,
@@ -306,8 +312,8 @@ mod tests {
         );
     }
 
-    /// A fake Pod with a virtual clock. `says` maps the elapsed seconds to the responses of the API server and the
-    /// node.
+    /// A fake Pod with a virtual clock. `says` maps the elapsed seconds to the responses of the API server
+    /// and the node.
     struct Script<F> {
         says: F,
         waited: Cell<Duration>,
@@ -333,8 +339,8 @@ mod tests {
         }
     }
 
-    /// Runs the preStop hook for member slot 0. Returns the stop reason, the elapsed seconds and the number of attempts
-    /// to transfer leadership.
+    /// Runs the preStop hook for member slot 0. Returns the stop reason, the elapsed seconds and the number
+    /// of attempts to transfer leadership.
     async fn released(
         says: impl Fn(u64) -> (StatefulSetLookup, Option<ClusterAnswer>),
     ) -> (StopReason, u64, usize) {
@@ -358,8 +364,8 @@ mod tests {
         let removed = || Some(told("removed", None, &[]));
         let joining = || Some(told("joining", None, &[]));
 
-        // A restarting Pod serves until Services stop routing to it, unless it is not a member or all Pods are
-        // stopping.
+        // A restarting Pod serves until Services stop routing to it, unless it is not a member or all Pods
+        // are stopping.
         assert_eq!(released(|_| (wanted(), well())).await, (StopReason::HandedOver, 5, 2));
         assert_eq!(released(|_| (wanted(), joining())).await, (StopReason::HandedOver, 0, 1));
         assert_eq!(

@@ -1,4 +1,5 @@
-//! The roles and prefix rules that the StatefulSet declares, and the record of the roles' names in the bootstrap marker's ConfigMap.
+//! The roles and prefix rules that the StatefulSet declares, and the record of the roles' names in the
+//! bootstrap marker's ConfigMap.
 //!
 //! Both are annotations of the StatefulSet itself, not of its Pod template, so a change restarts no Pod.
 

@@ -1,7 +1,7 @@
 //! A bounded queue of log lines, which a dedicated thread writes to standard error.
 //!
-//! A pipe, socket or terminal blocks its writer for as long as nothing reads from it. With the queue, only the
-//! dedicated thread can block. When the queue is full, lines are dropped and counted.
+//! A pipe, socket or terminal blocks its writer for as long as nothing reads from it. With the queue, only
+//! the dedicated thread can block. When the queue is full, lines are dropped and counted.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;
@@ -58,8 +58,8 @@ impl Queue {
         }
     }
 
-    /// Waits for a log line and writes it. If the queue is then empty, returns and resets the number of dropped lines;
-    /// otherwise returns 0.
+    /// Waits for a log line and writes it. If the queue is then empty, returns and resets the number of
+    /// dropped lines; otherwise returns 0.
     fn write_next(&self, output: &mut impl Write) -> u64 {
         let line = {
             let mut state = self.state();

@@ -1,20 +1,20 @@
 //! Detects that this node's cluster was abandoned in a disaster recovery.
 //!
-//! The old members must not come back as a second cluster next to the recovered one. On Kubernetes, the bootstrap marker
-//! lists the abandoned clusters, and their nodes stop. Elsewhere, the operator must keep the old data directories
-//! offline.
+//! The old members must not come back as a second cluster next to the recovered one. On Kubernetes, the
+//! bootstrap marker lists the abandoned clusters, and their nodes stop. Elsewhere, the operator must keep the
+//! old data directories offline.
 
 use crate::kubernetes::Api;
 use crate::kubernetes::api::MarkContents;
 use balsa_engine::status::ClusterId;
 use std::time::Duration;
 
-/// Interval between reads of the bootstrap marker. A check at startup is not enough, because a running node may have been
-/// partitioned away during the recovery.
+/// Interval between reads of the bootstrap marker. A check at startup is not enough, because a running node
+/// may have been partitioned away during the recovery.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Resolves with an error message once the bootstrap marker lists the cluster `own` as abandoned. Never resolves outside
-/// Kubernetes, or while the API server is unreachable.
+/// Resolves with an error message once the bootstrap marker lists the cluster `own` as abandoned. Never
+/// resolves outside Kubernetes, or while the API server is unreachable.
 pub async fn wait_until_abandoned(own: ClusterId, api: Option<&Api>) -> String {
     let Some(api) = api else { return std::future::pending().await };
     loop {

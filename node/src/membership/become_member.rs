@@ -1,5 +1,5 @@
-//! The startup decision: resume as an existing member, bootstrap a new cluster with the initial peers, or join a
-//! running cluster.
+//! The startup decision: resume as an existing member, bootstrap a new cluster with the initial peers, or
+//! join a running cluster.
 
 use super::WaitReason;
 use super::blank::BlankNode;
@@ -18,7 +18,8 @@ use tokio::sync::{mpsc, watch};
 /// Interval at which a joining node refreshes its list of the StatefulSet's Pods.
 const PEERS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Makes this node a cluster member, waiting without a timeout. Meanwhile, serves the control requests in `calls`.
+/// Makes this node a cluster member, waiting without a timeout. Meanwhile, serves the control requests in
+/// `calls`.
 pub async fn become_member(
     folder: &DiskDir,
     settings: &MembershipSettings,
@@ -36,8 +37,8 @@ pub async fn become_member(
     let has_log = Log::exists(&boot::log_folder(folder)).map_err(BootError::from)?;
     let identity = identity::load(folder)?;
     if identity.is_none() && !has_log && repair_work::has_temporary_files(folder)? {
-        // A restore is still reading its input, or was killed while it did. Bootstrapping would serve an empty cluster
-        // in place of the restored data.
+        // A restore is still reading its input, or was killed while it did. Bootstrapping would serve an
+        // empty cluster in place of the restored data.
         return Err(under_repair("restore"));
     }
     if has_log {
@@ -51,8 +52,8 @@ pub async fn become_member(
         Some(known) if has_log => {
             let member = member_of(&known, settings)?;
             if !known.begun {
-                // The node crashed after creating its log, but before recording the log's creation in its identity
-                // file.
+                // The node crashed after creating its log, but before recording the log's creation in its
+                // identity file.
                 identity::save(folder, &Identity { begun: true, ..known })?;
             }
             return Ok(member);
@@ -115,7 +116,8 @@ impl BlankNode<'_> {
         }
     }
 
-    /// Waits without a timeout until some peer is a cluster member, and joins its cluster. Never bootstraps a cluster.
+    /// Waits without a timeout until some peer is a cluster member, and joins its cluster. Never bootstraps a
+    /// cluster.
     async fn join_by_peers(
         mut self,
         what: String,
@@ -131,7 +133,8 @@ impl BlankNode<'_> {
             tokio::select! {
                 running = self.find_running_cluster() => break running,
                 () = reject_bootstrap(calls) => return Err(MemberError::Stopped),
-                // Refresh the peer list: the StatefulSet may have grown, or the API server may be reachable again.
+                // Refresh the peer list: the StatefulSet may have grown, or the API server may be reachable
+                // again.
                 () = tokio::time::sleep(PEERS_INTERVAL) => {}
             }
         };
@@ -168,8 +171,8 @@ mod tests {
         become_member(folder, &settings, &mut calls, &watch::channel(None).1, &WaitReason::default()).await
     }
 
-    /// If a node could forget in a crash that it agreed to a bootstrap proposal, it could help to bootstrap a second
-    /// cluster.
+    /// If a node could forget in a crash that it agreed to a bootstrap proposal, it could help to bootstrap a
+    /// second cluster.
     #[tokio::test]
     async fn an_initial_member_stores_the_proposal_before_it_agrees() {
         let folder = blank();
@@ -199,8 +202,8 @@ mod tests {
         assert_eq!((own.cluster, own.node), (Some(ClusterId(7)), NodeId(11)));
     }
 
-    /// The node that proposed the bootstrap may lose its disk before it has replicated its log. The other initial
-    /// members must still be able to elect a leader.
+    /// The node that proposed the bootstrap may lose its disk before it has replicated its log. The other
+    /// initial members must still be able to elect a leader.
     #[tokio::test]
     async fn an_initial_member_starts_its_log_with_the_initial_membership() {
         let folder = blank();
@@ -231,8 +234,8 @@ mod tests {
         assert_eq!(recovered.entries, bootstrap::first_entries(&first, false));
     }
 
-    /// If a joining node kept the cluster ID from its own bootstrap proposal, joining would fail with an error about
-    /// the node's removal from a cluster that never existed.
+    /// If a joining node kept the cluster ID from its own bootstrap proposal, joining would fail with an
+    /// error about the node's removal from a cluster that never existed.
     #[tokio::test]
     async fn a_joining_node_discards_its_own_proposal() {
         let folder = blank();
@@ -255,8 +258,8 @@ mod tests {
         assert_eq!((own.cluster, own.initial_members), (None, Vec::new()));
     }
 
-    /// A member that lost its log may already have voted. If it rejoined under its old node ID, it could vote a second
-    /// time in the same term.
+    /// A member that lost its log may already have voted. If it rejoined under its old node ID, it could vote
+    /// a second time in the same term.
     #[tokio::test]
     async fn a_member_that_lost_its_log_does_not_join_again_under_the_same_identity() {
         let folder = blank();

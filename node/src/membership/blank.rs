@@ -24,15 +24,17 @@ pub(super) struct BlankNode<'a> {
 impl BlankNode<'_> {
     /// Returns a future that resolves once a peer reports that it is a member of a running cluster.
     pub(super) fn find_running_cluster(&self) -> impl Future<Output = RunningCluster> + use<> {
-        // A removed node may only rejoin its old cluster. A cluster ID that comes from a bootstrap proposal does not
-        // restrict which cluster the node may join, because the proposed cluster may never have started.
+        // A removed node may only rejoin its old cluster. A cluster ID that comes from a bootstrap proposal
+        // does not restrict which cluster the node may join, because the proposed cluster may never have
+        // started.
         let removed_from =
             self.identity.as_ref().filter(|own| own.initial_members.is_empty()).and_then(|own| own.cluster);
         let tls = self.settings.tls.clone();
         find_member(self.callers.clone(), true, self.peers_except(self.settings.slot), removed_from, tls)
     }
 
-    /// Returns the member slots and peer addresses of the initial members and of `more_peers`, excluding `slot`.
+    /// Returns the member slots and peer addresses of the initial members and of `more_peers`, excluding
+    /// `slot`.
     pub(super) fn peers_except(&self, slot: Option<u32>) -> Vec<(u32, String)> {
         let initial_members = &self.settings.initial_peers;
         let former = Addresses::former(self.folder);
@@ -52,8 +54,8 @@ impl BlankNode<'_> {
         Ok(())
     }
 
-    /// Discards the identity from a bootstrap proposal that this node never started. This is safe because the node has
-    /// no log, so it has never voted under that identity.
+    /// Discards the identity from a bootstrap proposal that this node never started. This is safe because the
+    /// node has no log, so it has never voted under that identity.
     pub(super) fn forget_proposal(&mut self) -> Result<(), IdentityError> {
         if self.identity.take_if(|identity| !identity.initial_members.is_empty()).is_some() {
             identity::discard(self.folder)?;
@@ -61,8 +63,8 @@ impl BlankNode<'_> {
         Ok(())
     }
 
-    /// Creates the Raft log, after which the node may vote as `identity`. If `first` is given, the log starts with the
-    /// cluster's initial entries; otherwise it is empty.
+    /// Creates the Raft log, after which the node may vote as `identity`. If `first` is given, the log starts
+    /// with the cluster's initial entries; otherwise it is empty.
     pub(super) fn begin(&self, identity: &Identity, first: Option<&InitialState>) -> Result<(), MemberError> {
         let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
         let names = LogIdentity { cluster, node: identity.node.0 };

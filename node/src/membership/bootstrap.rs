@@ -1,21 +1,23 @@
 //! The cluster bootstrap protocol, with which nodes that have empty data directories form a new cluster.
 //!
-//! Bootstrap works like a two-phase commit. The initial member with the lowest slot proposes a cluster ID and node IDs,
-//! every initial member records the proposal and agrees, and then each creates its log with the initial membership.
+//! Bootstrap works like a two-phase commit. The initial member with the lowest slot proposes a cluster ID and
+//! node IDs, every initial member records the proposal and agrees, and then each creates its log with the
+//! initial membership.
 //!
-//! This module is pure: it computes responses from the node's stored identity. The caller sends the messages, and must
-//! save [`ControlAction::record`] with [`crate::data_dir::identity::save`] before it sends the response.
+//! This module is pure: it computes responses from the node's stored identity. The caller sends the messages,
+//! and must save [`ControlAction::record`] with [`crate::data_dir::identity::save`] before it sends the
+//! response.
 //!
 //! Invariants:
-//! - The proposer records the IDs before it sends the proposal. It proposes only after it has reached every peer and
-//!   none is a cluster member, because a peer that agrees discards its previous agreement, and that cluster may have
-//!   started on other nodes.
-//! - A peer records the cluster ID and its node ID before it agrees. The proposer creates its log only after all peers
-//!   have agreed.
-//! - A peer without a log may agree to a newer proposal: it has never voted, so the identity that it discards was never
-//!   used.
-//! - A peer with a log never agrees to another proposal. The proposer must have lost its disk, and has to join the
-//!   existing cluster instead of creating a second one.
+//! - The proposer records the IDs before it sends the proposal. It proposes only after it has reached every
+//!   peer and none is a cluster member, because a peer that agrees discards its previous agreement, and that
+//!   cluster may have started on other nodes.
+//! - A peer records the cluster ID and its node ID before it agrees. The proposer creates its log only after
+//!   all peers have agreed.
+//! - A peer without a log may agree to a newer proposal: it has never voted, so the identity that it discards
+//!   was never used.
+//! - A peer with a log never agrees to another proposal. The proposer must have lost its disk, and has to
+//!   join the existing cluster instead of creating a second one.
 
 use crate::data_dir::identity::{Identity, InitialMember};
 use crate::service::FIRST_ENTRIES;
@@ -36,8 +38,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlRequest {
-    /// Queries whether the peer is a cluster member. This request precedes any proposal, because a new node must join a
-    /// running cluster instead of bootstrapping another.
+    /// Queries whether the peer is a cluster member. This request precedes any proposal, because a new node
+    /// must join a running cluster instead of bootstrapping another.
     Hello,
     /// Proposes a new cluster to the peer.
     Propose {
@@ -53,18 +55,19 @@ pub enum ControlRequest {
         #[serde(default)]
         restore: Option<RestoreIntent>,
     },
-    /// Tells the peer that all initial members have agreed to the bootstrap proposal, so the peer must create its Raft
-    /// log.
+    /// Tells the peer that all initial members have agreed to the bootstrap proposal, so the peer must create
+    /// its Raft log.
     Begin {
         /// The ID of the new cluster.
         #[serde(with = "crate::data_dir::identity::hex_id")]
         cluster: u64,
-        /// The initial members' client addresses by member slot, needed to build the initial membership entry. Empty if
-        /// the proposer has restarted since the members agreed to the bootstrap; the peer then gets the membership
-        /// entry from the leader.
+        /// The initial members' client addresses by member slot, needed to build the initial membership
+        /// entry. Empty if the proposer has restarted since the members agreed to the bootstrap; the peer
+        /// then gets the membership entry from the leader.
         #[serde(default)]
         clients: BTreeMap<u32, String>,
-        /// Whether the new cluster starts with authentication enabled, so that anonymous clients have no permissions.
+        /// Whether the new cluster starts with authentication enabled, so that anonymous clients have no
+        /// permissions.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         closed: bool,
     },
@@ -139,7 +142,8 @@ pub struct ControlAction {
     pub reply: ControlResponse,
     /// A node identity to save to disk before responding to the control request.
     pub record: Option<Identity>,
-    /// Whether to create the Raft log before responding to the control request, and then start as a cluster member.
+    /// Whether to create the Raft log before responding to the control request, and then start as a cluster
+    /// member.
     pub begin: bool,
 }
 
@@ -167,8 +171,8 @@ pub struct LocalState<'a> {
     pub client_address: &'a str,
 }
 
-/// Creates a bootstrap proposal for a cluster of `peers`, and returns it in the form of the proposing node's identity.
-/// `mint` must generate nonzero cluster and node IDs.
+/// Creates a bootstrap proposal for a cluster of `peers`, and returns it in the form of the proposing node's
+/// identity. `mint` must generate nonzero cluster and node IDs.
 pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() -> u64) -> Identity {
     let cluster = ClusterId(mint());
     let initial_member = |(slot, address): (&u32, &String)| InitialMember {
@@ -195,9 +199,9 @@ pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() 
     }
 }
 
-/// Updates a stored bootstrap proposal to match the current settings, which is safe because the proposer has no log
-/// yet. If the set of member slots is unchanged, the IDs are kept and only the addresses change. Otherwise, creates a
-/// new proposal.
+/// Updates a stored bootstrap proposal to match the current settings, which is safe because the proposer has
+/// no log yet. If the set of member slots is unchanged, the IDs are kept and only the addresses change.
+/// Otherwise, creates a new proposal.
 pub fn propose_again(
     recorded: Identity,
     slot: u32,
@@ -295,15 +299,15 @@ pub fn respond(asked: &LocalState<'_>, question: &ControlRequest) -> ControlActi
 /// The action that a node without a log takes when it discovers a running cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExistingClusterAction {
-    /// Create the log as an initial member. This node agreed to bootstrap the discovered cluster and only missed the
-    /// `Begin` request.
+    /// Create the log as an initial member. This node agreed to bootstrap the discovered cluster and only
+    /// missed the `Begin` request.
     Begin,
     /// Join the discovered cluster under a new identity, because this node is not one of its initial members.
     Join,
 }
 
-/// Decides how a node that has no log enters the running `cluster`, based on the node's stored identity: as an initial
-/// member or by joining.
+/// Decides how a node that has no log enters the running `cluster`, based on the node's stored identity: as
+/// an initial member or by joining.
 pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> ExistingClusterAction {
     match identity {
         Some(own) if own.cluster == Some(cluster) && !own.initial_members.is_empty() && !own.begun => {
@@ -315,9 +319,9 @@ pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> E
 
 /// Returns the entries that every initial member's log starts with.
 ///
-/// The first entry is the initial membership. A cluster with a cluster key has two more entries, which either enable
-/// authentication or do nothing. The number of entries is fixed (`FIRST_ENTRIES`), so that a node can tell from its
-/// applied index whether it knows the initial access rules.
+/// The first entry is the initial membership. A cluster with a cluster key has two more entries, which either
+/// enable authentication or do nothing. The number of entries is fixed (`FIRST_ENTRIES`), so that a node can
+/// tell from its applied index whether it knows the initial access rules.
 pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
     let membership = Raft::bootstrap_entry(&first.membership);
     let entry = |operation| command::encode(&Command::of(operation));

@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 
 /// Delay before retrying a control request to an unreachable initial member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Delay before retrying a rejected control request. It is longer than for an unreachable peer, because an operator may
-/// have to fix a setting.
+/// Delay before retrying a rejected control request. It is longer than for an unreachable peer, because an
+/// operator may have to fix a setting.
 const REJECTED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of an initial member's attempt to bootstrap a cluster.
@@ -28,8 +28,8 @@ pub(super) enum BootstrapOutcome {
     Started(Member),
     /// A cluster is already running, so this node must join it instead.
     ClusterExists(RunningCluster),
-    /// The Kubernetes bootstrap marker shows that a cluster was already bootstrapped. Contains a description of what
-    /// the node waits for instead of bootstrapping another.
+    /// The Kubernetes bootstrap marker shows that a cluster was already bootstrapped. Contains a description
+    /// of what the node waits for instead of bootstrapping another.
     AlreadyBootstrapped(String),
 }
 
@@ -45,8 +45,8 @@ pub(super) async fn run_bootstrap(
         let proposed = blank.identity.as_ref().and_then(|identity| identity.cluster);
         let named = tokio::select! {
             named = mark.names_another(proposed) => named,
-            // Joining a running cluster does not need the bootstrap marker, so stop waiting for it. The bootstrap
-            // attempt will discover the running cluster again.
+            // Joining a running cluster does not need the bootstrap marker, so stop waiting for it. The
+            // bootstrap attempt will discover the running cluster again.
             _ = blank.find_running_cluster() => None,
         };
         if let Some(what) = named {
@@ -60,8 +60,8 @@ pub(super) async fn run_bootstrap(
     }
 }
 
-/// Runs the proposer's side of bootstrap, on the node with the lowest member slot. Starts the cluster once all initial
-/// members have agreed, unless a running cluster is discovered first.
+/// Runs the proposer's side of bootstrap, on the node with the lowest member slot. Starts the cluster once
+/// all initial members have agreed, unless a running cluster is discovered first.
 async fn propose(
     blank: &mut BlankNode<'_>,
     slot: u32,
@@ -73,8 +73,8 @@ async fn propose(
             "feature_level is {feature_level}, but a new cluster with authentication enabled needs {ACCESS_LEVEL}: raise it"
         )));
     }
-    // On Kubernetes there is no need to wait for members of an earlier cluster, because the bootstrap marker records
-    // any earlier cluster.
+    // On Kubernetes there is no need to wait for members of an earlier cluster, because the bootstrap marker
+    // records any earlier cluster.
     let wait = if mark.is_some() { Duration::ZERO } else { blank.settings.bootstrap_wait };
     let listened = tokio::time::sleep(wait);
     let peers = &blank.settings.initial_peers;
@@ -88,8 +88,8 @@ async fn propose(
         blank.waiting.wait_for("members of an existing cluster to connect, if there are any".to_string());
         listened.await;
         if blank.callers.borrow().is_some() {
-            // A node has tried to connect to this one. Delay the bootstrap long enough to check whether that node
-            // belongs to a running cluster.
+            // A node has tried to connect to this one. Delay the bootstrap long enough to check whether that
+            // node belongs to a running cluster.
             tokio::time::sleep(CONTROL_TIMEOUT).await;
         }
         Ok(clients)
@@ -122,8 +122,8 @@ async fn propose(
             &proposal,
             &initial_restore::log_start(restored, &proposal.initial_members, &clients),
         )?;
-        // `Begin` must not carry the client addresses. The other members would create the first entries of an empty
-        // cluster from them, and could elect a leader without the restored data.
+        // `Begin` must not carry the client addresses. The other members would create the first entries of an
+        // empty cluster from them, and could elect a leader without the restored data.
         return Ok(BootstrapOutcome::Started(member));
     }
     let membership = bootstrap::first_membership(&proposal.initial_members, &clients);
@@ -131,8 +131,8 @@ async fn propose(
     Ok(BootstrapOutcome::Started(Member { clients, ..member }))
 }
 
-/// Sends the bootstrap proposal to the other initial members until all have agreed, and returns their client addresses
-/// by member slot. Returns an error if one of them already belongs to a running cluster.
+/// Sends the bootstrap proposal to the other initial members until all have agreed, and returns their client
+/// addresses by member slot. Returns an error if one of them already belongs to a running cluster.
 async fn ask_to_agree(
     blank: &BlankNode<'_>,
     slot: u32,
@@ -197,8 +197,8 @@ async fn ask_to_agree(
     Ok(clients)
 }
 
-/// Runs a non-proposer's side of bootstrap: responds to the proposer until it sends `Begin`, or until a peer turns out
-/// to be a cluster member already.
+/// Runs a non-proposer's side of bootstrap: responds to the proposer until it sends `Begin`, or until a peer
+/// turns out to be a cluster member already.
 async fn wait_for_proposal(
     blank: &mut BlankNode<'_>,
     slot: u32,
@@ -282,8 +282,8 @@ pub(crate) async fn tell_to_begin(
         let mut told = false;
         loop {
             match ask(&address, settings.tls.as_ref(), &begin).await {
-                // A `Member` response means that the peer is in a cluster already, for example because it lost its disk
-                // and joined one.
+                // A `Member` response means that the peer is in a cluster already, for example because it
+                // lost its disk and joined one.
                 Ok(ControlResponse::Begun | ControlResponse::Member { .. }) => break,
                 Ok(other) if !std::mem::replace(&mut told, true) => {
                     tracing::warn!(slot, address, answer = ?other, "an initial member rejected the request to start");

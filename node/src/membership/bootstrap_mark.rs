@@ -1,7 +1,7 @@
 //! Use of the Kubernetes bootstrap marker, a ConfigMap that records that a cluster was already bootstrapped.
 //!
-//! A node with an empty volume cannot tell whether the other members' volumes are lost or only slow to attach. The marker
-//! outlives the volumes, and keeps such a node from bootstrapping a second cluster.
+//! A node with an empty volume cannot tell whether the other members' volumes are lost or only slow to
+//! attach. The marker outlives the volumes, and keeps such a node from bootstrapping a second cluster.
 
 use super::WaitReason;
 use crate::kubernetes::Api;
@@ -12,29 +12,30 @@ use std::time::Duration;
 /// Delay before retrying a failed request to the Kubernetes API server.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A client for the bootstrap marker. It retries until the Kubernetes API server responds, and reports the reason for
-/// any wait.
+/// A client for the bootstrap marker. It retries until the Kubernetes API server responds, and reports the
+/// reason for any wait.
 pub(super) struct BootstrapMark<'a> {
     pub(super) api: &'a Api,
     pub(super) waiting: &'a WaitReason,
 }
 
 impl BootstrapMark<'_> {
-    /// If the bootstrap marker names a cluster other than `own`, returns a description of what the node must wait for
-    /// instead of bootstrapping.
+    /// If the bootstrap marker names a cluster other than `own`, returns a description of what the node must
+    /// wait for instead of bootstrapping.
     pub(super) async fn names_another(&self, own: Option<ClusterId>) -> Option<String> {
         let mark = self.read().await;
         self.another(&mark, own)
     }
 
-    /// Writes `cluster` to the bootstrap marker. Call this after all initial members have agreed and before any creates
-    /// its log. If the marker already names another cluster, returns a description of what the node must wait for.
+    /// Writes `cluster` to the bootstrap marker. Call this after all initial members have agreed and before
+    /// any creates its log. If the marker already names another cluster, returns a description of what the
+    /// node must wait for.
     pub(super) async fn write(&self, cluster: ClusterId) -> Option<String> {
         loop {
             let mark = self.read().await;
             if mark.cluster.is_some() {
-                // If the bootstrap marker already names this cluster, an earlier write of the marker succeeded but its
-                // response was lost.
+                // If the bootstrap marker already names this cluster, an earlier write of the marker
+                // succeeded but its response was lost.
                 return self.another(&mark, Some(cluster));
             }
             match self.api.write_mark(&mark, cluster).await {

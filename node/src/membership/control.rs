@@ -1,5 +1,5 @@
-//! Control requests: the JSON messages that nodes exchange on the peer port to find or bootstrap a cluster, before they
-//! can use Raft.
+//! Control requests: the JSON messages that nodes exchange on the peer port to find or bootstrap a cluster,
+//! before they can use Raft.
 
 use super::bootstrap::{ControlRequest, ControlResponse};
 use balsa_engine::status::ClusterId;
@@ -13,8 +13,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 /// An incoming control request, and the channel for its response.
 pub type ControlCall = (Bytes, oneshot::Sender<Bytes>);
 
-/// The peer address of the last node that tried to open a Raft connection to this node before it was a member. Such a
-/// connection suggests that this node is a member that has lost its disk.
+/// The peer address of the last node that tried to open a Raft connection to this node before it was a
+/// member. Such a connection suggests that this node is a member that has lost its disk.
 pub type Callers = watch::Receiver<Option<String>>;
 
 /// Timeout for one control request.
@@ -52,8 +52,8 @@ pub(super) async fn ask(
     Ok(serde_json::from_slice(&response)?)
 }
 
-/// Polls `peers`, and the last node that tried to connect to this node (`callers`), until one of them is a cluster
-/// member. If `wanted` is set, members of any cluster but `wanted` are ignored.
+/// Polls `peers`, and the last node that tried to connect to this node (`callers`), until one of them is a
+/// cluster member. If `wanted` is set, members of any cluster but `wanted` are ignored.
 ///
 /// The first poll is delayed by one interval, because no node is a member yet during a normal bootstrap. With
 /// `callers_first`, a node that tries to connect is queried immediately.
@@ -96,7 +96,8 @@ pub(super) async fn find_member(
     }
 }
 
-/// Rejects bootstrap proposals while this node is joining a cluster. Returns only when the process is stopping.
+/// Rejects bootstrap proposals while this node is joining a cluster. Returns only when the process is
+/// stopping.
 pub(super) async fn reject_bootstrap(calls: &mut mpsc::Receiver<ControlCall>) {
     while let Some((question, reply_to)) = calls.recv().await {
         let reply = match serde_json::from_slice::<ControlRequest>(&question) {

@@ -1,8 +1,8 @@
 //! The exchange between a former member and the cluster, which finds a fork in the former member's data.
 //!
-//! Members compare their histories over their Raft connections. A removed node has none, and may never get one again, for
-//! example because another node has taken its slot. It sends this control request instead. Builds that do not know the request
-//! reject it, so it needs no feature level.
+//! Members compare their histories over their Raft connections. A removed node has none, and may never get
+//! one again, for example because another node has taken its slot. It sends this control request instead.
+//! Builds that do not know the request reject it, so it needs no feature level.
 
 use super::control::{CONTROL_TIMEOUT, encode};
 use super::join::list_peer_addresses;
@@ -69,7 +69,8 @@ pub(crate) struct FormerMemberAction {
     pub(crate) diverged: Option<String>,
 }
 
-/// Handles a control request as the member `own`. Returns `None` unless it comes from a former member of this cluster.
+/// Handles a control request as the member `own`. Returns `None` unless it comes from a former member of this
+/// cluster.
 pub(crate) fn respond_to_former_member(
     folder: &DiskDir,
     own: &Identity,
@@ -92,8 +93,8 @@ pub(crate) fn respond_to_former_member(
     })
 }
 
-/// Resolves with the ID of a member that shows that this leaderless node is no longer one. Raft's connections do not tell a node
-/// whose peers have all moved, or that joined during a time which they have forgotten.
+/// Resolves with the ID of a member that shows that this leaderless node is no longer one. Raft's connections
+/// do not tell a node whose peers have all moved, or that joined during a time which they have forgotten.
 pub async fn wait_until_excluded(folder: &DiskDir, settings: &MembershipSettings, handle: &Handle) -> NodeId {
     loop {
         sleep(INTERVAL).await;
@@ -124,8 +125,8 @@ pub async fn wait_until_excluded(folder: &DiskDir, settings: &MembershipSettings
     }
 }
 
-/// Compares set-aside data with the cluster, keeps it if it has diverged, and reports diverged data to the members. Runs while
-/// this node waits to join.
+/// Compares set-aside data with the cluster, keeps it if it has diverged, and reports diverged data to the
+/// members. Runs while this node waits to join.
 pub async fn check_set_aside_data(folder: &DiskDir, settings: &MembershipSettings) -> Infallible {
     loop {
         sleep(INTERVAL).await;
@@ -169,7 +170,8 @@ pub async fn is_running_at(address: &str, member: &Member, settings: &Membership
     response.is_some_and(|response| response.node == member.node.0)
 }
 
-/// Reports any diverged data to `peers` and all other known peers, and returns the responses of those that are members.
+/// Reports any diverged data to `peers` and all other known peers, and returns the responses of those that
+/// are members.
 async fn exchange(
     folder: &DiskDir,
     own: &Identity,

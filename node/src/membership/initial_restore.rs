@@ -1,9 +1,9 @@
 //! Starting a new cluster from a backup instead of from an empty store.
 //!
-//! The bootstrap protocol stays the same, so a restore happens only where a cluster would otherwise be bootstrapped. Once
-//! all initial members have agreed, the proposer restores the backup, and starts its log after that state. The others start
-//! with empty logs and no membership, so only the proposer can win the first election. It then sends them a snapshot, and
-//! nothing commits before a quorum has the data.
+//! The bootstrap protocol stays the same, so a restore happens only where a cluster would otherwise be
+//! bootstrapped. Once all initial members have agreed, the proposer restores the backup, and starts its log
+//! after that state. The others start with empty logs and no membership, so only the proposer can win the
+//! first election. It then sends them a snapshot, and nothing commits before a quorum has the data.
 
 use super::blank::BlankNode;
 use super::bootstrap::membership_with_ancestors;
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 /// The minimum delay before a failed restore is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Restores the initial state, and retries without a timeout. Returns `None` if the cluster starts empty, and fails if a
-/// running cluster is discovered first.
+/// Restores the initial state, and retries without a timeout. Returns `None` if the cluster starts empty, and
+/// fails if a running cluster is discovered first.
 pub(super) async fn run(
     blank: &BlankNode<'_>,
     source: &Arc<dyn InitialRestore>,
@@ -36,14 +36,16 @@ pub(super) async fn run(
             Err(why) => blank.waiting.wait_for(format!("{what} ({why})")),
         }
         tokio::select! {
-            // Waiting as long as the attempt took keeps a large, unusable backup from being downloaded continuously.
+            // Waiting as long as the attempt took keeps a large, unusable backup from being downloaded
+            // continuously.
             () = tokio::time::sleep(started.elapsed().max(RETRY_INTERVAL)) => {}
             running = blank.find_running_cluster() => return Err(running),
         }
     }
 }
 
-/// Returns the start of the proposer's log. `clients` has the initial members' client addresses by member slot.
+/// Returns the start of the proposer's log. `clients` has the initial members' client addresses by member
+/// slot.
 pub(super) fn log_start(
     restored: RestoredState,
     initial_members: &[InitialMember],

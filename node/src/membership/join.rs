@@ -1,5 +1,5 @@
-//! Joining a running cluster. The node sends `POST /v1/cluster/members` to a member's client API, and tries other
-//! members if that one keeps failing.
+//! Joining a running cluster. The node sends `POST /v1/cluster/members` to a member's client API, and tries
+//! other members if that one keeps failing.
 
 use super::blank::BlankNode;
 use super::control::{CONTROL_TIMEOUT, FIND_INTERVAL, encode, find_member};
@@ -26,7 +26,8 @@ const ATTEMPTS_PER_MEMBER: usize = 10;
 /// Number of consecutive conflict responses after which a joining node retries with a new node ID.
 const REJECTIONS_PER_ID: u32 = 10;
 
-/// Sends join requests, first to the member at `url`, until the cluster has added this node. Then creates the log.
+/// Sends join requests, first to the member at `url`, until the cluster has added this node. Then creates the
+/// log.
 pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Member, MemberError> {
     let mut own = match blank.identity.take() {
         Some(recorded) => recorded,
@@ -36,7 +37,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
             own
         }
     };
-    // If the saved identity has no member slot, use the one from the settings, which may have been configured since.
+    // If the saved identity has no member slot, use the one from the settings, which may have been configured
+    // since.
     own.slot = own.slot.or(blank.settings.slot);
     let MembershipSettings { peer_address, client_address, .. } = blank.settings;
     if is_unreachable_from(&url, peer_address) || is_unreachable_from(&url, client_address) {
@@ -62,8 +64,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
         match asked {
             Ok(Admission { member, others, former_addresses }) => {
                 if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
-                    // A removed node may only rejoin its old cluster, so it must not start in a different cluster, even
-                    // one that has added it.
+                    // A removed node may only rejoin its old cluster, so it must not start in a different
+                    // cluster, even one that has added it.
                     return Err(MemberError::Settings(format!(
                         "this node was removed from cluster {wanted} and must join that one again, but {url} \
                          belongs to cluster {}: give the right address, or use an empty data directory",
@@ -88,8 +90,8 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
             }
         }
         if rejections == REJECTIONS_PER_ID && !own.begun {
-            // The cluster may have added and removed this node ID before the node could start, and then rejects the ID
-            // forever. The node has never voted under the ID, so it is safe to replace.
+            // The cluster may have added and removed this node ID before the node could start, and then
+            // rejects the ID forever. The node has never voted under the ID, so it is safe to replace.
             own.node = NodeId(random_id());
             identity::save(blank.folder, &own)?;
             tracing::info!(node = %own.node, "retrying the join under a new identity");
@@ -159,7 +161,8 @@ pub(super) async fn identify(
     Ok((ClusterId(parse_id(&cluster)?), NodeId(parse_id(&node)?)))
 }
 
-/// Returns the recorded peer address of the member that `join` names, if that member has no leader and has not moved.
+/// Returns the recorded peer address of the member that `join` names, if that member has no leader and has
+/// not moved.
 pub async fn address_of_leaderless_member(settings: &MembershipSettings) -> Option<String> {
     let status: ClusterAnswer =
         call(settings.join.as_ref()?, Method::GET, "/v1/cluster", Vec::new(), settings).await.ok()?;
@@ -180,8 +183,8 @@ pub(super) async fn list_peer_addresses(
     Ok(response.members.into_iter().map(|member| member.peer_address).collect())
 }
 
-/// Returns whether this node's advertised `address` is a loopback address although the join `url` names another
-/// machine, which then cannot reach this node.
+/// Returns whether this node's advertised `address` is a loopback address although the join `url` names
+/// another machine, which then cannot reach this node.
 fn is_unreachable_from(url: &str, address: &str) -> bool {
     let is_loopback = |address: &str| {
         host_and_port(address).is_some_and(|(host, _)| {
@@ -192,18 +195,19 @@ fn is_unreachable_from(url: &str, address: &str) -> bool {
     is_loopback(address) && member.is_some_and(|member| !is_loopback(member))
 }
 
-/// Finds the client address of a member for the next join attempts, because the previous member may have been removed
-/// itself. Each call starts with a different peer.
+/// Finds the client address of a member for the next join attempts, because the previous member may have been
+/// removed itself. Each call starts with a different peer.
 async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) -> String {
     let mut peers = blank.peers_except(own.slot);
     let first = attempt % peers.len().max(1);
     peers.rotate_left(first);
     let tls = blank.settings.tls.clone();
     match &blank.settings.join {
-        // Prefer the known peers to nodes that tried to connect to this one, which may belong to a dead cluster.
+        // Prefer the known peers to nodes that tried to connect to this one, which may belong to a dead
+        // cluster.
         None => find_member(blank.callers.clone(), false, peers, own.cluster, tls).await.client_address,
-        // When looking for a member to join through, ignore nodes that tried to connect to this node: they may belong
-        // to a different cluster than the `join` URL.
+        // When looking for a member to join through, ignore nodes that tried to connect to this node: they
+        // may belong to a different cluster than the `join` URL.
         Some(given) => {
             let remembered = find_member(watch::channel(None).1, false, peers, own.cluster, tls);
             let found = timeout(FIND_INTERVAL + CONTROL_TIMEOUT, remembered).await;
@@ -317,8 +321,8 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::sync::mpsc;
 
-    /// Starts a fake member of cluster 8 that accepts join requests. If `rejects` is set, it always rejects the first
-    /// node ID that it sees.
+    /// Starts a fake member of cluster 8 that accepts join requests. If `rejects` is set, it always rejects
+    /// the first node ID that it sees.
     async fn member(rejects: bool) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -370,7 +374,8 @@ mod tests {
         assert!(!is_unreachable_from("http://localhost:3000", "127.0.0.1:3300"));
     }
 
-    /// The cluster rejects an ID forever if it added and removed that ID before the joining node got a response.
+    /// The cluster rejects an ID forever if it added and removed that ID before the joining node got a
+    /// response.
     #[tokio::test]
     async fn a_node_whose_identity_is_always_rejected_joins_under_another() {
         let own = Identity::without_bootstrap(None, NodeId(11), Some(1));

@@ -58,8 +58,8 @@ pub trait InitialRestore: Debug + Send + Sync {
     /// Returns what the other initial members must agree to. May list a directory.
     fn intent(&self) -> RestoreIntent;
 
-    /// Creates the node's store from a backup, and blocks until that is durable. Returns `None` if the cluster is to start
-    /// empty. The error is a sentence for the operator.
+    /// Creates the node's store from a backup, and blocks until that is durable. Returns `None` if the
+    /// cluster is to start empty. The error is a sentence for the operator.
     fn restore(&self, waiting: &WaitReason) -> Result<Option<RestoredState>, String>;
 }
 
@@ -85,11 +85,11 @@ pub struct Member {
     pub slot: u32,
     /// The IDs and addresses of the peers to connect to until the log provides the membership.
     pub peers: Vec<(NodeId, String)>,
-    /// The member slots and peer addresses of initial members that may still need the `Begin` request. Empty except on
-    /// the node that proposed the bootstrap.
+    /// The member slots and peer addresses of initial members that may still need the `Begin` request. Empty
+    /// except on the node that proposed the bootstrap.
     pub to_begin: Vec<(u32, String)>,
-    /// The initial members' client addresses by member slot. Empty unless this process has just bootstrapped an
-    /// empty cluster.
+    /// The initial members' client addresses by member slot. Empty unless this process has just bootstrapped
+    /// an empty cluster.
     pub clients: BTreeMap<u32, String>,
 }
 
@@ -120,15 +120,16 @@ pub enum MemberError {
     /// A repair command was interrupted. Contains the command's name.
     #[error("`{0}` of this data directory has not finished: run `balsa-node {0} --yes` again")]
     UnderRepair(&'static str),
-    /// A repair command was interrupted on Kubernetes, where it must be finished with the kubectl plugin. Contains the
-    /// command's name.
+    /// A repair command was interrupted on Kubernetes, where it must be finished with the kubectl plugin.
+    /// Contains the command's name.
     #[error(
         "`{0}` of this data directory has not finished: finish it with `kubectl balsa {0} --yes`, not by hand. \
          If that reports another running cluster and you no longer need this volume's data, delete this Pod's \
          PersistentVolumeClaim and the Pod"
     )]
     UnderRepairOnKubernetes(&'static str),
-    /// A restore has failed, and the node would start without data. Contains the path of the file that records that.
+    /// A restore has failed, and the node would start without data. Contains the path of the file that
+    /// records that.
     #[error("a restore into this data directory has failed: run it again with a good backup. To bootstrap without it, delete {} \
          (on Kubernetes, the volume) and restart the node", .0.display())]
     RestoreExpected(std::path::PathBuf),
@@ -154,7 +155,8 @@ pub enum MemberError {
     Stopped,
 }
 
-/// Builds the [`Member`] for a node whose log exists. Fails if the configured member slot differs from the stored one.
+/// Builds the [`Member`] for a node whose log exists. Fails if the configured member slot differs from the
+/// stored one.
 pub(super) fn member_of(identity: &Identity, settings: &MembershipSettings) -> Result<Member, MemberError> {
     let Some(cluster) = identity.cluster else { return Err(MemberError::IdentityMissing) };
     let slot = identity.slot.or(settings.slot).unwrap_or_default();

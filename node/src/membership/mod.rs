@@ -1,8 +1,8 @@
 //! Cluster bootstrap and joining, and the checks that stop a node whose data belongs to the wrong cluster.
 //!
-//! [`become_member()`] inspects the data directory at startup. A node without a log either bootstraps a new cluster
-//! with its initial peers or joins a running one. [`bootstrap`] holds the pure protocol rules, `bootstrap_driver`
-//! performs their I/O, and [`crate::data_dir`] stores the resulting identity.
+//! [`become_member()`] inspects the data directory at startup. A node without a log either bootstraps a new
+//! cluster with its initial peers or joins a running one. [`bootstrap`] holds the pure protocol rules,
+//! `bootstrap_driver` performs their I/O, and [`crate::data_dir`] stores the resulting identity.
 
 mod abandoned;
 mod become_member;

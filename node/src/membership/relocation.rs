@@ -1,8 +1,9 @@
 //! Relocation: a start at a new address, with new settings that name no recorded member.
 //!
-//! Either the whole cluster has moved, or this is a copy, as in a restore drill, and the recorded addresses lead to the original.
-//! A relocated node therefore stops if its own member still runs at its old address. Otherwise, it dials only the peers in its
-//! settings and those that introduce themselves. A single member that moves keeps its settings or names a member, and is not affected.
+//! Either the whole cluster has moved, or this is a copy, as in a restore drill, and the recorded addresses
+//! lead to the original. A relocated node therefore stops if its own member still runs at its old address.
+//! Otherwise, it dials only the peers in its settings and those that introduce themselves. A single member
+//! that moves keeps its settings or names a member, and is not affected.
 
 use super::former_member::is_running_at;
 use super::member::{Member, MemberError, MembershipSettings};
@@ -33,7 +34,8 @@ pub(crate) async fn check_relocation(
         && directory.members.len() > 1
         && names_other_nodes(settings, &before.configured, directory)
     {
-        // The result is stored, because a supervisor keeps restarting a copy, also while the original is down.
+        // The result is stored, because a supervisor keeps restarting a copy, also while the original is
+        // down.
         let copy_of = Some(member.cluster.0);
         if before.copy_of == copy_of || is_running_at(old_address, member, settings).await {
             Addresses { copy_of, ..before }.save(dir).map_err(MemberError::Addresses)?;
@@ -69,7 +71,8 @@ pub(crate) async fn check_relocation(
     Ok(now)
 }
 
-/// Returns the likely record of a release that kept none. Settings with `join` or an initial member count as unchanged.
+/// Returns the likely record of a release that kept none. Settings with `join` or an initial member count as
+/// unchanged.
 fn assume_for_older_release(settings: &MembershipSettings, member: &Member) -> Addresses {
     let configured = configured_addresses(settings);
     let names_initial_member = member.peers.iter().any(|(_, address)| configured.contains(address));

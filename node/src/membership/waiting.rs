@@ -7,7 +7,8 @@ use tokio::sync::watch;
 pub struct WaitReason(watch::Sender<Option<String>>);
 
 impl WaitReason {
-    /// Subscribes to changes of what the node is waiting for. The value is `None` until the first wait begins.
+    /// Subscribes to changes of what the node is waiting for. The value is `None` until the first wait
+    /// begins.
     pub fn subscribe(&self) -> watch::Receiver<Option<String>> {
         self.0.subscribe()
     }

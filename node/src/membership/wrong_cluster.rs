@@ -1,8 +1,8 @@
 //! Detects a node that was started with another cluster's data directory.
 //!
-//! If all configured peers that respond are members of one other cluster, the node has the wrong data or the wrong
-//! addresses, and stops. Two checks in a row must agree, so a single address that was reassigned to another cluster's
-//! node is not enough while other peers respond.
+//! If all configured peers that respond are members of one other cluster, the node has the wrong data or the
+//! wrong addresses, and stops. Two checks in a row must agree, so a single address that was reassigned to
+//! another cluster's node is not enough while other peers respond.
 //!
 //! A node that has seen a leader keeps running, because its own cluster works. Status then names the
 //! [setting that contradicts its data](contradicting_setting).
@@ -18,8 +18,8 @@ use std::time::Duration;
 /// Interval between checks of the peers' cluster IDs.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Resolves with an error message if this node's peers are members of a cluster other than `own`. Never resolves once
-/// the node has seen a leader.
+/// Resolves with an error message if this node's peers are members of a cluster other than `own`. Never
+/// resolves once the node has seen a leader.
 pub async fn wrong_cluster(
     own: ClusterId,
     slot: u32,
@@ -56,8 +56,8 @@ pub async fn wrong_cluster(
     std::future::pending().await
 }
 
-/// Describes how `join` or `initial_peers` leads to a cluster other than `own`. An address that does not respond says nothing,
-/// because members come and go while settings stay.
+/// Describes how `join` or `initial_peers` leads to a cluster other than `own`. An address that does not
+/// respond says nothing, because members come and go while settings stay.
 pub async fn contradicting_setting(
     own: ClusterId,
     settings: &MembershipSettings,
@@ -87,7 +87,8 @@ pub async fn contradicting_setting(
     None
 }
 
-/// Returns the peers' cluster ID if all responding peers belong to one cluster that differs from this node's (`own`).
+/// Returns the peers' cluster ID if all responding peers belong to one cluster that differs from this node's
+/// (`own`).
 fn other_cluster(own: ClusterId, responses: &[Option<ClusterId>]) -> Option<ClusterId> {
     let first = (*responses.first()?)?;
     (first != own && responses.iter().all(|response| *response == Some(first))).then_some(first)

@@ -1,4 +1,5 @@
-//! The counters of etcd's gRPC methods, with the labels that etcd uses. The etcd API's routing table registers each method.
+//! The counters of etcd's gRPC methods, with the labels that etcd uses. The etcd API's routing table
+//! registers each method.
 
 use super::Register;
 use super::labels::GrpcType;
@@ -50,8 +51,8 @@ impl EtcdMethods {
         })
     }
 
-    /// Creates the series of the method at the gRPC path `/service/method`. Every status code starts at 0, because
-    /// `rate()` misses the increase with which a series first appears.
+    /// Creates the series of the method at the gRPC path `/service/method`. Every status code starts at 0,
+    /// because `rate()` misses the increase with which a series first appears.
     pub(super) fn register(&self, grpc_type: GrpcType, path: &str) -> EtcdMethodSeries {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         let grpc_type = grpc_type.label();

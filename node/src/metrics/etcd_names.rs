@@ -1,17 +1,18 @@
-//! The names under which the etcd port exports metrics, so that etcd's monitoring mixin (its dashboards and alerts)
-//! works unchanged.
+//! The names under which the etcd port exports metrics, so that etcd's monitoring mixin (its dashboards and
+//! alerts) works unchanged.
 //!
-//! A metric is only renamed: it keeps its type, labels, buckets and value. An etcd series that has no true equivalent is
-//! omitted.
+//! A metric is only renamed: it keeps its type, labels, buckets and value. An etcd series that has no true
+//! equivalent is omitted.
 
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, Opts};
 
-/// Pairs of an etcd metric and the Balsa metric that is exported under its name. A label value in braces selects one series.
+/// Pairs of an etcd metric and the Balsa metric that is exported under its name. A label value in braces
+/// selects one series.
 pub(crate) const ETCD_NAMES: &[(&str, &str)] = &[
-    // The alert on this series detects a store that delays writes. Balsa's writes wait for the apply stage, but not for a
-    // flush, which takes seconds on a healthy node.
+    // The alert on this series detects a store that delays writes. Balsa's writes wait for the apply stage,
+    // but not for a flush, which takes seconds on a healthy node.
     ("etcd_disk_backend_commit_duration_seconds", "balsa_apply_duration_seconds"),
     ("etcd_disk_wal_fsync_duration_seconds", "balsa_log_fsync_duration_seconds"),
     ("etcd_debugging_mvcc_compact_revision", "balsa_compacted_revision"),
@@ -44,7 +45,8 @@ pub(crate) const ETCD_NAMES: &[(&str, &str)] = &[
     ("grpc_server_started_total", "balsa_etcd_calls_started_total"),
 ];
 
-/// Returns a metric family under each of its etcd names. The process metrics have the same names in both systems.
+/// Returns a metric family under each of its etcd names. The process metrics have the same names in both
+/// systems.
 pub(super) fn rename(family: MetricFamily) -> Vec<MetricFamily> {
     if family.name().starts_with("process_") {
         return vec![family];

@@ -1,13 +1,15 @@
 //! The omission of request series that are still zero, which would make up most of a scrape.
 //!
-//! `rate()` misses the increase with which a series first appears, so counters of server errors are always exported. So is the
-//! first series of each metric, which keeps the metric and its labels visible on an idle node.
+//! `rate()` misses the increase with which a series first appears, so counters of server errors are always
+//! exported. So is the first series of each metric, which keeps the metric and its labels visible on an idle
+//! node.
 
 use prometheus::proto::{Metric, MetricFamily};
 
 /// The prefixes of the metrics with a series for each route or call.
 const PER_REQUEST: [&str; 3] = ["balsa_http_request", "balsa_etcd_request", "balsa_etcd_calls_handled"];
-/// The label values that stand for a server error. The gRPC codes are those that etcd's alerts count as failures.
+/// The label values that stand for a server error. The gRPC codes are those that etcd's alerts count as
+/// failures.
 const SERVER_ERRORS: [&str; 8] = [
     "5xx",
     "Unknown",

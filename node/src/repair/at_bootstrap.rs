@@ -1,7 +1,7 @@
 //! Restore at bootstrap (`restore_from`), which fills the store of the node that bootstraps a new cluster.
 //!
-//! The backup streams directly into the store. Unlike the `restore` command, this restore is never resumed: an interrupted
-//! one is deleted, and the next attempt starts again with the newest backup.
+//! The backup streams directly into the store. Unlike the `restore` command, this restore is never resumed:
+//! an interrupted one is deleted, and the next attempt starts again with the newest backup.
 
 use super::backup_file::download_into;
 use super::restore::{FIRST_TERM, revision_jump};
@@ -100,8 +100,9 @@ impl BootstrapRestore {
         Ok(Store::open(Arc::new(rows), self.config.store())?)
     }
 
-    /// Enables authentication if the settings call for it and the backup has none. If the settings declare the anonymous
-    /// role, the backup's own is deleted, because the leader applies a declared role only once it is running.
+    /// Enables authentication if the settings call for it and the backup has none. If the settings declare
+    /// the anonymous role, the backup's own is deleted, because the leader applies a declared role only once
+    /// it is running.
     fn secure(&self, store: &mut Store) -> Result<(), RepairError> {
         let is_declared = self.config.roles.iter().any(|roles| roles.0.contains_key(ANONYMOUS));
         let is_enabled = authentication::is_enabled(store);

@@ -28,7 +28,8 @@ pub(crate) struct Verified {
 }
 
 impl Verified {
-    /// Returns the ancestry of a cluster that is restored from the backup. `named` is the origin according to its file name.
+    /// Returns the ancestry of a cluster that is restored from the backup. `named` is the origin according to
+    /// its file name.
     pub(super) fn child(&self, named: Option<Origin>) -> Ancestry {
         let Header { cluster, revision, .. } = &self.header;
         let named = named.filter(|named| named.cluster == *cluster && named.revision == *revision);

@@ -1,5 +1,5 @@
-//! The `clear-aside` command, which deletes the old data kept by repairs and member removal. It exists because the
-//! container image has no shell.
+//! The `clear-aside` command, which deletes the old data kept by repairs and member removal. It exists
+//! because the container image has no shell.
 
 use super::{RepairError, recover};
 use crate::data_dir::repair_work::unfinished_command;
@@ -8,11 +8,11 @@ use balsa_log::{Disk, DiskDir, RealDisk};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Deletes the set-aside directories in the data directory `path`, and returns their paths. Without `confirmed`, only
-/// lists them.
+/// Deletes the set-aside directories in the data directory `path`, and returns their paths. Without
+/// `confirmed`, only lists them.
 ///
-/// The node may be running, because it never uses set-aside data. Fails if a repair is unfinished, because the repair
-/// may still need that data.
+/// The node may be running, because it never uses set-aside data. Fails if a repair is unfinished, because
+/// the repair may still need that data.
 pub fn clear_aside(path: &Path, confirmed: bool) -> Result<Vec<PathBuf>, RepairError> {
     let disk = RealDisk;
     if !disk.exists(path)? {

@@ -4,7 +4,8 @@ use super::now_ms;
 use balsa_store::{Position, RevisionJump};
 use balsa_wire::time::format_exactly;
 
-/// Returns a warning if this machine's clock contradicts `state`, or is behind `taken_ms`, the time of its backup.
+/// Returns a warning if this machine's clock contradicts `state`, or is behind `taken_ms`, the time of its
+/// backup.
 pub(super) fn warning(state: &Position, taken_ms: Option<u64>) -> Option<String> {
     let now_ms = now_ms();
     let is_suspect =

@@ -25,8 +25,8 @@ pub(super) struct LocalBackup<'a> {
     pub(super) source: Option<RestoreSource>,
 }
 
-/// Restores the backup or etcd snapshot in `file` (`-` for standard input) into the empty data directory of `config`. Without
-/// `confirmed`, only reports what would be done.
+/// Restores the backup or etcd snapshot in `file` (`-` for standard input) into the empty data directory of
+/// `config`. Without `confirmed`, only reports what would be done.
 ///
 /// A backup that is truncated, corrupt or too new for this build is rejected before anything is restored.
 pub fn restore(
@@ -38,8 +38,9 @@ pub fn restore(
     restore_from(config, file, None, None, options, confirmed)
 }
 
-/// Restores like [`restore`] from whatever `argument` names: a file, a pipe, an S3 object, or a destination. With `at_ms`,
-/// ignores backups that were started after that time, and with `cluster`, those of other clusters.
+/// Restores like [`restore`] from whatever `argument` names: a file, a pipe, an S3 object, or a destination.
+/// With `at_ms`, ignores backups that were started after that time, and with `cluster`, those of other
+/// clusters.
 pub fn restore_from(
     config: &Config,
     argument: &Path,
@@ -111,7 +112,8 @@ pub(super) fn with_backup<T>(
     result
 }
 
-/// Returns whether `path` is a regular file that is encrypted. A pipe is not opened, because it can be read only once.
+/// Returns whether `path` is a regular file that is encrypted. A pipe is not opened, because it can be read
+/// only once.
 fn is_encrypted_file(path: &Path) -> bool {
     path.is_file() && File::open(path).and_then(read_start).is_ok_and(|start| is_encrypted(&start))
 }

@@ -1,5 +1,5 @@
-//! Converts the users and roles of an etcd snapshot. Entries without an exact equivalent are skipped and reported, so no user
-//! gains a permission.
+//! Converts the users and roles of an etcd snapshot. Entries without an exact equivalent are skipped and
+//! reported, so no user gains a permission.
 
 use crate::etcd::permissions::{ROOT, rule_of};
 use crate::roles::{check_name, check_user_name};
@@ -47,8 +47,9 @@ impl Conversion {
         }
         let mut allow = Vec::new();
         for etcd::Permission { kind, key, range_end } in &role.permissions {
-            // etcd sorts the empty key after all others, so such a range is empty, whereas `rule_of` reads it as the
-            // empty prefix. Newer releases reject the grant, but keep one that was stored before an upgrade.
+            // etcd sorts the empty key after all others, so such a range is empty, whereas `rule_of` reads it
+            // as the empty prefix. Newer releases reject the grant, but keep one that was stored before an
+            // upgrade.
             if key.is_empty() {
                 self.notes.push(format!(
                     "role `{shown}` loses its permission on [\"\", {}): a permission from the empty key grants nothing in etcd",

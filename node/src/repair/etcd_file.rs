@@ -1,7 +1,7 @@
 //! Imports the file of `etcdctl snapshot save`, as the source of a restore.
 //!
-//! Opening the file verifies it, sorts its keys in a scratch directory ([`balsa_store::import`]) and checks them against
-//! the limits. Nothing is written before the file's SHA-256 and structure have been verified.
+//! Opening the file verifies it, sorts its keys in a scratch directory ([`balsa_store::import`]) and checks
+//! them against the limits. Nothing is written before the file's SHA-256 and structure have been verified.
 
 use super::RepairError;
 use super::etcd_access::Conversion;
@@ -22,7 +22,8 @@ use std::fmt;
 use std::fs::File;
 use std::sync::Arc;
 
-/// The log index of an imported state. Any index above that of an empty store will do, because the restore then raises it.
+/// The log index of an imported state. Any index above that of an empty store will do, because the restore
+/// then raises it.
 const INDEX: u64 = 1;
 /// The maximum number of bytes of a key that an error message shows.
 const SHOWN_KEY_BYTES: usize = 200;
@@ -34,7 +35,8 @@ pub(super) struct EtcdFile {
     access: ImportedAccess,
     /// The highest feature level that this node is configured for.
     feature_level: u32,
-    // The fields are dropped in this order, so that the sorted rows are closed before their directory is deleted.
+    // The fields are dropped in this order, so that the sorted rows are closed before their directory is
+    // deleted.
     import: Import,
     _scratch: ScratchDir,
 }
@@ -150,8 +152,8 @@ impl EtcdFile {
         Position {
             applied_index: INDEX,
             revision: summary.revision,
-            // The digest is a hash chain, which can start at any value. The first half of the SHA-256 identifies the
-            // snapshot when an interrupted restore is resumed.
+            // The digest is a hash chain, which can start at any value. The first half of the SHA-256
+            // identifies the snapshot when an interrupted restore is resumed.
             digest: summary.checksum.sha256[..16]
                 .iter()
                 .fold(0, |digest, byte| digest << 8 | u128::from(*byte)),
@@ -233,7 +235,8 @@ fn read_access(
     Ok((conversion.access, conversion.notes))
 }
 
-/// Returns the TTL of each lease in milliseconds, by lease number. A TTL is clamped to the range that the etcd API grants.
+/// Returns the TTL of each lease in milliseconds, by lease number. A TTL is clamped to the range that the
+/// etcd API grants.
 fn read_leases(snapshot: &Snapshot<File>) -> Result<BTreeMap<u64, u64>, RepairError> {
     let mut leases = BTreeMap::new();
     snapshot.leases(|lease| {
@@ -251,7 +254,8 @@ fn read_leases(snapshot: &Snapshot<File>) -> Result<BTreeMap<u64, u64>, RepairEr
     Ok(leases)
 }
 
-/// Converts a version of a key to what a put through the etcd API stores: raw bytes with an empty content type.
+/// Converts a version of a key to what a put through the etcd API stores: raw bytes with an empty content
+/// type.
 fn key_and_value(item: KeyValue) -> (Bytes, Value) {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } = item;
     let (content_type, lease) = (Some(String::new()), lease_of_id(lease));

@@ -19,8 +19,9 @@ use std::path::Path;
 const PAGE_KEYS: usize = 1_000;
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Writes the keys with `prefix` from the backup or data directory that `argument` and `choice` select, as a stream of JSON items.
-/// Uses the data directory of `config` for temporary files. Returns a description of what was read.
+/// Writes the keys with `prefix` from the backup or data directory that `argument` and `choice` select, as a
+/// stream of JSON items. Uses the data directory of `config` for temporary files. Returns a description of
+/// what was read.
 pub fn export(
     config: &Config,
     argument: &Path,

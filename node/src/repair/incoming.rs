@@ -1,5 +1,5 @@
-//! Spools a backup or an etcd snapshot from a pipe or an archive to a temporary file in the data directory, because a restore reads it
-//! more than once.
+//! Spools a backup or an etcd snapshot from a pipe or an archive to a temporary file in the data directory,
+//! because a restore reads it more than once.
 
 use super::RepairError;
 use super::backup_file::explained;
@@ -27,7 +27,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Spools `file` (`-` for standard input). Returns `None` for a plain file, which can be read again in place.
+    /// Spools `file` (`-` for standard input). Returns `None` for a plain file, which can be read again in
+    /// place.
     pub(super) fn of(
         file: &Path,
         config: &Config,
@@ -58,8 +59,9 @@ impl Incoming {
         taken.map(Some).map_err(|error| download.failure().cloned().map_or(error, RepairError::from))
     }
 
-    /// Copies a backup from `input` to the temporary file. Stops at the backup's end marker instead of at end of file,
-    /// because the sender may keep the pipe open. Fails if the backup is corrupt or truncated, or if `check` fails.
+    /// Copies a backup from `input` to the temporary file. Stops at the backup's end marker instead of at end
+    /// of file, because the sender may keep the pipe open. Fails if the backup is corrupt or truncated, or if
+    /// `check` fails.
     pub(super) fn take(
         input: &mut impl Read,
         name: &str,
@@ -103,7 +105,8 @@ impl Incoming {
     }
 }
 
-/// Returns whether a file must be copied whole before it can be verified: an archive, or what may be an etcd member's database.
+/// Returns whether a file must be copied whole before it can be verified: an archive, or what may be an etcd
+/// member's database.
 fn needs_unpacking(start: &[u8], skip_hash_check: bool) -> bool {
     is_packed(start) || skip_hash_check && is_snapshot(start)
 }
@@ -131,7 +134,8 @@ mod tests {
         names.map(|name| name.into_string().unwrap()).filter(|name| name != "lock").collect()
     }
 
-    /// A reader that yields its bytes and then fails, so that reading beyond the end of the backup is noticed.
+    /// A reader that yields its bytes and then fails, so that reading beyond the end of the backup is
+    /// noticed.
     struct Open<'a>(&'a [u8]);
 
     impl Read for Open<'_> {

@@ -1,8 +1,8 @@
 //! Offline repair of a data directory: the commands `recover`, `restore`, `set-aside` and `clear-aside`.
 //!
-//! An operator or the kubectl plugin runs these commands, because they rest on facts that no node can know, such as
-//! that the quorum is lost permanently. Each command is a dry run unless it is confirmed with `--yes`. Each can be
-//! interrupted at any point and run again.
+//! An operator or the kubectl plugin runs these commands, because they rest on facts that no node can know,
+//! such as that the quorum is lost permanently. Each command is a dry run unless it is confirmed with
+//! `--yes`. Each can be interrupted at any point and run again.
 //!
 //! The exception is `at_bootstrap`, the restore that a node runs by itself if `restore_from` is set.
 

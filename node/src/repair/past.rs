@@ -38,7 +38,8 @@ pub struct RewindReport {
 }
 
 impl Past {
-    /// Opens the keys with `prefix` of the backup in `file` at `moment`, or else at its last revision. `origin` has the time of a scheduled backup.
+    /// Opens the keys with `prefix` of the backup in `file` at `moment`, or else at its last revision.
+    /// `origin` has the time of a scheduled backup.
     pub(super) fn open(
         file: &Path,
         origin: Option<&Origin>,

@@ -1,11 +1,13 @@
-//! Disaster recovery after permanent quorum loss: turns one surviving member's data into a new single-node cluster.
+//! Disaster recovery after permanent quorum loss: turns one surviving member's data into a new single-node
+//! cluster.
 //!
-//! Every entry in the member's log is applied, even if the member does not know that it is committed. An acknowledged
-//! write is stored on a majority, but a survivor may not have learned that yet. Writes that only the lost members had
-//! are lost.
+//! Every entry in the member's log is applied, even if the member does not know that it is committed. An
+//! acknowledged write is stored on a majority, but a survivor may not have learned that yet. Writes that only
+//! the lost members had are lost.
 //!
-//! The new cluster gets a new cluster ID and node ID, so old members that come back cannot connect to it. Its revision
-//! and log index jump above the old ones ([`balsa_store::RevisionJump`]), so no revision is used by both clusters.
+//! The new cluster gets a new cluster ID and node ID, so old members that come back cannot connect to it. Its
+//! revision and log index jump above the old ones ([`balsa_store::RevisionJump`]), so no revision is used by
+//! both clusters.
 //!
 //! The steps run in this order:
 //!
@@ -17,7 +19,8 @@
 //! identity.json      replaced by the new identity
 //! recovering.json    deleted
 //! ```
-//! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted recovery.
+//! The next step is derived from the files on disk ([`next_step`]), so a rerun finishes an interrupted
+//! recovery.
 
 use super::successor::{JumpRecord, RepairDir, Successor};
 use super::{RepairError, clock, kept_history, now_ms};
@@ -62,13 +65,14 @@ struct RecoveryRecord {
     voters: Vec<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history_warning: Option<String>,
-    /// The recovered cluster's starting log index and revision. `None` until the surviving member's whole log has been
-    /// applied.
+    /// The recovered cluster's starting log index and revision. `None` until the surviving member's whole log
+    /// has been applied.
     #[serde(rename = "leap")]
     jump: Option<JumpRecord>,
 }
 
-/// The report of a recovery or of its dry run: the surviving member's state, and the new cluster if one was created.
+/// The report of a recovery or of its dry run: the surviving member's state, and the new cluster if one was
+/// created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovery {
     /// The cluster that lost its quorum.
@@ -77,8 +81,8 @@ pub struct Recovery {
     pub old_node: NodeId,
     /// The surviving member's slot in the old cluster.
     pub slot: u32,
-    /// Term and index of the member's last log entry. Among several survivors, the one with the highest term, then the
-    /// highest index, has the most data.
+    /// Term and index of the member's last log entry. Among several survivors, the one with the highest term,
+    /// then the highest index, has the most data.
     pub last: (Term, Index),
     /// The store's revision after the member's whole log is applied.
     pub revision: u64,
@@ -152,8 +156,8 @@ impl fmt::Display for Recovery {
 /// The recovery steps that are complete, according to the files on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CompletedSteps {
-    /// The surviving member's log has been applied, and the recovered cluster's starting log index and revision are
-    /// recorded.
+    /// The surviving member's log has been applied, and the recovered cluster's starting log index and
+    /// revision are recorded.
     jump_known: bool,
     /// The store has advanced to the new cluster's starting index and revision.
     jumped: bool,
@@ -187,8 +191,9 @@ fn next_step(completed: CompletedSteps) -> RecoveryStep {
     }
 }
 
-/// Recovers the member in the data directory of `config`, or finishes an interrupted recovery. Without `confirmed`,
-/// only reports what would be done. `new_cluster` sets the ID of the new cluster, which is otherwise random.
+/// Recovers the member in the data directory of `config`, or finishes an interrupted recovery. Without
+/// `confirmed`, only reports what would be done. `new_cluster` sets the ID of the new cluster, which is
+/// otherwise random.
 pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Result<Recovery, RepairError> {
     if matches!(config.data.try_exists(), Ok(false)) {
         return Err(RepairError::Nothing(format!("there is no directory {}", config.data.display())));
@@ -219,8 +224,8 @@ pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Re
     Err(RepairError::Rejected(format!("{RECOVERY} disappeared during the recovery")))
 }
 
-/// Returns the store of a stopped member or of set-aside data, with the whole log applied in memory. The caller must hold the
-/// directory's lock.
+/// Returns the store of a stopped member or of set-aside data, with the whole log applied in memory. The
+/// caller must hold the directory's lock.
 pub(super) fn replayed_store(config: &Config) -> Result<Store, RepairError> {
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
     let names = identity::load(&folder)?
@@ -242,7 +247,8 @@ impl RecoveryJob<'_> {
         self.0.begun()
     }
 
-    /// Inspects the data directory without changing it. Returns the dry-run report and the new cluster's node.
+    /// Inspects the data directory without changing it. Returns the dry-run report and the new cluster's
+    /// node.
     fn look(&self) -> Result<(Recovery, Successor), RepairError> {
         if unfinished_command(&self.0.folder)?.is_some() {
             return Err(RepairError::Restoring);
@@ -277,8 +283,8 @@ impl RecoveryJob<'_> {
             .entries
             .last()
             .map_or((recovered.start.term, recovered.start.index), |entry| (entry.term, entry.index));
-        // The store on disk lags behind the log. Applying the remaining entries without a flush changes only memory, so
-        // the dry run writes nothing.
+        // The store on disk lags behind the log. Applying the remaining entries without a flush changes only
+        // memory, so the dry run writes nothing.
         for entry in &recovered.entries {
             replay_entry(&mut store, entry)?;
         }
@@ -326,8 +332,8 @@ impl RecoveryJob<'_> {
         })
     }
 
-    /// Computes the starting point of an interrupted recovery again, because another cluster may have been restored since.
-    /// Returns the warning about the clock, if any.
+    /// Computes the starting point of an interrupted recovery again, because another cluster may have been
+    /// restored since. Returns the warning about the clock, if any.
     fn renew_jump(&self, begun: RecoveryRecord) -> Result<Option<String>, RepairError> {
         let completed = self.completed(&begun)?;
         let Some(jump) = begun.jump.filter(|_| !(completed.log_moved && completed.has_log)) else {
@@ -399,7 +405,8 @@ impl RecoveryJob<'_> {
         self.0.folder.path.join(format!("{PREFIX}{:016x}", begun.old_node))
     }
 
-    /// Opens the log and the store. Fails if the store lacks entries that were already truncated from the log.
+    /// Opens the log and the store. Fails if the store lacks entries that were already truncated from the
+    /// log.
     fn open(&self, names: LogIdentity) -> Result<(Recovered, Store), RepairError> {
         let folder = &self.0.folder;
         let opened = Log::open(boot::log_folder(folder), self.0.config.log(), names);

@@ -1,4 +1,5 @@
-//! Restores a backup into an empty data directory as a new single-node cluster, which other nodes can then join.
+//! Restores a backup into an empty data directory as a new single-node cluster, which other nodes can then
+//! join.
 //!
 //! The new cluster's revision and log index jump above those in the backup, so that no earlier cluster can
 //! have used them. The steps run in this order:
@@ -11,10 +12,11 @@
 //! identity.json      written with the new IDs
 //! restoring.json     deleted
 //! ```
-//! The next step is derived from the files on disk ([`next_step`]), so a rerun with the same backup finishes an
-//! interrupted restore.
+//! The next step is derived from the files on disk ([`next_step`]), so a rerun with the same backup finishes
+//! an interrupted restore.
 //!
-//! An etcd snapshot takes the same steps. It differs only in how it is verified and converted to the store's rows ([`Source`]).
+//! An etcd snapshot takes the same steps. It differs only in how it is verified and converted to the store's
+//! rows ([`Source`]).
 
 use super::etcd_file::{EtcdFile, EtcdReport};
 use super::past::{Past, RewindReport};
@@ -65,8 +67,8 @@ struct RestoreRecord {
 pub struct RestoreOptions {
     /// Whether to keep the access tokens in a backup.
     pub tokens: Tokens,
-    /// Whether the cluster requires authentication. Must be set for the snapshot of an etcd that required it. A backup can
-    /// only be made stricter.
+    /// Whether the cluster requires authentication. Must be set for the snapshot of an etcd that required it.
+    /// A backup can only be made stricter.
     pub authentication: Option<Authentication>,
     /// Whether to accept an etcd database without a checksum.
     pub skip_hash_check: bool,
@@ -78,7 +80,8 @@ pub struct RestoreOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Tokens {
-    /// The access tokens in the backup are restored, including any that were revoked after the backup was taken.
+    /// The access tokens in the backup are restored, including any that were revoked after the backup was
+    /// taken.
     #[default]
     Kept,
     /// The access tokens in the backup are discarded.
@@ -94,8 +97,8 @@ pub struct Restoration {
     pub backup: Header,
     /// The backup's size in bytes.
     pub bytes: u64,
-    /// The user name of each restored access token. A long list is truncated, and its last item gives the number of
-    /// omitted names.
+    /// The user name of each restored access token. A long list is truncated, and its last item gives the
+    /// number of omitted names.
     pub token_owners: Vec<String>,
     /// The description of the source, if it is an etcd snapshot.
     pub etcd: Option<EtcdReport>,
@@ -216,7 +219,8 @@ fn next_step(completed: CompletedSteps) -> RestoreStep {
     }
 }
 
-/// Keeps a node from starting an empty cluster in the data directory, in case the restore that is about to begin fails.
+/// Keeps a node from starting an empty cluster in the data directory, in case the restore that is about to
+/// begin fails.
 pub fn announce_restore(config: &Config) -> Result<(), RepairError> {
     let _lock = DataDirLock::try_take(&config.data)?;
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
@@ -332,7 +336,8 @@ pub(super) fn restore_file(
                 "a restore into this data directory has not finished: add --yes to finish it".into(),
             ));
         }
-        // Another cluster may have been restored since the interruption, so the starting point is computed again.
+        // Another cluster may have been restored since the interruption, so the starting point is computed
+        // again.
         Some(begun) if !work.dir.has_log()? && to.applied_index > begun.jump.applied_index => {
             work.dir.record(&RestoreRecord { jump: JumpRecord::new(to, FIRST_TERM), ..begun })?;
         }
@@ -523,7 +528,8 @@ impl RestoreJob<'_> {
 
     fn install(&self, begun: &RestoreRecord) -> Result<(), RepairError> {
         if begun.authentication == Some(Authentication::Required) {
-            // Reject peers without the cluster key from the first start, as a cluster that is bootstrapped with a key does.
+            // Reject peers without the cluster key from the first start, as a cluster that is bootstrapped
+            // with a key does.
             cluster_key::close(&self.dir.folder)?;
         }
         let mut store = self.dir.open_store()?;
@@ -541,8 +547,8 @@ impl RestoreJob<'_> {
     }
 }
 
-/// Returns the first 16 of `names`, followed by a count of the rest. On Kubernetes, the whole restore report must fit
-/// into a Pod's 4 KiB termination message.
+/// Returns the first 16 of `names`, followed by a count of the rest. On Kubernetes, the whole restore report
+/// must fit into a Pod's 4 KiB termination message.
 fn truncate_names(names: &[String]) -> Vec<String> {
     const NAMED_MAX: usize = 16;
     let others = (names.len() > NAMED_MAX).then(|| format!("{} others", names.len() - NAMED_MAX));

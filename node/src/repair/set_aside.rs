@@ -1,8 +1,9 @@
-//! The `set-aside` command: moves a node's data into a subdirectory, so that the node joins a cluster as a new member.
+//! The `set-aside` command: moves a node's data into a subdirectory, so that the node joins a cluster as a
+//! new member.
 //!
-//! The command is meant for the old members after a recovery: their data belongs to a cluster that no longer exists.
-//! The directory gets an identity that can only join, so the node never bootstraps a second cluster, regardless of its
-//! settings.
+//! The command is meant for the old members after a recovery: their data belongs to a cluster that no longer
+//! exists. The directory gets an identity that can only join, so the node never bootstraps a second cluster,
+//! regardless of its settings.
 
 use super::RepairError;
 use crate::data_dir::identity::{self, Identity};
@@ -14,8 +15,8 @@ use balsa_raft::NodeId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Sets aside the data in the data directory `path`, and returns the subdirectory that holds it. Returns `None` if
-/// there is no member's data. Without `confirmed`, changes nothing.
+/// Sets aside the data in the data directory `path`, and returns the subdirectory that holds it. Returns
+/// `None` if there is no member's data. Without `confirmed`, changes nothing.
 pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, RepairError> {
     let _lock = DataDirLock::try_take(path)?;
     let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
@@ -41,13 +42,13 @@ pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, Repair
     if !confirmed {
         return Ok(Some(kept.path));
     }
-    // Mark the node's identity as removed before moving its data, so that the identity is never used again even if
-    // `set-aside` is interrupted.
+    // Mark the node's identity as removed before moving its data, so that the identity is never used again
+    // even if `set-aside` is interrupted.
     let own = Identity { removed: true, ..own };
     identity::save(&folder, &own)?;
     if unfinished_command(&folder)?.is_some() {
-        // Setting data aside also abandons an unfinished recovery. Move the recovery's record before the data, so that
-        // the recovery cannot be resumed in a directory whose data is gone.
+        // Setting data aside also abandons an unfinished recovery. Move the recovery's record before the
+        // data, so that the recovery cannot be resumed in a directory whose data is gone.
         folder.disk.create_dir_all(&kept.path)?;
         folder.disk.rename(&path.join(RECOVERY), &kept.path.join(RECOVERY))?;
         folder.disk.sync_dir(&kept.path)?;

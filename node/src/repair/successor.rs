@@ -1,8 +1,9 @@
 //! The steps that `recover` and `restore` share to turn a store into a new single-node cluster.
 //!
 //! The store's revision and applied index jump above any that an earlier cluster can have used
-//! ([`balsa_store::RevisionJump`]). A new log starts at that index with a single-node membership, and the data directory
-//! gets a new identity. Each step has a check for its result on disk, so that an interrupted run can be resumed.
+//! ([`balsa_store::RevisionJump`]). A new log starts at that index with a single-node membership, and the
+//! data directory gets a new identity. Each step has a check for its result on disk, so that an interrupted
+//! run can be resumed.
 
 use super::{RepairError, kept_history};
 use crate::config::Config;
@@ -21,8 +22,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The IDs and addresses of the new cluster's only node. They are recorded before the first step of a repair, so that a
-/// resumed repair uses the same IDs.
+/// The IDs and addresses of the new cluster's only node. They are recorded before the first step of a repair,
+/// so that a resumed repair uses the same IDs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Successor {
     #[serde(with = "hex_id")]
@@ -85,7 +86,8 @@ impl Successor {
         Ok(dir.open_store()?.applied_index() == jump.applied_index)
     }
 
-    /// Creates an empty log that starts at the new cluster's starting index (`jump`), with this node as the only voter.
+    /// Creates an empty log that starts at the new cluster's starting index (`jump`), with this node as the
+    /// only voter.
     pub(super) fn make_log(&self, dir: &RepairDir<'_>, jump: JumpRecord) -> Result<(), RepairError> {
         let mut directory = Directory {
             ancestors: self.ancestry.ancestors.clone(),
@@ -155,7 +157,8 @@ impl RepairDir<'_> {
         Ok(Log::exists(&boot::log_folder(&self.folder)).map_err(BootError::from)?)
     }
 
-    /// Fails if a file of the store is damaged, unless the scrub is off. The new cluster would have no intact copy.
+    /// Fails if a file of the store is damaged, unless the scrub is off. The new cluster would have no intact
+    /// copy.
     pub(super) fn verify_store(&self) -> Result<(), StoreError> {
         if self.config.row_store().scrub_interval.is_some() {
             DiskRows::open(&self.folder.path.join("state"))?.verify()?;

@@ -30,13 +30,16 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Takes a backup, and then deletes those that have expired. `catalog` is the destination's current listing.
+    /// Takes a backup, and then deletes those that have expired. `catalog` is the destination's current
+    /// listing.
     pub(super) fn run(self, catalog: &Catalog, is_active: impl Fn(u64) -> bool) -> Result<(), Error> {
         let started = Instant::now();
-        // Unfinished uploads may take the space that this one needs. If this fails, it is tried again below, and reported then.
+        // Unfinished uploads may take the space that this one needs. If this fails, it is tried again below,
+        // and reported then.
         let _ = self.discard_abandoned(catalog);
         let (header, mut stream) = self.begin_snapshot()?;
-        // The claim needs the snapshot's revision, and another node may have had its turn while the store was flushed.
+        // The claim needs the snapshot's revision, and another node may have had its turn while the store was
+        // flushed.
         if self.schedule.due_ms(&self.destination.catalog()?, self.time_ms, is_active) > self.time_ms {
             return Ok(());
         }

@@ -19,13 +19,14 @@ use tokio::sync::mpsc;
 
 /// Interval between updates of the transport and disk metrics.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which a node checks whether the membership lists its current addresses. The checks end once they are
-/// listed.
+/// Interval at which a node checks whether the membership lists its current addresses. The checks end once
+/// they are listed.
 const ANNOUNCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a request to update this node's addresses, and the delay after a failed one.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves control requests after this node has become a member. Former members' reports of diverged data go to `reports`.
+/// Serves control requests after this node has become a member. Former members' reports of diverged data go
+/// to `reports`.
 pub(super) async fn serve_control_requests(
     mut calls: mpsc::Receiver<ControlCall>,
     folder: DiskDir,
@@ -55,8 +56,8 @@ pub(super) async fn serve_control_requests(
     }
 }
 
-/// On the node that proposed the bootstrap, sends `Begin` to the other initial members, and records when all have
-/// started.
+/// On the node that proposed the bootstrap, sends `Begin` to the other initial members, and records when all
+/// have started.
 pub(super) async fn finish_bootstrap(folder: DiskDir, member: Member, settings: MembershipSettings) {
     if member.to_begin.is_empty() {
         return;
@@ -77,7 +78,8 @@ pub(super) async fn count(hub: Arc<PeerHub>, inbound: Inbound, metrics: Arc<Metr
     }
 }
 
-/// Periodically measures free disk space and the store's size, and reports them to the engine and the metrics.
+/// Periodically measures free disk space and the store's size, and reports them to the engine and the
+/// metrics.
 pub(super) async fn measure_space(
     folder: DiskDir,
     row_store: Arc<dyn RowStore>,
@@ -125,8 +127,8 @@ pub(super) async fn index_keys(reader: balsa_store::Reader) {
 pub(super) async fn announce(handle: Handle, (peer_address, client_address): (String, String)) {
     loop {
         let status = handle.status();
-        // Compare this node's addresses with the membership only once the node has caught up with the leader, because
-        // until then its copy of the membership may lack a later address change.
+        // Compare this node's addresses with the membership only once the node has caught up with the leader,
+        // because until then its copy of the membership may lack a later address change.
         if status.caught_up
             && let (Some(id), Some(_)) = (status.node, status.leader)
             && let Some(own) = status.members.iter().find(|member| member.id == id)
@@ -170,8 +172,8 @@ pub(super) async fn record_blocked(folder: DiskDir, handle: Handle, mut recorded
     }
 }
 
-/// Sends a relocated node's addresses to the member that `join` names, until a leader has connected. The node knows no peer
-/// address that it may dial.
+/// Sends a relocated node's addresses to the member that `join` names, until a leader has connected. The node
+/// knows no peer address that it may dial.
 pub(super) async fn announce_by_join(
     handle: Handle,
     inputs: mpsc::Sender<Arrival>,

@@ -1,5 +1,5 @@
-//! Loads and reloads the certificates in the settings `tls` and `etcd_client_ca`. An invalid file prevents startup.
-//! After startup, the last valid version stays in use instead.
+//! Loads and reloads the certificates in the settings `tls` and `etcd_client_ca`. An invalid file prevents
+//! startup. After startup, the last valid version stays in use instead.
 
 use super::ServeError;
 use crate::config::Config;
@@ -74,8 +74,8 @@ pub(super) fn provide(
     })
 }
 
-/// The files of one setting, such as a certificate and its private key, which are always reloaded together. `paths` is
-/// empty if the setting is unset.
+/// The files of one setting, such as a certificate and its private key, which are always reloaded together.
+/// `paths` is empty if the setting is unset.
 struct Files<T> {
     setting: &'static str,
     paths: Vec<PathBuf>,

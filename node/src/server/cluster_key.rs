@@ -1,4 +1,5 @@
-//! Loading and rotation of the cluster key, and the switch to TLS-only peer connections once all members have the key.
+//! Loading and rotation of the cluster key, and the switch to TLS-only peer connections once all members have
+//! the key.
 
 use super::ServeError;
 use crate::config::Config;
@@ -51,7 +52,8 @@ enum Source {
 }
 
 impl ClusterKey {
-    /// Loads the configured cluster key, or else its copy in the data directory. Returns `None` if the node has no key.
+    /// Loads the configured cluster key, or else its copy in the data directory. Returns `None` if the node
+    /// has no key.
     pub(super) async fn read(config: &Config) -> Result<Option<ClusterKey>, ServeError> {
         let copy = copy_in(&config.data);
         let (source, file) = match (&config.cluster_key, config.kubernetes_key.clone(), config.kubernetes()) {
@@ -109,8 +111,8 @@ impl ClusterKey {
         Ok(save(folder, file)?)
     }
 
-    /// Reloads the cluster key periodically, and applies each valid change (key rotation). An invalid key is logged and
-    /// ignored.
+    /// Reloads the cluster key periodically, and applies each valid change (key rotation). An invalid key is
+    /// logged and ignored.
     pub(super) async fn follow(mut self, folder: DiskDir, metrics: Arc<Metrics>) {
         let mut rejected = Vec::new(); // the last invalid key file, so that it is reported only once
         let mut was_unreadable = false;
@@ -118,8 +120,8 @@ impl ClusterKey {
             self.publish_ca().await;
             tokio::time::sleep(READ_INTERVAL).await;
             let read = match &self.source {
-                // If the key file is unreadable, for example while it is being replaced, the current cluster key stays
-                // in use.
+                // If the key file is unreadable, for example while it is being replaced, the current cluster
+                // key stays in use.
                 Source::File(path) => {
                     fs::read(path).map_err(|error| format!("{}: {error}", masked(&path.to_string_lossy())))
                 }
@@ -176,8 +178,8 @@ impl ClusterKey {
     }
 }
 
-/// Returns the hosts that clients may connect to without sending a TLS server name (SNI): the advertised IP addresses or
-/// dotless names of both APIs, and the short names of the Helm chart's Services.
+/// Returns the hosts that clients may connect to without sending a TLS server name (SNI): the advertised IP
+/// addresses or dotless names of both APIs, and the short names of the Helm chart's Services.
 fn hosts_without_sni(config: &Config) -> Vec<String> {
     let mut advertised = vec![config.client_address()];
     if let EtcdAddress::At(address) = config.etcd_address() {
@@ -198,9 +200,9 @@ fn hosts_without_sni(config: &Config) -> Vec<String> {
 
 /// Reads the cluster key from a Kubernetes Secret.
 ///
-/// If that fails, a node with a copy of the key uses the copy, and a member without one starts without a key unless its
-/// settings need one. A node with an empty data directory keeps retrying, since it needs the API server for the
-/// bootstrap marker anyway.
+/// If that fails, a node with a copy of the key uses the copy, and a member without one starts without a key
+/// unless its settings need one. A node with an empty data directory keeps retrying, since it needs the API
+/// server for the bootstrap marker anyway.
 async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<u8>>) -> Option<Vec<u8>> {
     let is_member = config.data.join(identity::FILE).exists();
     let claim = KeyBootstrap {
@@ -223,16 +225,16 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
             return copy;
         }
         if !is_member && claim.needs_key && since.elapsed() > EMPTY_SECRET_TIMEOUT && api.has_mark().await {
-            // The existing cluster has no cluster key yet. Join the cluster without a key, and load the key at a later
-            // restart.
+            // The existing cluster has no cluster key yet. Join the cluster without a key, and load the key
+            // at a later restart.
             return None;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Permanently disables unencrypted peer connections once every other member is connected over TLS, which proves that
-/// it has the cluster key.
+/// Permanently disables unencrypted peer connections once every other member is connected over TLS, which
+/// proves that it has the cluster key.
 pub(super) async fn close_when_all_have_it(
     tls: PeerTls,
     folder: DiskDir,

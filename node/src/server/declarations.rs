@@ -1,8 +1,9 @@
 //! Reconciles the cluster's RBAC roles and [prefix rules](prefixes) with their declaration.
 //!
-//! For roles, the declaration is the `roles` setting or, if the node's StatefulSet has one, an annotation that can change while the node
-//! runs. The leader acts only on an annotation that it has just read, so an outdated one never restores a revoked permission.
-//! It also deletes the roles that the annotation used to declare.
+//! For roles, the declaration is the `roles` setting or, if the node's StatefulSet has one, an annotation
+//! that can change while the node runs. The leader acts only on an annotation that it has just read, so an
+//! outdated one never restores a revoked permission. It also deletes the roles that the annotation used to
+//! declare.
 
 mod prefixes;
 mod rule_plan;
@@ -21,7 +22,8 @@ use std::time::{Duration, Instant};
 
 /// Interval between comparisons of the stored and declared roles, and the timeout for updating one role.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which a follower reads the annotation. It needs only the names, to reject edits that the leader would revert.
+/// Interval at which a follower reads the annotation. It needs only the names, to reject edits that the
+/// leader would revert.
 const FOLLOWER_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +40,8 @@ enum SyncError {
     NotInForce(BTreeMap<String, String>),
 }
 
-/// Runs forever. Writes only while this node is the leader, and roles only if all members have the cluster key.
+/// Runs forever. Writes only while this node is the leader, and roles only if all members have the cluster
+/// key.
 pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>) {
     let (mut last_error, mut follower_due) = (None, Instant::now());
     let mut keeper = Keeper { setting, api, service, recorded: None, pending_rules: Vec::new() };
@@ -73,7 +76,8 @@ struct Keeper {
 
 impl Keeper {
     async fn sync(&mut self, leads: bool) -> Result<(), SyncError> {
-        // The view is older than the declaration, so a deposed leader cannot undo what its successor did for a newer one.
+        // The view is older than the declaration, so a deposed leader cannot undo what its successor did for
+        // a newer one.
         let view = self.service.view();
         let recorded = self.recorded.take();
         let declarations = match &self.api {

@@ -1,4 +1,5 @@
-//! Disk probe: a small synced write while the log is idle, so that status shows a slow or hung disk before a write needs it.
+//! Disk probe: a small synced write while the log is idle, so that status shows a slow or hung disk before a
+//! write needs it.
 
 use crate::metrics::Metrics;
 use crate::shell::Arrival;
@@ -31,8 +32,8 @@ pub(super) async fn run(data: PathBuf, inputs: mpsc::Sender<Arrival>, metrics: A
         }
         let (path, started) = (data.join(FILE), Instant::now());
         let (done, mut result) = oneshot::channel();
-        // Probe the disk on a detached thread: at shutdown, the runtime would wait for a blocking task that is stuck on
-        // a hung disk.
+        // Probe the disk on a detached thread: at shutdown, the runtime would wait for a blocking task that
+        // is stuck on a hung disk.
         if std::thread::Builder::new().spawn(move || done.send(write_and_sync(&path))).is_err() {
             continue;
         }

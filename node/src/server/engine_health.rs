@@ -1,4 +1,5 @@
-//! Engine state for health checks: whether the event loop is making progress, and how stale the local store may be.
+//! Engine state for health checks: whether the event loop is making progress, and how stale the local store
+//! may be.
 
 use crate::service::{AppliedAge, Probe};
 use balsa_sys::since_boot;
@@ -14,10 +15,11 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct EngineHealth {
     /// The instant at which the engine's clock is 0.
     pub(super) epoch: Instant,
-    /// The start of the engine's clock (`epoch`), read on the boot clock, which keeps running while the machine is
-    /// suspended.
+    /// The start of the engine's clock (`epoch`), read on the boot clock, which keeps running while the
+    /// machine is suspended.
     boot_epoch: Duration,
-    /// Time of the event loop's last iteration, in milliseconds since the start of the engine's clock (`epoch`).
+    /// Time of the event loop's last iteration, in milliseconds since the start of the engine's clock
+    /// (`epoch`).
     pub(super) turned_ms: Arc<AtomicU64>,
     freshness: Arc<Freshness>,
     is_running: Arc<AtomicBool>,
@@ -25,30 +27,30 @@ pub(super) struct EngineHealth {
     flushed: Arc<OnceLock<SystemTime>>,
 }
 
-/// The time at which the local store was last known to be up to date. It accounts for machine suspension, during which
-/// the engine's clock stops but the cluster keeps accepting writes.
+/// The time at which the local store was last known to be up to date. It accounts for machine suspension,
+/// during which the engine's clock stops but the cluster keeps accepting writes.
 #[derive(Default)]
 struct Freshness {
-    /// When the store was last up to date, in milliseconds since `epoch`, including time suspended. 0 if it has not
-    /// been up to date since startup.
+    /// When the store was last up to date, in milliseconds since `epoch`, including time suspended. 0 if it
+    /// has not been up to date since startup.
     at_ms: AtomicU64,
     /// The machine's total time suspended when the store was last reported up to date, in milliseconds.
     slept_ms: AtomicU64,
 }
 
 impl Freshness {
-    /// Records that the store was up to date at `at_ms` on the engine's clock. `slept_ms` is the total time that the
-    /// machine has been suspended so far.
+    /// Records that the store was up to date at `at_ms` on the engine's clock. `slept_ms` is the total time
+    /// that the machine has been suspended so far.
     ///
-    /// A suspension counts toward the store's staleness until the second call after the machine resumes, because the
-    /// first call may result from a request sent before the suspension.
+    /// A suspension counts toward the store's staleness until the second call after the machine resumes,
+    /// because the first call may result from a request sent before the suspension.
     fn note(&self, at_ms: u64, slept_ms: u64) {
         let slept_before_ms = self.slept_ms.swap(slept_ms, Ordering::Relaxed);
         self.at_ms.store(at_ms + slept_before_ms, Ordering::Relaxed);
     }
 
-    /// Returns the store's maximum staleness at `now_ms` on the engine's clock, or `None` if it has not been up to date
-    /// since startup.
+    /// Returns the store's maximum staleness at `now_ms` on the engine's clock, or `None` if it has not been
+    /// up to date since startup.
     fn age_ms(&self, now_ms: u64, slept_ms: u64) -> Option<u64> {
         let at_ms = self.at_ms.load(Ordering::Relaxed);
         (at_ms != 0).then(|| (now_ms + slept_ms).saturating_sub(at_ms))
@@ -68,7 +70,8 @@ impl EngineHealth {
         }
     }
 
-    /// Records when the store on disk was last up to date, as the staleness bound until the node hears from a leader.
+    /// Records when the store on disk was last up to date, as the staleness bound until the node hears from a
+    /// leader.
     pub(super) fn set_flushed(&self, at: SystemTime) {
         // The store's flush time cannot be set already, because this method runs once, at startup.
         let _ = self.flushed.set(at);
@@ -79,7 +82,8 @@ impl EngineHealth {
         self.is_running.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the liveness probe, which is true while the event loop is making progress or the engine has not started.
+    /// Returns the liveness probe, which is true while the event loop is making progress or the engine has
+    /// not started.
     pub(super) fn alive(&self) -> Probe<bool> {
         let engine_health = self.clone();
         Box::new(move || {
@@ -88,7 +92,8 @@ impl EngineHealth {
         })
     }
 
-    /// Returns the callback with which the engine reports when the store was up to date, in milliseconds since `epoch`.
+    /// Returns the callback with which the engine reports when the store was up to date, in milliseconds
+    /// since `epoch`.
     pub(super) fn fresh(&self) -> Box<dyn Fn(u64) + Send> {
         let engine_health = self.clone();
         Box::new(move |at_ms| engine_health.freshness.note(at_ms, engine_health.clocks_ms().1))
@@ -106,7 +111,8 @@ impl EngineHealth {
         })
     }
 
-    /// Returns the engine's clock and the time that the machine has been suspended since `epoch`, both in milliseconds.
+    /// Returns the engine's clock and the time that the machine has been suspended since `epoch`, both in
+    /// milliseconds.
     fn clocks_ms(&self) -> (u64, u64) {
         let now = self.epoch.elapsed();
         let slept = since_boot().saturating_sub(self.boot_epoch).saturating_sub(now);
@@ -130,8 +136,8 @@ mod tests {
         assert_eq!(freshness.age_ms(150, 0), Some(50));
         let hour = 3_600_000;
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 50));
-        // This report that the store is up to date may result from a request that was sent before the machine was
-        // suspended.
+        // This report that the store is up to date may result from a request that was sent before the machine
+        // was suspended.
         freshness.note(140, hour);
         assert_eq!(freshness.age_ms(150, hour), Some(hour + 10));
         freshness.note(200, hour);

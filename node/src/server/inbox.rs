@@ -1,5 +1,5 @@
-//! Decodes messages from the peer listener and queues them for the engine. The queues are bounded, and a batch with an
-//! undecodable frame is rejected.
+//! Decodes messages from the peer listener and queues them for the engine. The queues are bounded, and a
+//! batch with an undecodable frame is rejected.
 
 use crate::membership::ControlCall;
 use crate::shell::Arrival;
@@ -20,12 +20,14 @@ const SNAPSHOT_BUFFER_BYTES: usize = 8 << 20;
 pub(super) struct EngineInbox {
     inputs: mpsc::Sender<Arrival>,
     control: mpsc::Sender<ControlCall>,
-    /// A semaphore with one permit per byte of buffered snapshot data, which applies backpressure to the sending peer.
+    /// A semaphore with one permit per byte of buffered snapshot data, which applies backpressure to the
+    /// sending peer.
     snapshot_buffer: Arc<Semaphore>,
 }
 
 impl EngineInbox {
-    /// Creates an inbox that sends Raft messages and snapshots to `inputs`, and control requests to `control`.
+    /// Creates an inbox that sends Raft messages and snapshots to `inputs`, and control requests to
+    /// `control`.
     pub(super) fn new(inputs: mpsc::Sender<Arrival>, control: mpsc::Sender<ControlCall>) -> EngineInbox {
         EngineInbox { inputs, control, snapshot_buffer: Arc::new(Semaphore::new(SNAPSHOT_BUFFER_BYTES)) }
     }

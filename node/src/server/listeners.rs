@@ -1,7 +1,7 @@
 //! The node's HTTP, etcd and peer listeners, and the state that their requests share.
 //!
-//! The listeners open before the node is a cluster member, so that probes and operators can follow the progress of
-//! startup. They close last.
+//! The listeners open before the node is a cluster member, so that probes and operators can follow the
+//! progress of startup. They close last.
 
 use super::ServeError;
 use super::cluster_key::ClusterKey;
@@ -39,7 +39,8 @@ const CONTROL_QUEUE: usize = 64;
 
 /// The running listeners, and the state that they share with the engine.
 pub(super) struct Listeners {
-    /// The HTTP listener's task. After `stop_clients` is set, it exits once all requests in flight have finished.
+    /// The HTTP listener's task. After `stop_clients` is set, it exits once all requests in flight have
+    /// finished.
     pub(super) clients: JoinHandle<()>,
     pub(super) stop_clients: watch::Sender<bool>,
     /// The etcd listener's task, if the etcd API is enabled. It stops after `stop_clients` is set.
@@ -49,8 +50,8 @@ pub(super) struct Listeners {
     pub(super) stop_peers: watch::Sender<bool>,
     /// This node's identity, set once it is a member. Until then, the peer listener rejects Raft connections.
     pub(super) identity: watch::Sender<Option<LocalIdentity>>,
-    /// Statistics of incoming peer connections, and the address of the last peer that connected before this node was a
-    /// member.
+    /// Statistics of incoming peer connections, and the address of the last peer that connected before this
+    /// node was a member.
     pub(super) inbound: Inbound,
     /// Decodes peer messages and queues them for the engine.
     pub(super) inbox: EngineInbox,
@@ -79,8 +80,8 @@ pub(super) struct Listeners {
     pub(super) recent: Recent,
     /// The client threads exit when this is dropped.
     _client_threads: ClientThreads,
-    /// The thread that runs the engine and the peer listener. It must be the last field, because dropping it cancels
-    /// all its tasks.
+    /// The thread that runs the engine and the peer listener. It must be the last field, because dropping it
+    /// cancels all its tasks.
     pub(super) event_loop: EventLoop,
 }
 

@@ -47,8 +47,8 @@ pub(super) async fn report_set_aside_data(folder: DiskDir, notices: Notices) {
     }
 }
 
-/// Has the engine compare a removed member's old data with the cluster, and keeps that data if it has diverged. The member could
-/// not compare it itself, because its peers no longer talked to it.
+/// Has the engine compare a removed member's old data with the cluster, and keeps that data if it has
+/// diverged. The member could not compare it itself, because its peers no longer talked to it.
 pub(super) async fn check_removed_data(folder: DiskDir, member: Member, handle: Handle, notices: Notices) {
     let Some((node, history)) = set_aside::find_removed(&folder, member.cluster) else { return };
     let _ = notices.0.send(Arrival::Event(Event::SetAsideHistory(history))).await;
@@ -131,8 +131,8 @@ pub(super) async fn report_other_cluster(
     }
 }
 
-/// Repeats the join request while no leader reaches a node whose log does not list it yet. The node may have moved to another
-/// address, or have been removed again, and it knows no member that could tell it.
+/// Repeats the join request while no leader reaches a node whose log does not list it yet. The node may have
+/// moved to another address, or have been removed again, and it knows no member that could tell it.
 pub(super) async fn finish_join(
     member: Member,
     settings: MembershipSettings,

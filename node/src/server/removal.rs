@@ -15,8 +15,9 @@ use tokio::sync::mpsc;
 /// The interval at which a diverged node tries to reserve the directory for its data.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for this node's removal, and records it in the identity file immediately. Resolves if the node should then
-/// rejoin as a new member: because it was removed while offline, has diverged, or still has a Pod in the StatefulSet.
+/// Waits for this node's removal, and records it in the identity file immediately. Resolves if the node
+/// should then rejoin as a new member: because it was removed while offline, has diverged, or still has a Pod
+/// in the StatefulSet.
 pub(super) async fn returned(
     config: &Config,
     folder: &DiskDir,
@@ -47,8 +48,8 @@ pub(super) async fn returned(
     Ok(())
 }
 
-/// Waits until the diverged data has a directory. That may need an operator, who must first free space, or delete earlier
-/// diverged data.
+/// Waits until the diverged data has a directory. That may need an operator, who must first free space, or
+/// delete earlier diverged data.
 async fn reserve_directory(config: &Config, folder: &DiskDir) {
     // A new log has an active, a prepared and a spare segment.
     let needed_bytes = 3 * config.log_segment_bytes;

@@ -1,5 +1,5 @@
-//! The scrub of the files that only a start reads: the log, the identity and the other small files of the data directory. The
-//! store has [its own scrub](balsa_store::DiskOptions).
+//! The scrub of the files that only a start reads: the log, the identity and the other small files of the
+//! data directory. The store has [its own scrub](balsa_store::DiskOptions).
 //!
 //! The running node has their content in memory, so damage that is found in time costs nothing.
 
@@ -62,7 +62,8 @@ impl Scrub {
     }
 
     fn pass(&mut self) -> Found {
-        // A directory without a store is probably the mount point of an unavailable volume, and must stay empty.
+        // A directory without a store is probably the mount point of an unavailable volume, and must stay
+        // empty.
         if !self.folder.disk.exists(&self.folder.path.join("state")).unwrap_or(false) {
             tracing::error!(directory = %self.folder.path.display(), "the data directory is unreadable, so this node could not start again");
             return Found::DamagedFiles("the data directory is unreadable".to_owned());

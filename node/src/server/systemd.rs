@@ -1,9 +1,9 @@
-//! systemd integration for a service of `Type=notify`: readiness, the status line of `systemctl status`, and the
-//! watchdog.
+//! systemd integration for a service of `Type=notify`: readiness, the status line of `systemctl status`, and
+//! the watchdog.
 //!
-//! The node reports readiness as soon as its ports are open. It does not wait for a leader, because starting the first
-//! node of a new cluster would then never finish. With `WatchdogSec`, it pings the watchdog while the event loop is
-//! making progress, the same check as `/livez`.
+//! The node reports readiness as soon as its ports are open. It does not wait for a leader, because starting
+//! the first node of a new cluster would then never finish. With `WatchdogSec`, it pings the watchdog while
+//! the event loop is making progress, the same check as `/livez`.
 
 use crate::service::Probe;
 use arc_swap::ArcSwap;
@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 /// Interval between checks of whether the status line for systemd has changed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the task that notifies systemd, if the node runs under it. Dropping the returned set stops the task.
+/// Starts the task that notifies systemd, if the node runs under it. Dropping the returned set stops the
+/// task.
 pub(super) fn report(status: Arc<ArcSwap<Status>>, is_alive: Probe<bool>) -> JoinSet<()> {
     let mut task = JoinSet::new();
     if std::env::var_os("NOTIFY_SOCKET").is_none() {

@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 
-/// A fake initial member that agrees to bootstrap but rejects `Begin`. It notifies the test when `Begin` arrives.
+/// A fake initial member that agrees to bootstrap but rejects `Begin`. It notifies the test when `Begin`
+/// arrives.
 #[derive(Clone, Default)]
 struct RejectingMember(Arc<Notify>);
 
@@ -75,8 +76,8 @@ async fn a_node_that_is_removed_before_it_has_published_a_status_remembers_its_p
     stop(&config, listeners, node, true).await;
 }
 
-/// A task that survived shutdown and kept sending the bootstrap's `Begin` request could overwrite `identity.json` after
-/// the process rejoins as a new member.
+/// A task that survived shutdown and kept sending the bootstrap's `Begin` request could overwrite
+/// `identity.json` after the process rejoins as a new member.
 #[tokio::test]
 async fn no_task_survives_shutdown() {
     let other = RejectingMember::default();

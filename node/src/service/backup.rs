@@ -1,10 +1,10 @@
 //! Backups: the whole state of this node's store, as a stream with checksums and an end mark
 //! ([`balsa_wire::backup`]).
 //!
-//! The backup is no older than the request: a read index is confirmed, and the store applies it and flushes its state. The
-//! store's engine then keeps a snapshot of that state. A separate low-priority thread reads it, at a limited rate and no
-//! faster than the client reads. If the stream cannot continue, the connection breaks, so that an incomplete backup never
-//! looks complete.
+//! The backup is no older than the request: a read index is confirmed, and the store applies it and flushes
+//! its state. The store's engine then keeps a snapshot of that state. A separate low-priority thread reads
+//! it, at a limited rate and no faster than the client reads. If the stream cannot continue, the connection
+//! breaks, so that an incomplete backup never looks complete.
 
 use super::context::RequestContext;
 use super::error::Error;
@@ -32,8 +32,8 @@ use tokio::sync::mpsc::error::TrySendError;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a backup chunk in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The capacity of the queue between the backup thread and the client's connection. The thread waits while the queue is
-/// full.
+/// The capacity of the queue between the backup thread and the client's connection. The thread waits while
+/// the queue is full.
 const QUEUE_PARTS: usize = 8;
 /// How often the backup thread retries while the queue is full.
 const QUEUE_POLL: Duration = Duration::from_millis(1);
@@ -134,8 +134,8 @@ impl ReadRate {
         ReadRate { since: now, bytes: 0, waited: Duration::ZERO }
     }
 
-    /// Records that the client has read `bytes` of the backup, after a wait of `waited`. Returns whether the client
-    /// reads too slowly.
+    /// Records that the client has read `bytes` of the backup, after a wait of `waited`. Returns whether the
+    /// client reads too slowly.
     fn is_too_slow(&mut self, now: Instant, bytes: usize, waited: Duration) -> bool {
         self.bytes += bytes as u64;
         self.waited += waited;
@@ -224,7 +224,8 @@ impl BackupReader {
     }
 }
 
-/// Queues a part of a backup, and blocks while the queue is full. It polls, because tokio's blocking send has no timeout.
+/// Queues a part of a backup, and blocks while the queue is full. It polls, because tokio's blocking send has
+/// no timeout.
 fn send_within(parts: &mpsc::Sender<Part>, mut part: Part, timeout: Duration) -> Result<(), String> {
     let started = Instant::now();
     loop {

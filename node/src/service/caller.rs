@@ -1,8 +1,8 @@
 //! Authentication and permission checks.
 //!
-//! A caller is authenticated against this node's state when its request arrives. If roles or tokens change before a
-//! read takes its view of the store, the caller is authorized again. For writes, the store repeats the authorization
-//! when it applies the command.
+//! A caller is authenticated against this node's state when its request arrives. If roles or tokens change
+//! before a read takes its view of the store, the caller is authorized again. For writes, the store repeats
+//! the authorization when it applies the command.
 
 use super::auth::access_error::{AccessError, describe, verb};
 use super::auth::credentials::{Authorization, Credentials};
@@ -22,9 +22,9 @@ use balsa_wire::secrets;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-/// The number of initial log entries that set up access control in a cluster bootstrapped with a cluster key. Until
-/// they are applied, permissions are unknown. A cluster that got its key later already has more entries than this,
-/// because each member was restarted to load the key.
+/// The number of initial log entries that set up access control in a cluster bootstrapped with a cluster key.
+/// Until they are applied, permissions are unknown. A cluster that got its key later already has more entries
+/// than this, because each member was restarted to load the key.
 pub(crate) const FIRST_ENTRIES: u64 = 3;
 /// Maximum number of key prefixes that a permission error lists.
 const LISTED_MAX: usize = 5;
@@ -37,8 +37,8 @@ pub(crate) struct Caller {
     /// Set if the caller has become anonymous, because its token was revoked or its password was replaced.
     revocation: Option<Box<AccessError>>,
     rights: Arc<Rights>,
-    /// The index of the last log entry that had changed roles or tokens when this caller was authorized. It is logged
-    /// as [`command::Caller::judged_at`].
+    /// The index of the last log entry that had changed roles or tokens when this caller was authorized. It
+    /// is logged as [`command::Caller::judged_at`].
     authorized_at: u64,
     /// Set if local access (from the loopback interface) would have made this caller an administrator, but is
     /// suspended.
@@ -97,7 +97,8 @@ impl Principal {
 }
 
 impl Service {
-    /// Returns whether the store may not have the cluster's initial roles yet. Only built-in administrators are admitted then.
+    /// Returns whether the store may not have the cluster's initial roles yet. Only built-in administrators
+    /// are admitted then.
     pub(crate) fn lacks_initial_roles(&self, view: &View) -> bool {
         view.applied_index() < FIRST_ENTRIES && self.tls.as_ref().is_some_and(|tls| tls.peers().is_closed())
     }
@@ -163,8 +164,8 @@ impl Caller {
         })
     }
 
-    /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or has
-    /// expired, or its password was replaced.
+    /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or
+    /// has expired, or its password was replaced.
     pub(crate) fn reauthorized(&self, view: &View) -> Caller {
         let access = view.access();
         let revocation = match &self.principal {
@@ -189,7 +190,8 @@ impl Caller {
         self.revocation.as_deref().cloned()
     }
 
-    /// Returns whether the caller's token has expired, or the cluster key that authenticated the caller was deleted.
+    /// Returns whether the caller's token has expired, or the cluster key that authenticated the caller was
+    /// deleted.
     pub(crate) fn has_expired(&self) -> bool {
         self.principal.as_ref().is_some_and(|principal| {
             principal.expires.is_some_and(|expires| expires <= Instant::now())
@@ -217,7 +219,8 @@ impl Caller {
         self.principal.as_ref().map_or(ANONYMOUS, |principal| &principal.name)
     }
 
-    /// Returns the caller's name for permission errors. It includes the certificate if all certificates share a principal.
+    /// Returns the caller's name for permission errors. It includes the certificate if all certificates share
+    /// a principal.
     pub(super) fn display_name(&self) -> String {
         match self.principal.as_ref().and_then(|principal| principal.certificate.as_ref()) {
             Some(certificate) => format!("{} (certificate {certificate})", self.name()),
@@ -283,8 +286,8 @@ impl Caller {
         })
     }
 
-    /// Returns whether the caller already lacked the `missing` permission when its request arrived, as opposed to
-    /// losing it since.
+    /// Returns whether the caller already lacked the `missing` permission when its request arrived, as
+    /// opposed to losing it since.
     pub(super) fn lacks(&self, missing: &Forbidden) -> bool {
         missing.is_undisclosed() || self.rights.check(missing.can(), Scope::One(&missing.start)).is_err()
     }
@@ -294,7 +297,8 @@ impl Caller {
         self.denied_to(describe(&missing), missing)
     }
 
-    /// Creates the error for the renewal of a lease that has a key or a lock on which the caller lacks a permission.
+    /// Creates the error for the renewal of a lease that has a key or a lock on which the caller lacks a
+    /// permission.
     pub(super) fn denied_renewal(&self, missing: Forbidden) -> AccessError {
         let what = if missing.is_undisclosed() {
             format!("{} all that it holds", verb(missing.can()))
@@ -353,8 +357,8 @@ impl Caller {
         }
     }
 
-    /// Returns the caller to record in a log entry, or `None` if the caller is anonymous or no role or token has ever
-    /// existed.
+    /// Returns the caller to record in a log entry, or `None` if the caller is anonymous or no role or token
+    /// has ever existed.
     pub(super) fn for_log(&self) -> Option<command::Caller> {
         let principal = self.principal.as_ref().filter(|_| self.authorized_at != 0)?;
         Some(command::Caller {
@@ -364,8 +368,8 @@ impl Caller {
         })
     }
 
-    /// Prefixes an idempotency key with the caller's name, so that different callers' keys cannot collide. The
-    /// separator is the byte 0, which no client can send.
+    /// Prefixes an idempotency key with the caller's name, so that different callers' keys cannot collide.
+    /// The separator is the byte 0, which no client can send.
     pub(super) fn scope_request_id(&self, request: Option<RequestId>) -> Option<RequestId> {
         match (request, &self.principal) {
             (Some(RequestId::Key(mut id)), Some(principal)) => {
@@ -377,8 +381,8 @@ impl Caller {
     }
 }
 
-/// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved for
-/// built-in administrators or Kubernetes service accounts.
+/// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved
+/// for built-in administrators or Kubernetes service accounts.
 fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Principal> {
     if let Some(shared) =
         service.client_certificates.as_ref().and_then(|certificates| certificates.principal.as_ref())

@@ -1,5 +1,5 @@
-//! Authorization in clusters below [`EFFECTS_LEVEL`], which may still roll back to an older release. Their store does not authorize
-//! the indirect effects of a write, so the node that receives the request does.
+//! Authorization in clusters below [`EFFECTS_LEVEL`], which may still roll back to an older release. Their
+//! store does not authorize the indirect effects of a write, so the node that receives the request does.
 
 use super::context::{RequestContext, within_grace};
 use super::error::Error;
@@ -11,8 +11,8 @@ use std::sync::Once;
 use std::time::Instant;
 
 impl RequestContext {
-    /// Returns whether this node has to authorize an operation's indirect effects (such as the keys that revoking a
-    /// lease deletes), because the store does not do so at the current feature level.
+    /// Returns whether this node has to authorize an operation's indirect effects (such as the keys that
+    /// revoking a lease deletes), because the store does not do so at the current feature level.
     pub(super) fn must_authorize_effects(&self, operation: &Operation) -> bool {
         let is_relevant = match operation {
             Operation::RevokeLease(_) | Operation::ReleaseLock(_) => !self.caller.is_builtin_admin(),
@@ -26,9 +26,9 @@ impl RequestContext {
             && self.view().position().level() < EFFECTS_LEVEL
     }
 
-    /// Authorizes an operation and its indirect effects (such as the keys that revoking a lease deletes) against the
-    /// committed state. Raises the feature level if only the store can authorize those effects reliably. Returns the
-    /// caller to record in the log entry.
+    /// Authorizes an operation and its indirect effects (such as the keys that revoking a lease deletes)
+    /// against the committed state. Raises the feature level if only the store can authorize those effects
+    /// reliably. Returns the caller to record in the log entry.
     pub(super) async fn authorize_effects(
         &self,
         operation: &Operation,
@@ -48,8 +48,8 @@ impl RequestContext {
                 {
                     return Err(error.into());
                 }
-                // The feature level could not be raised, but run the operation anyway. Older builds accept the
-                // operation, so it must keep working during an upgrade or while a member is down.
+                // The feature level could not be raised, but run the operation anyway. Older builds accept
+                // the operation, so it must keep working during an upgrade or while a member is down.
                 Err(error) => {
                     static WARNED: Once = Once::new();
                     WARNED.call_once(|| {
@@ -61,8 +61,8 @@ impl RequestContext {
         Ok(logged)
     }
 
-    /// Authorizes a denied lease grant again, and returns whether to retry it. The store requires the `write` permission for a
-    /// grant if any role or token has changed since the grant was authorized.
+    /// Authorizes a denied lease grant again, and returns whether to retry it. The store requires the `write`
+    /// permission for a grant if any role or token has changed since the grant was authorized.
     pub(super) async fn reauthorize_grant(&self, command: &mut Command) -> Result<bool, Error> {
         let Some(grant @ Operation::GrantLease(_)) = &command.operation else { return Ok(false) };
         if self.caller.predates_roles() || Instant::now() >= self.deadline() {

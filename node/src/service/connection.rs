@@ -52,8 +52,8 @@ impl ClientStream {
         }
     }
 
-    /// Performs the TLS handshake if the client's `first` byte starts a handshake and this node has a cluster key.
-    /// Returns `None` if the handshake fails or takes longer than `limit`.
+    /// Performs the TLS handshake if the client's `first` byte starts a handshake and this node has a cluster
+    /// key. Returns `None` if the handshake fails or takes longer than `limit`.
     pub(super) async fn open(
         stream: TcpStream,
         first: u8,
@@ -109,28 +109,29 @@ impl ClientStream {
 
     /// Polls whether a client that waits for a response has closed its side. Pending until something arrives.
     ///
-    /// With TLS, any data counts as a disconnect: `close_notify` cannot be recognised without reading it, and a waiting
-    /// client sends nothing else.
+    /// With TLS, any data counts as a disconnect: `close_notify` cannot be recognised without reading it, and
+    /// a waiting client sends nothing else.
     pub(crate) fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<bool> {
         let peeked = self.tcp().poll_peek(cx, &mut ReadBuf::new(&mut [0]));
         peeked.map(|peeked| matches!(self, ClientStream::Tls(..)) || matches!(peeked, Ok(0) | Err(_)))
     }
 }
 
-/// Returns whether a TLS handshake failed because of the client's certificate. The client only sees its connection
-/// close.
+/// Returns whether a TLS handshake failed because of the client's certificate. The client only sees its
+/// connection close.
 fn is_about_certificate(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(tokio_rustls::rustls::Error::InvalidCertificate(_)))
 }
 
-/// If a TLS handshake failed because the client rejected the node's fallback certificate, returns why the node did not
-/// send the operator's configured certificate instead.
+/// If a TLS handshake failed because the client rejected the node's fallback certificate, returns why the
+/// node did not send the operator's configured certificate instead.
 fn fallback_reason(error: &io::Error) -> Option<&str> {
     Some(&error.get_ref()?.downcast_ref::<FallbackRejected>()?.why)
 }
 
-/// Returns whether a warning that any client can trigger may be logged now. At most one per second is allowed.
+/// Returns whether a warning that any client can trigger may be logged now. At most one per second is
+/// allowed.
 pub(crate) fn may_warn() -> bool {
     static WARNED_AT: AtomicU64 = AtomicU64::new(u64::MAX);
     let second = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();

@@ -1,5 +1,5 @@
-//! The request context: the authenticated caller and the deadline, with the operations that the HTTP API and the etcd
-//! API are built from.
+//! The request context: the authenticated caller and the deadline, with the operations that the HTTP API and
+//! the etcd API are built from.
 
 use super::auth::access_error::AccessError;
 use super::auth::credentials::Credentials;
@@ -20,13 +20,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
-/// How long after a request's deadline to keep waiting for the engine, which replies by the deadline unless it hangs.
+/// How long after a request's deadline to keep waiting for the engine, which replies by the deadline unless
+/// it hangs.
 const GRACE: Duration = Duration::from_secs(1);
-/// For this long after startup, a node delays stale reads until it has heard from a leader, so that they do not return
-/// very old data.
+/// For this long after startup, a node delays stale reads until it has heard from a leader, so that they do
+/// not return very old data.
 const STARTING_TIME: Duration = Duration::from_secs(3);
-/// How long a node tries to catch up with the cluster before it rejects an anonymous request based on its local copy of
-/// the roles.
+/// How long a node tries to catch up with the cluster before it rejects an anonymous request based on its
+/// local copy of the roles.
 const ANONYMOUS_CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The consistency level of a read.
@@ -92,7 +93,8 @@ impl RequestContext {
         authenticate()
     }
 
-    /// Counts the request if it is anonymous, so that operators can see whether it is safe to enable authentication.
+    /// Counts the request if it is anonymous, so that operators can see whether it is safe to enable
+    /// authentication.
     pub(crate) fn count_if_anonymous(&self) {
         if self.service.tls.is_some() && self.caller.name() == ANONYMOUS {
             self.service.metrics.anonymous_requests.inc();
@@ -121,15 +123,15 @@ impl RequestContext {
         self.note_revision(revision);
     }
 
-    /// Checks that the caller has a permission. Before rejecting the request, this node catches up with the cluster,
-    /// because the permission may just have been granted.
+    /// Checks that the caller has a permission. Before rejecting the request, this node catches up with the
+    /// cluster, because the permission may just have been granted.
     pub(crate) async fn authorize(&self, can: Permission, over: Scope<'_>) -> Result<(), Error> {
         self.trace.uses(over);
         self.authorize_if(|caller| caller.check(can, over)).await
     }
 
-    /// Authorizes the caller with a custom permission check. Before rejecting the request, this node catches up with
-    /// the cluster, because the permission may just have been granted.
+    /// Authorizes the caller with a custom permission check. Before rejecting the request, this node catches
+    /// up with the cluster, because the permission may just have been granted.
     pub(crate) async fn authorize_if(
         &self,
         may: impl Fn(&Caller) -> Result<(), AccessError>,
@@ -140,8 +142,8 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Returns the caller with the permissions that the cluster has committed by now. An anonymous caller is told to
-    /// authenticate even if there is no quorum.
+    /// Returns the caller with the permissions that the cluster has committed by now. An anonymous caller is
+    /// told to authenticate even if there is no quorum.
     pub(super) async fn caught_up_caller(&self) -> Result<Caller, Error> {
         if self.caller.name() == ANONYMOUS {
             let _ = self.confirm_read_by(self.deadline().min(Instant::now() + ANONYMOUS_CATCH_UP)).await;
@@ -183,7 +185,8 @@ impl RequestContext {
         self.service.handle.status()
     }
 
-    /// Returns the remaining time of a lease, as far as this node knows. The status may be older than the last renewal.
+    /// Returns the remaining time of a lease, as far as this node knows. The status may be older than the
+    /// last renewal.
     pub(crate) fn remaining_ms(&self, lease: &LeaseInfo) -> u64 {
         lease.deadline_ms.saturating_sub(self.status().cluster_time_ms).min(lease.ttl_ms)
     }
@@ -203,8 +206,8 @@ impl RequestContext {
         self.service.view()
     }
 
-    /// Authorizes a read and waits until this node's state satisfies `consistency`. For a stale read, returns the maximum age of
-    /// that state in milliseconds.
+    /// Authorizes a read and waits until this node's state satisfies `consistency`. For a stale read, returns
+    /// the maximum age of that state in milliseconds.
     pub(crate) async fn prepare_read(
         &self,
         consistency: Consistency,
@@ -215,8 +218,8 @@ impl RequestContext {
         self.prepare_read_if(consistency, |caller| caller.check(can, over)).await
     }
 
-    /// Authorizes a read with a custom permission check, and waits until this node's state satisfies `consistency`. For
-    /// a stale read, returns the maximum age of that state in milliseconds.
+    /// Authorizes a read with a custom permission check, and waits until this node's state satisfies
+    /// `consistency`. For a stale read, returns the maximum age of that state in milliseconds.
     pub(crate) async fn prepare_read_if(
         &self,
         consistency: Consistency,
@@ -232,8 +235,8 @@ impl RequestContext {
         }
     }
 
-    /// Waits until the store has reached `revision`, and returns the store's state if the caller may read the keys in
-    /// `over`.
+    /// Waits until the store has reached `revision`, and returns the store's state if the caller may read the
+    /// keys in `over`.
     pub(crate) async fn view_at_least(&self, revision: u64, over: Scope<'_>) -> Result<View, Error> {
         let published = self.service.hub.published().listen();
         let reached = |view: View| (view.revision() >= revision).then_some(());
@@ -243,8 +246,8 @@ impl RequestContext {
         self.view_for(Permission::Read, over)
     }
 
-    /// Waits until all keys of a lease that expired or was revoked at `revision` are deleted, so that later reads do
-    /// not find them. If the deadline passes first, the remaining keys are still deleted afterwards.
+    /// Waits until all keys of a lease that expired or was revoked at `revision` are deleted, so that later
+    /// reads do not find them. If the deadline passes first, the remaining keys are still deleted afterwards.
     pub(crate) async fn wait_for_lease_cleanup(&self, lease: u64, revision: u64) {
         let published = self.service.hub.published().listen();
         let is_done = |view: View| {
@@ -254,8 +257,8 @@ impl RequestContext {
         let _ = self.wait_for(self.deadline(), || published.next(), is_done).await;
     }
 
-    /// Fails with a permission error if a lease is alive but belongs to another caller. The store reports such a lease as
-    /// missing, which a client would take for expiry.
+    /// Fails with a permission error if a lease is alive but belongs to another caller. The store reports
+    /// such a lease as missing, which a client would take for expiry.
     pub(crate) async fn check_lease_owner(&self, lease: u64) -> Result<(), Error> {
         if self.caller.rights().is_admin() {
             return Ok(());
@@ -277,7 +280,8 @@ impl RequestContext {
         if may_use { Ok(()) } else { Ok(caller.check(Permission::Admin, ALL)?) }
     }
 
-    /// Returns up to `limit` leases with numbers above `above`. A caller that may not read all keys sees only its own leases.
+    /// Returns up to `limit` leases with numbers above `above`. A caller that may not read all keys sees only
+    /// its own leases.
     pub(crate) async fn visible_leases(
         &self,
         view: View,
@@ -298,9 +302,9 @@ impl RequestContext {
         waiting.await
     }
 
-    /// Calls `check` with this node's published state until it returns a value: at once, and again whenever `next`
-    /// resolves. Each `next` is created before the check, so that no change is missed. Returns `None` if the deadline
-    /// passes first.
+    /// Calls `check` with this node's published state until it returns a value: at once, and again whenever
+    /// `next` resolves. Each `next` is created before the check, so that no change is missed. Returns `None`
+    /// if the deadline passes first.
     pub(super) async fn wait_for<'n, T>(
         &self,
         deadline: Instant,
@@ -321,14 +325,14 @@ impl RequestContext {
         tokio::time::timeout_at(tokio::time::Instant::from_std(deadline), waiting).await.ok()
     }
 
-    /// Returns this node's published state if its roles give the caller this permission. The roles may have changed
-    /// since the request arrived.
+    /// Returns this node's published state if its roles give the caller this permission. The roles may have
+    /// changed since the request arrived.
     pub(crate) fn view_for(&self, can: Permission, over: Scope<'_>) -> Result<View, Error> {
         self.view_if(|caller| caller.check(can, over))
     }
 
-    /// Returns this node's published state if the caller passes the permission check `may` under the roles in that
-    /// state.
+    /// Returns this node's published state if the caller passes the permission check `may` under the roles in
+    /// that state.
     pub(crate) fn view_if(&self, may: impl Fn(&Caller) -> Result<(), AccessError>) -> Result<View, Error> {
         let view = self.service.view();
         if self.caller.is_authorized_at(view.position().access) {
@@ -344,8 +348,8 @@ impl RequestContext {
         self.confirm_read_by(self.deadline()).await
     }
 
-    /// Waits until this node has applied an acknowledged write. Without a leader the node cannot catch up, and a stale read may
-    /// proceed.
+    /// Waits until this node has applied an acknowledged write. Without a leader the node cannot catch up,
+    /// and a stale read may proceed.
     pub(crate) async fn wait_for_write(&self, revision: u64, deadline: Instant) -> Result<(), Error> {
         let reached = |view: View| (view.revision() >= revision || view.damage().is_some()).then_some(());
         if reached(self.view()).is_some() {
@@ -364,7 +368,8 @@ impl RequestContext {
         if self.service.is_damaged() { Err(Unavailable::Damaged.into()) } else { Ok(()) }
     }
 
-    /// Checks that this node may serve a stale read: its store must belong to a cluster of which it is still a member.
+    /// Checks that this node may serve a stale read: its store must belong to a cluster of which it is still
+    /// a member.
     async fn allow_stale_read(&self) -> Result<(), Error> {
         let status = self.status();
         if status.cluster.is_none() {
@@ -377,8 +382,8 @@ impl RequestContext {
         }
         let soon = self.service.started + STARTING_TIME;
         if !status.caught_up && Instant::now() < soon {
-            // If the node cannot catch up with the leader in time, the stale read uses the state that was loaded from
-            // disk.
+            // If the node cannot catch up with the leader in time, the stale read uses the state that was
+            // loaded from disk.
             let _ = self.confirm_read_by(soon.min(self.deadline())).await;
         }
         if status.is_store_outdated && self.status().is_store_outdated {
@@ -388,7 +393,8 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Waits until the store is recent enough for a linearizable read that starts now, or fails at `deadline`.
+    /// Waits until the store is recent enough for a linearizable read that starts now, or fails at
+    /// `deadline`.
     pub(super) async fn confirm_read_by(&self, deadline: Instant) -> Result<(), Error> {
         let _timer = self.trace.time(Stage::ReadIndex);
         self.check_intact()?;
@@ -425,7 +431,8 @@ impl RequestContext {
         self.service.limiters.history_reads.read_by(self.trace.holder(), self.deadline(), read).await
     }
 
-    /// Reads on the blocking pool at a revision that may have been compacted. The number of such reads is limited.
+    /// Reads on the blocking pool at a revision that may have been compacted. The number of such reads is
+    /// limited.
     pub(crate) async fn read_history<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, HistoryError> + Send + 'static,
@@ -444,7 +451,8 @@ impl RequestContext {
 
     /// Changes the membership or the leader.
     pub(crate) async fn admin(&self, request: AdminRequest) -> Result<AdminReply, Error> {
-        // The store does not authorize membership or leader changes again, so this node's roles must be up to date.
+        // The store does not authorize membership or leader changes again, so this node's roles must be up to
+        // date.
         if self.service.tls.is_some() && !self.caller.is_builtin_admin() {
             self.authorize(Permission::Admin, ALL).await?;
             self.confirm_read().await?;

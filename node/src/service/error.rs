@@ -134,7 +134,8 @@ pub(crate) enum Error {
          open a new session with POST /v1/sessions"
     )]
     SessionExpired,
-    /// The request's idempotency key or its sequence number in a session was already used for a different request.
+    /// The request's idempotency key or its sequence number in a session was already used for a different
+    /// request.
     #[error("this Idempotency-Key or session number was already used for a different request")]
     RequestMismatch,
     /// The engine did not accept or finish a write.
@@ -180,8 +181,8 @@ pub(crate) struct ErrorReport {
 }
 
 impl Error {
-    /// Converts the result of a command that the store rejected to an error. `replayed` is set if the result was
-    /// recorded for an earlier, identical request.
+    /// Converts the result of a command that the store rejected to an error. `replayed` is set if the result
+    /// was recorded for an earlier, identical request.
     pub(crate) fn from_reply(applied: CommandResult, replayed: bool) -> Error {
         match applied {
             CommandResult::PreconditionFailed(command::PreconditionFailed { current_revision }) => {
@@ -191,8 +192,8 @@ impl Error {
             CommandResult::RequestMismatch(_) => Error::RequestMismatch,
             CommandResult::ReplyTableFull(_) => Limit::Replies.into(),
             CommandResult::TxnRejected(command::TxnRejected { path, why }) => Error::Txn { path, why },
-            // This error lacks the caller's name, and is only a fallback: `RequestContext::write` normally converts a
-            // `Forbidden` result itself.
+            // This error lacks the caller's name, and is only a fallback: `RequestContext::write` normally
+            // converts a `Forbidden` result itself.
             CommandResult::Forbidden(missing) => AccessError::revoked("", missing).into(),
             CommandResult::NoLease(command::NoLease { lease, path }) => {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }

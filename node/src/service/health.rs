@@ -1,8 +1,8 @@
 //! Liveness and readiness checks.
 //!
-//! Alive means only that the engine's event loop is running: a node that waits for its peers is alive. Ready means that this
-//! node can serve requests, and that a rolling restart may stop the next one: it has caught up, knows a leader, votes if it
-//! is meant to, has an intact store, and can write to its disk.
+//! Alive means only that the engine's event loop is running: a node that waits for its peers is alive. Ready
+//! means that this node can serve requests, and that a rolling restart may stop the next one: it has caught
+//! up, knows a leader, votes if it is meant to, has an intact store, and can write to its disk.
 
 use super::error::Error;
 use super::state::Service;

@@ -1,7 +1,7 @@
 //! A checksum of all keys at a revision, for comparing members.
 //!
-//! The checksum covers only the keys that exist at the revision. Unlike the store's digest, it therefore does not depend
-//! on log entries that change no key, or on how much history has been compacted.
+//! The checksum covers only the keys that exist at the revision. Unlike the store's digest, it therefore does
+//! not depend on log entries that change no key, or on how much history has been compacted.
 
 use super::context::RequestContext;
 use super::error::Error;
@@ -21,7 +21,8 @@ const EMPTY_HASH: u32 = 1;
 impl RequestContext {
     /// Returns the CRC-32C of all keys at `revision`, with their values and metadata.
     ///
-    /// This is a long read, so other reads get their turn between its pages, and a cancelled request stops early.
+    /// This is a long read, so other reads get their turn between its pages, and a cancelled request stops
+    /// early.
     pub(crate) async fn hash_keys(&self, view: View, revision: u64) -> Result<u32, Error> {
         let read = self.start_long_read().await?;
         let mut pages = PageHashes { view, revision, start: Some(Bound::Unbounded), hash: EMPTY_HASH };

@@ -18,7 +18,8 @@ pub(super) struct LeaderMonitor {
 }
 
 impl Service {
-    /// Tracks how long this node has had no leader. Never returns, and must run for the leader to count as lost.
+    /// Tracks how long this node has had no leader. Never returns, and must run for the leader to count as
+    /// lost.
     pub(crate) async fn monitor_leader(&self) {
         let limit = ELECTION_TIMEOUTS_MAX * self.limits.election_timeout;
         let (mut leaderless_since, mut leader_changes) = (None, 0);
@@ -27,7 +28,8 @@ impl Service {
             if status.leader.is_some() || status.leader_changes != leader_changes {
                 (leaderless_since, leader_changes) = (None, status.leader_changes);
             }
-            // Receivers are woken only while the leader is lost, so open streams cost nothing in a healthy cluster.
+            // Receivers are woken only while the leader is lost, so open streams cost nothing in a healthy
+            // cluster.
             self.leader.is_lost.send_if_modified(|is_lost| {
                 *is_lost = status.leader.is_none()
                     && leaderless_since.get_or_insert_with(Instant::now).elapsed() >= limit;

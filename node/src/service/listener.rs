@@ -1,8 +1,9 @@
 //! The accept loop of the client ports: connection limit, TLS detection and graceful shutdown.
 //!
 //! Invariants:
-//! - At most [`ConnectionLimits::connections`](super::ConnectionLimits::connections) connections are open on all ports together,
-//!   plus a reserve for other addresses. An excess connection gets one response and is closed, instead of waiting in the backlog.
+//! - At most [`ConnectionLimits::connections`](super::ConnectionLimits::connections) connections are open on
+//!   all ports together, plus a reserve for other addresses. An excess connection gets one response and is
+//!   closed, instead of waiting in the backlog.
 //! - On shutdown, a listener passes through the [`ListenerState`]s in order.
 
 use super::connection::ClientStream;
@@ -22,10 +23,11 @@ use tokio::time::{sleep, timeout};
 
 /// Time limit for sending the last response before a connection closes.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for the first bytes of a connection over the connection limit, which may be a liveness probe.
+/// How long to wait for the first bytes of a connection over the connection limit, which may be a liveness
+/// probe.
 const REJECT_READ_TIMEOUT: Duration = Duration::from_millis(250);
-/// Maximum number of connections over the connection limit that one port sends an error to at the same time. Further
-/// connections are closed without a response.
+/// Maximum number of connections over the connection limit that one port sends an error to at the same time.
+/// Further connections are closed without a response.
 const REJECTIONS_MAX: usize = 512;
 /// How long to wait before accepting connections again when the system is out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
@@ -41,9 +43,10 @@ pub(crate) trait ConnectionHandler: Send + Sync + 'static {
     /// Serves requests until the connection ends.
     fn serve(&self, connection: Connection) -> impl Future<Output = ()> + Send;
 
-    /// Tells a client that is over the connection limit to try another node. Liveness probes must still succeed:
-    /// otherwise a busy node would be restarted, and its clients would overload the next node. Renewals, releases and
-    /// administration are served too, for one request timeout. `read_timeout` is how long to wait for the request.
+    /// Tells a client that is over the connection limit to try another node. Liveness probes must still
+    /// succeed: otherwise a busy node would be restarted, and its clients would overload the next node.
+    /// Renewals, releases and administration are served too, for one request timeout. `read_timeout` is how
+    /// long to wait for the request.
     fn reject(&self, stream: ClientStream, read_timeout: Duration) -> impl Future<Output = ()> + Send;
 }
 
@@ -143,7 +146,8 @@ impl<H: ConnectionHandler> Listener<H> {
         mut state: watch::Receiver<ListenerState>,
         _permit: Claim,
     ) {
-        // Move the socket to this thread's I/O driver, or the accepting thread would relay each of its events.
+        // Move the socket to this thread's I/O driver, or the accepting thread would relay each of its
+        // events.
         let Ok(stream) = stream.into_std().and_then(TcpStream::from_std) else { return };
 
         let limits = &self.service.connection_limits;
@@ -153,8 +157,8 @@ impl<H: ConnectionHandler> Listener<H> {
             first = peek_first_byte(&stream, limits.idle_timeout) => first,
             _ = state.wait_for(|state| *state >= ListenerState::Draining) => None,
         };
-        // The TLS handshake and request handling futures are boxed, so that a connection that never sends anything
-        // needs little memory.
+        // The TLS handshake and request handling futures are boxed, so that a connection that never sends
+        // anything needs little memory.
         if let Some(first) = first
             && let Some(stream) = Box::pin(self.open(stream, first, limits.head_timeout)).await
         {
@@ -183,7 +187,8 @@ impl<H: ConnectionHandler> Listener<H> {
     }
 
     async fn open(&self, stream: TcpStream, first: u8, limit: Duration) -> Option<ClientStream> {
-        // Responses are written whole, so Nagle's algorithm would only delay them. Failing to disable it is harmless.
+        // Responses are written whole, so Nagle's algorithm would only delay them. Failing to disable it is
+        // harmless.
         let _ = stream.set_nodelay(true);
         ClientStream::open(stream, first, self.service.tls.as_ref(), H::PROTOCOLS, limit).await
     }
@@ -195,8 +200,8 @@ async fn peek_first_byte(stream: &TcpStream, limit: Duration) -> Option<u8> {
     matches!(timeout(limit, stream.peek(&mut first)).await, Ok(Ok(1))).then_some(first[0])
 }
 
-/// Returns whether an `accept` error affects only the connection being accepted. Any other `accept` error means that
-/// the system has run out of a resource.
+/// Returns whether an `accept` error affects only the connection being accepted. Any other `accept` error
+/// means that the system has run out of a resource.
 fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)

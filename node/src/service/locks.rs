@@ -1,9 +1,10 @@
 //! Waiting for a lock.
 //!
-//! A log entry gives each request an entry in the lock's queue. The request then watches this node's state until its entry is
-//! first. The cluster removes the entry when its waiting time ends, whatever happens to this node. A request with a request ID
-//! can be retried and keeps its entry, even on another node. Any other request cannot, so this node releases its entry when the
-//! client disconnects. Otherwise the lock would pass to a client that is gone.
+//! A log entry gives each request an entry in the lock's queue. The request then watches this node's state
+//! until its entry is first. The cluster removes the entry when its waiting time ends, whatever happens to
+//! this node. A request with a request ID can be retried and keeps its entry, even on another node. Any other
+//! request cannot, so this node releases its entry when the client disconnects. Otherwise the lock would pass
+//! to a client that is gone.
 
 use super::context::RequestContext;
 use super::error::Error;
@@ -16,21 +17,21 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The tolerated difference between this node's clock and cluster time. A lock queue entry that disappears this close
-/// to the end of its waiting time counts as timed out.
+/// The tolerated difference between this node's clock and cluster time. A lock queue entry that disappears
+/// this close to the end of its waiting time counts as timed out.
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
-/// How often a request that waits for a lock checks that its node still has contact with the cluster. Without contact,
-/// the request fails one request timeout later.
+/// How often a request that waits for a lock checks that its node still has contact with the cluster. Without
+/// contact, the request fails one request timeout later.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The error message for when a lock request's waiting time is over, but this node has not seen the request's queue
-/// entry expire.
+/// The error message for when a lock request's waiting time is over, but this node has not seen the request's
+/// queue entry expire.
 const WAIT_EXPIRED: &str = "the wait for the lock timed out, but this node cannot confirm that the request \
                           left the queue: its entry will expire, but may hold the lock until then";
 /// The error message for when the state of a lock queue entry could not be confirmed.
 const UNCONFIRMED: &str =
     "the request joined the lock's queue, but this node could not confirm whether it acquired the lock";
-/// The error message for a client that disconnected while waiting for a lock. The client can still read it if it has
-/// only half-closed the connection.
+/// The error message for a client that disconnected while waiting for a lock. The client can still read it if
+/// it has only half-closed the connection.
 const DISCONNECTED: &str = "the client closed its side of the connection while it waited for the lock, so the request leaves the queue";
 /// The error message for when the node is stopping, and the lock request cannot be resumed.
 const STOPPING_RELEASED: &str = "this node is stopping, and removes the request from the lock's queue; send the request again to another \
@@ -38,13 +39,13 @@ const STOPPING_RELEASED: &str = "this node is stopping, and removes the request 
 /// The error message for when the node is stopping, and the lock request can be resumed on another node.
 const STOPPING_KEPT: &str = "this node is stopping; the request stays in the lock's queue: send the request again to another node \
                           to keep waiting";
-/// How long this node tries to release a lock queue entry, since the cluster may have no leader for a while. If the
-/// release never succeeds, the entry expires with its waiting time or its lease.
+/// How long this node tries to release a lock queue entry, since the cluster may have no leader for a while.
+/// If the release never succeeds, the entry expires with its waiting time or its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before retrying a failed release of a lock queue entry.
 const RELEASE_BACKOFF: Duration = Duration::from_millis(500);
-/// How long a failing lock request waits for the release of its queue entry, so that a stopping node can finish the
-/// release.
+/// How long a failing lock request waits for the release of its queue entry, so that a stopping node can
+/// finish the release.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 /// Detects that a client has disconnected while waiting for a lock.
 pub(crate) trait Disconnect: Sync {
@@ -75,10 +76,12 @@ impl LockWaiter<'_> {
         let context = self.context;
         let is_queued = self.entry.ahead > 0;
         if self.replayed {
-            // After a ReadIndex, this node's state shows whether the earlier attempt's lock queue entry still exists.
+            // After a ReadIndex, this node's state shows whether the earlier attempt's lock queue entry still
+            // exists.
             context.confirm_read().await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
         }
-        // A client that half-closes right after sending still wants its response, so a disconnect counts only after a delay.
+        // A client that half-closes right after sending still wants its response, so a disconnect counts only
+        // after a delay.
         let was_delayed = context.trace.started.elapsed() >= context.limits().request_timeout / 5;
         if self.is_resumable {
             if is_queued || self.replayed {
@@ -93,9 +96,10 @@ impl LockWaiter<'_> {
         Ok(())
     }
 
-    /// Waits until the request's entry is first in the lock's queue. Releases the entry if this node cannot wait any
-    /// longer or the client disconnects, even if the entry has just become first. Once the response is sent, only the
-    /// lease ends the lock, because a broken connection does not show whether the client has read the response.
+    /// Waits until the request's entry is first in the lock's queue. Releases the entry if this node cannot
+    /// wait any longer or the client disconnects, even if the entry has just become first. Once the response
+    /// is sent, only the lease ends the lock, because a broken connection does not show whether the client
+    /// has read the response.
     async fn wait_while_connected(&self, client: &impl Disconnect) -> Result<(), Error> {
         let disconnected = || Err(WriteError::Unknown { why: DISCONNECTED }.into());
         let result = tokio::select! {
@@ -108,15 +112,16 @@ impl LockWaiter<'_> {
             result => result,
         };
         if !matches!(result, Ok(()) | Err(Error::LockLost { .. } | Error::LockBusy { .. })) {
-            // Release the lock queue entry in a separate task, because this request may be dropped with its connection.
+            // Release the lock queue entry in a separate task, because this request may be dropped with its
+            // connection.
             let releasing = tokio::spawn(self.release_as(self.context.caller.for_log()));
             let _ = tokio::time::timeout(RELEASE_WAIT, releasing).await;
         }
         result
     }
 
-    /// Waits until the request's entry is first in the lock's queue, without changing anything. `if_stopping` is the
-    /// error message if this node stops first.
+    /// Waits until the request's entry is first in the lock's queue, without changing anything. `if_stopping`
+    /// is the error message if this node stops first.
     async fn wait_until_first(&self, if_stopping: &'static str) -> Result<(), Error> {
         let (context, token) = (self.context, self.entry.token);
         let started = context.trace.started;
@@ -130,7 +135,8 @@ impl LockWaiter<'_> {
         };
         let check = |view: View| match view.lock_standing(&self.name, token) {
             LockStatus::Held => Some(Ok(())),
-            // A missing lock queue entry counts as gone only once this node has applied the log entry that created it.
+            // A missing lock queue entry counts as gone only once this node has applied the log entry that
+            // created it.
             LockStatus::Gone if view.applied_index() >= token => Some(Err(gone())),
             _ if view.damage().is_some() => Some(Err(WriteError::Unknown { why: UNCONFIRMED }.into())),
             LockStatus::Waits | LockStatus::Gone => {
@@ -149,15 +155,16 @@ impl LockWaiter<'_> {
             if next_check >= deadline {
                 return Err(WriteError::Unknown { why: WAIT_EXPIRED }.into());
             }
-            // Check contact with the cluster: on a partitioned node, the request would keep waiting although it may
-            // already hold the lock.
+            // Check contact with the cluster: on a partitioned node, the request would keep waiting although
+            // it may already hold the lock.
             let contact = context.confirm_read_by(Instant::now() + request_timeout);
             contact.await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
         }
     }
 
-    /// Releases a lock that was granted to a lock waiter whose access token is no longer valid, and returns whether it
-    /// did. The store skips such a waiter, unless it was queued while the feature level could not be raised.
+    /// Releases a lock that was granted to a lock waiter whose access token is no longer valid, and returns
+    /// whether it did. The store skips such a waiter, unless it was queued while the feature level could not
+    /// be raised.
     fn release_if_revoked(&self) -> bool {
         let caller = &self.context.caller;
         let has_token = caller.for_log().is_some_and(|caller| !caller.token.is_empty());
@@ -184,17 +191,17 @@ impl LockWaiter<'_> {
     }
 }
 
-/// Runs an idempotent operation that removes what a failed request has left in a lock's queue. It runs with the node's
-/// own authority, because the caller may have lost its permissions. It is retried until the node stops, because the
-/// request's key has no waiting time after which it would expire.
+/// Runs an idempotent operation that removes what a failed request has left in a lock's queue. It runs with
+/// the node's own authority, because the caller may have lost its permissions. It is retried until the node
+/// stops, because the request's key has no waiting time after which it would expire.
 pub(crate) async fn release_as_node(service: Arc<Service>, operation: Operation) {
     let has_roles = service.view().position().access != 0;
     let caller = has_roles.then(|| Caller { name: "root".to_owned(), ..Caller::default() });
     release(service, Command { caller, ..Command::of(operation) }, None).await;
 }
 
-/// Removes a lock queue entry, or releases the lock if the entry holds it by now. The command is idempotent, so it is
-/// retried on failure, for up to `timeout`.
+/// Removes a lock queue entry, or releases the lock if the entry holds it by now. The command is idempotent,
+/// so it is retried on failure, for up to `timeout`.
 async fn release(service: Arc<Service>, command: Command, timeout: Option<Duration>) {
     let started = Instant::now();
     loop {

@@ -11,7 +11,8 @@ use balsa_tls::ClientTls;
 use balsa_wire::secrets;
 
 impl RequestContext {
-    /// Exchanges a password for a login token. Returns `None` if it is not meant as a user's password, but as a token or for a proxy.
+    /// Exchanges a password for a login token. Returns `None` if it is not meant as a user's password, but as
+    /// a token or for a proxy.
     pub(crate) async fn log_in(&self, password: &Password) -> Result<Option<String>, Error> {
         let service = &self.service;
         let Some(tls) = &service.tls else { return Ok(None) };

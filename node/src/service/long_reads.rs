@@ -1,7 +1,9 @@
-//! Long reads: responses that are too large to buffer, and are read from the store while the client receives them.
+//! Long reads: responses that are too large to buffer, and are read from the store while the client receives
+//! them.
 //!
-//! A long read pins a view of the store, and with it memtables and replaced files. Their number and duration are
-//! therefore limited. A long read occupies a thread only while it reads a page, and never while it waits for the client.
+//! A long read pins a view of the store, and with it memtables and replaced files. Their number and duration
+//! are therefore limited. A long read occupies a thread only while it reads a page, and never while it waits
+//! for the client.
 
 use super::connection::may_warn;
 use super::context::RequestContext;
@@ -89,7 +91,8 @@ impl RequestContext {
 }
 
 impl LongRead {
-    /// Advances `pages` by one item on the blocking pool. Returns the item, and the iterator for the next call.
+    /// Advances `pages` by one item on the blocking pool. Returns the item, and the iterator for the next
+    /// call.
     pub(crate) async fn next<I>(&self, mut pages: I) -> Result<(Option<I::Item>, I), Error>
     where
         I: Iterator<Item: Send> + Send + 'static,
@@ -110,7 +113,8 @@ impl LongRead {
 
     /// Streams `chunks` under backpressure. The stream ends with an error unless it has returned every chunk.
     ///
-    /// A separate task owns the iterator, because a stalled client's stream is not polled and so cannot time out itself.
+    /// A separate task owns the iterator, because a stalled client's stream is not polled and so cannot time
+    /// out itself.
     pub(crate) fn stream<I>(self, chunks: I) -> impl Stream<Item = Result<Bytes, IncompleteResponse>>
     where
         I: Iterator<Item = Result<Bytes, Error>> + Send + 'static,
@@ -143,7 +147,8 @@ impl LongRead {
         loop {
             let started = Instant::now();
             let reserved = loop {
-                // Without reading ahead, all long reads together fit into the memory budget, even with the largest values.
+                // Without reading ahead, all long reads together fit into the memory budget, even with the
+                // largest values.
                 let room = async {
                     if !self.service.may_read_ahead() {
                         unsent.closed().await;

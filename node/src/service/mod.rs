@@ -1,19 +1,20 @@
-//! The protocol-independent service layer. The HTTP API and the etcd API translate requests into calls to this module, and
-//! its results and errors back into their wire formats.
+//! The protocol-independent service layer. The HTTP API and the etcd API translate requests into calls to
+//! this module, and its results and errors back into their wire formats.
 //!
 //! A request passes through these modules:
-//! 1. `listener` accepts the connection, enforces the connection limit, detects TLS (`connection`) and drains on shutdown.
-//! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords, and
-//!    `challenge` requests them.
-//! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for old feature levels
-//!    and `renewals`), `watch`, `locks`, `backup`, `prefixes` and `key_hash`.
+//! 1. `listener` accepts the connection, enforces the connection limit, detects TLS (`connection`) and drains
+//!    on shutdown.
+//! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords,
+//!    and `challenge` requests them.
+//! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for
+//!    old feature levels and `renewals`), `watch`, `locks`, `backup`, `prefixes` and `key_hash`.
 //! 4. `limits` bounds the resources that they use. `long_reads`, `reservation` and `table_space` apply
 //!    further limits to a request, and `pressure` reports who is near a limit.
-//! 5. `state` holds the shared state, and records each finished request in the metrics and in `telemetry`. `stream_meter` does
-//!    that for streams.
+//! 5. `state` holds the shared state, and records each finished request in the metrics and in `telemetry`.
+//!    `stream_meter` does that for streams.
 //!
-//! `health` has the liveness and readiness checks, `store_size` reports the use of storage, and `leader` detects a lasting loss
-//! of the leader. Every failure is an `Error`.
+//! `health` has the liveness and readiness checks, `store_size` reports the use of storage, and `leader`
+//! detects a lasting loss of the leader. Every failure is an `Error`.
 
 mod auth;
 mod backup;

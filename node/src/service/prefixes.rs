@@ -19,8 +19,8 @@ impl Caller {
 }
 
 impl RequestContext {
-    /// Returns the effects that a bulk write would have on the quotas, so that a client can add up its batches. For a prefix that
-    /// the caller may not read, fails instead if the write alone would.
+    /// Returns the effects that a bulk write would have on the quotas, so that a client can add up its
+    /// batches. For a prefix that the caller may not read, fails instead if the write alone would.
     pub(crate) async fn quota_effects(&self, operation: Operation) -> Result<Vec<QuotaEffect>, Error> {
         let (view, Operation::Bulk(bulk)) = (self.view(), operation) else { return Ok(Vec::new()) };
         let mut effects = Vec::new();

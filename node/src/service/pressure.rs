@@ -1,4 +1,5 @@
-//! The principals and prefixes that are near a limit, for status and the metrics, and the principals' shares of the connections.
+//! The principals and prefixes that are near a limit, for status and the metrics, and the principals' shares
+//! of the connections.
 
 use super::caller::Caller;
 use super::context::RequestContext;
@@ -33,8 +34,8 @@ impl Service {
 }
 
 impl RequestContext {
-    /// Charges the connection to the caller's principal, which was unknown when the connection was accepted. Fails if the rest of
-    /// the reserve must be left to other principals. The connection must then be closed.
+    /// Charges the connection to the caller's principal, which was unknown when the connection was accepted.
+    /// Fails if the rest of the reserve must be left to other principals. The connection must then be closed.
     pub(crate) fn claim_connection(&self) -> Result<(), Error> {
         let (service, holder, name) = (&self.service, self.trace.holder(), self.caller.name());
         if name == ANONYMOUS || !service.connections.is_charging() {

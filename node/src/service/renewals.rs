@@ -1,12 +1,14 @@
-//! Batching of lease renewals. Those of one caller share a log entry, and the entries of all callers share a sync.
+//! Batching of lease renewals. Those of one caller share a log entry, and the entries of all callers share a
+//! sync.
 //!
-//! A renewal is rarely urgent, so it waits for others for up to 1% of its TTL. It does not wait if half of the TTL has passed.
+//! A renewal is rarely urgent, so it waits for others for up to 1% of its TTL. It does not wait if half of
+//! the TTL has passed.
 //!
-//! A client that renews many leases one after the other pays that wait for each of them. So the wait is short, and is skipped on a
-//! connection that has just renewed, and while no renewals overlap.
+//! A client that renews many leases one after the other pays that wait for each of them. So the wait is
+//! short, and is skipped on a connection that has just renewed, and while no renewals overlap.
 //!
-//! A renewal joins only a batch that has not been proposed, and is confirmed only once that batch is applied. It therefore
-//! survives a leader change like any write.
+//! A renewal joins only a batch that has not been proposed, and is confirmed only once that batch is applied.
+//! It therefore survives a leader change like any write.
 
 use crate::fair::ConnectionId;
 use crate::shell::{Handle, WriteProgress};
@@ -23,8 +25,8 @@ use tokio::sync::oneshot;
 const BATCH_MAX: usize = 256;
 /// The longest time that a batch waits for the previous one.
 const WAIT_MAX: Duration = Duration::from_millis(10);
-/// How long the next batch keeps filling after one that several renewals shared. A log entry costs as much as dozens of renewals,
-/// and this delay is negligible beside a lease's TTL.
+/// How long the next batch keeps filling after one that several renewals shared. A log entry costs as much as
+/// dozens of renewals, and this delay is negligible beside a lease's TTL.
 const PAUSE: Duration = Duration::from_millis(1);
 /// The longest time that a renewal waits for others.
 const DELAY_MAX: Duration = Duration::from_millis(20);
@@ -32,7 +34,8 @@ const DELAY_MAX: Duration = Duration::from_millis(20);
 const JUST_RENEWED: Duration = Duration::from_millis(100);
 /// A renewal waits for at most its TTL divided by this number.
 const TTL_DIVISOR: u64 = 100;
-/// The wait, and the earlier deadline of its batch, each cost a renewal at most its timeout divided by this number.
+/// The wait, and the earlier deadline of its batch, each cost a renewal at most its timeout divided by this
+/// number.
 const TIMEOUT_DIVISOR: u32 = 20;
 
 /// The stage times of a renewal's batch, which exclude its wait, and the renewal's result.

@@ -1,7 +1,8 @@
 //! Reservations of memory for the responses of reads.
 //!
-//! A response's size is known only after the read. If the budget has no space for it, the request drops the result, waits until it
-//! can reserve that much, and reads again. A waiting request therefore holds no data, and small reads never wait.
+//! A response's size is known only after the read. If the budget has no space for it, the request drops the
+//! result, waits until it can reserve that much, and reads again. A waiting request therefore holds no data,
+//! and small reads never wait.
 
 use super::context::RequestContext;
 use super::error::Error;
@@ -11,8 +12,8 @@ use balsa_engine::limit::Limit;
 use std::time::Instant;
 
 impl RequestContext {
-    /// Returns `result` if its response of `bytes` bytes has memory. Otherwise waits for the memory, and returns `None`: the caller
-    /// must then repeat its read, once.
+    /// Returns `result` if its response of `bytes` bytes has memory. Otherwise waits for the memory, and
+    /// returns `None`: the caller must then repeat its read, once.
     pub(crate) async fn reserve_response<T>(&self, result: T, bytes: usize) -> Result<Option<T>, Error> {
         let reserve = || {
             let reservation = &mut self.trace.notes().reservation;

@@ -1,6 +1,7 @@
 //! The state that all requests share.
 //!
-//! The service owns no part of the node. It has a handle to the engine, a reader of the store, and values that others update.
+//! The service owns no part of the node. It has a handle to the engine, a reader of the store, and values
+//! that others update.
 
 use super::auth::credentials::ClientCertificates;
 use super::auth::local_access::LocalAccess;
@@ -89,8 +90,8 @@ impl BackupReport {
     }
 }
 
-/// A function that reads a value from another part of the node. It is called for each request, so it must be cheap and must
-/// not wait.
+/// A function that reads a value from another part of the node. It is called for each request, so it must be
+/// cheap and must not wait.
 pub type Probe<T> = Box<dyn Fn() -> T + Send + Sync>;
 
 /// A shared [`Probe`] that returns an upper bound on the staleness of this node's store.
@@ -100,7 +101,8 @@ pub type AppliedAge = Arc<dyn Fn() -> Duration + Send + Sync>;
 pub struct ServiceParts {
     /// The handle for sending requests to the engine.
     pub handle: Handle,
-    /// The reader of the store's published state. It is replaced once, when a starting node has become a member.
+    /// The reader of the store's published state. It is replaced once, when a starting node has become a
+    /// member.
     pub reader: Arc<ArcSwap<Reader>>,
     /// The watch hub, which serves this node's watchers.
     pub hub: Hub,
@@ -112,9 +114,9 @@ pub struct ServiceParts {
     pub connection_limits: ConnectionLimits,
     /// Reports whether the engine's event loop has run recently.
     pub alive: Probe<bool>,
-    /// Reports the maximum age of this node's state, for stale reads: the time since the node last had applied
-    /// everything that a leader had sent (0 on the leader). If that has not happened since startup, reports the age of
-    /// the state on disk.
+    /// Reports the maximum age of this node's state, for stale reads: the time since the node last had
+    /// applied everything that a leader had sent (0 on the leader). If that has not happened since startup,
+    /// reports the age of the state on disk.
     pub applied_age: AppliedAge,
     /// The TLS configuration for clients, if this node has a cluster key.
     pub tls: Option<ClientTls>,
@@ -169,9 +171,11 @@ pub struct Service {
     pub(super) connections: Budget,
     pub(super) open_connections: OpenConnections,
     pub(super) limiters: Limiters,
-    /// The highest revision that this node has returned for a write of the etcd API. A follower may not have applied it yet.
+    /// The highest revision that this node has returned for a write of the etcd API. A follower may not have
+    /// applied it yet.
     pub(crate) acknowledged_revision: AtomicU64,
-    /// Held during a change to a role, so that this node can check the change's precondition if the store cannot.
+    /// Held during a change to a role, so that this node can check the change's precondition if the store
+    /// cannot.
     pub(crate) role_change: Mutex<()>,
     pub(super) renewals: Arc<super::renewals::Renewals>,
     /// The state of scheduled backups, if they are enabled.
@@ -240,7 +244,8 @@ impl Service {
         self.reader.load().access_changed_at()
     }
 
-    /// Returns whether authentication is enabled, that is, whether anonymous callers lack at least one permission.
+    /// Returns whether authentication is enabled, that is, whether anonymous callers lack at least one
+    /// permission.
     pub(crate) fn is_authentication_enabled(&self) -> bool {
         !self.view().access().anonymous().is_admin()
     }
@@ -270,15 +275,16 @@ impl Service {
         self.tls.as_ref().is_some_and(|tls| tls.peers().is_closed())
     }
 
-    /// Checks that roles and tokens may be managed. That needs a cluster key: without one, tokens would cross the network in
-    /// plaintext, and a cluster that lost its last administrator could not be recovered.
+    /// Checks that roles and tokens may be managed. That needs a cluster key: without one, tokens would cross
+    /// the network in plaintext, and a cluster that lost its last administrator could not be recovered.
     pub(crate) async fn require_cluster_key(&self) -> Result<(), Error> {
         let tls = self.tls.as_ref().ok_or(Error::ClusterKeyRequired)?;
         let confirmed = tokio::time::timeout(KEY_CONFIRMATION_TIME, tls.peers().closed());
         confirmed.await.map_err(|_| Error::ClusterKeyRequired)
     }
 
-    /// Checks that a role may be changed. The leader would revert a change to a role that the settings declare.
+    /// Checks that a role may be changed. The leader would revert a change to a role that the settings
+    /// declare.
     pub(crate) fn check_role_is_editable(&self, name: &str) -> Result<(), Error> {
         if self.declared_roles.load().iter().any(|declared| declared == name) {
             return Err(Error::DeclaredRole);
@@ -286,8 +292,9 @@ impl Service {
         Ok(())
     }
 
-    /// Counts a response body of at least `large` bytes against the response budget until the client has read it. Fails if the
-    /// budget is exhausted, unless the response `is_owed`, because its request has written or has reserved memory.
+    /// Counts a response body of at least `large` bytes against the response budget until the client has read
+    /// it. Fails if the budget is exhausted, unless the response `is_owed`, because its request has written
+    /// or has reserved memory.
     pub(crate) fn track_response(
         &self,
         holder: Holder,
@@ -298,8 +305,8 @@ impl Service {
         self.limiters.responses.count(holder, body, large, is_owed).ok_or(Error::Limit(Limit::ResponseBytes))
     }
 
-    /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a response that has
-    /// begun can no longer be rejected.
+    /// Counts a chunk of a long read against the response budget, even if that is exhausted, because a
+    /// response that has begun can no longer be rejected.
     pub(super) fn track_chunk(&self, holder: Holder, chunk: Bytes) -> Bytes {
         self.limiters.responses.count(holder, chunk.clone(), 0, true).unwrap_or(chunk)
     }
@@ -309,8 +316,8 @@ impl Service {
         self.limiters.responses.is_mostly_free()
     }
 
-    /// Fails while unread responses to writes exceed the response memory budget. The response to a completed write
-    /// cannot be rejected, but new writes can.
+    /// Fails while unread responses to writes exceed the response memory budget. The response to a completed
+    /// write cannot be rejected, but new writes can.
     pub(crate) fn check_response_budget(&self, holder: Holder) -> Result<(), Error> {
         if self.limiters.responses.is_overfull(holder) {
             Err(Error::Limit(Limit::ResponseBytes))
@@ -329,7 +336,8 @@ impl Service {
         }
     }
 
-    /// Records a finished request in the metrics and the logs. Returns its `Server-Timing` header if it was slow.
+    /// Records a finished request in the metrics and the logs. Returns its `Server-Timing` header if it was
+    /// slow.
     pub(crate) fn finish_request(
         &self,
         trace: &RequestTrace,

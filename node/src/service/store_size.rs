@@ -11,8 +11,8 @@ const UNDO_RESERVE_BYTES_MAX: u64 = 512 << 20;
 /// The size and capacity of this node's store, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct StoreSize {
-    /// The store's files, plus the overlays (memtables) that have not been flushed to them yet. At least 1, because
-    /// clients divide by it.
+    /// The store's files, plus the overlays (memtables) that have not been flushed to them yet. At least 1,
+    /// because clients divide by it.
     pub(crate) total_bytes: u64,
     /// The total, less the estimated garbage that compaction of the LSM tree will reclaim.
     pub(crate) in_use_bytes: u64,
@@ -43,7 +43,8 @@ impl Service {
         let space = status.space.as_ref()?;
         let droppable_bytes = space.returning_bytes + space.history.reclaimable_bytes(revision);
 
-        // The view is the first to show a flush, but the engine's measurement may be the first to show a merge.
+        // The view is the first to show a flush, but the engine's measurement may be the first to show a
+        // merge.
         let view = self.view();
         let measured_bytes = status.store_bytes? + view.stats().overlay_bytes;
         let total_bytes = if view.has_obsolete_files() { measured_bytes } else { view.size_bytes() };
@@ -56,7 +57,8 @@ impl Service {
         })
     }
 
-    /// Returns the metrics for a scrape, after updating the gauges of the store's size, the quotas and the limits.
+    /// Returns the metrics for a scrape, after updating the gauges of the store's size, the quotas and the
+    /// limits.
     pub(crate) fn current_metrics(&self) -> &Metrics {
         let gauge = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let size = self.store_size();

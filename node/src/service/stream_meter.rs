@@ -6,7 +6,8 @@ use super::telemetry::traffic::LARGE_TRANSFER_BYTES;
 use balsa_wire::usage::Load;
 use std::sync::Arc;
 
-/// Charges the bytes of a streaming response to its caller. It does so in batches, because most watch events are small.
+/// Charges the bytes of a streaming response to its caller. It does so in batches, because most watch events
+/// are small.
 pub(crate) struct StreamMeter {
     service: Arc<Service>,
     trace: Arc<RequestTrace>,

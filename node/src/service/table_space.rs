@@ -1,8 +1,9 @@
-//! The limit on the space that one principal's leases, locks and recorded replies take in a store with prefix rules.
+//! The limit on the space that one principal's leases, locks and recorded replies take in a store with prefix
+//! rules.
 //!
-//! No quota counts these rows, and a principal's share of a table can be larger than a small store. The store's capacity is not
-//! replicated, so the node that receives a write adds the limit to its command. The store enforces it, because only the store can
-//! recognize a retry.
+//! No quota counts these rows, and a principal's share of a table can be larger than a small store. The
+//! store's capacity is not replicated, so the node that receives a write adds the limit to its command. The
+//! store enforces it, because only the store can recognize a retry.
 
 use super::context::RequestContext;
 use super::state::Service;
@@ -43,7 +44,8 @@ impl Service {
         })
     }
 
-    /// Returns a principal's space in each table. There is no limit without prefix rules, or for an administrator.
+    /// Returns a principal's space in each table. There is no limit without prefix rules, or for an
+    /// administrator.
     fn table_bytes_max(&self, view: &View, rights: &Rights) -> Option<u64> {
         let is_limited = !view.prefix_rules().all().is_empty() && !rights.is_admin();
         is_limited.then(|| LIMIT_BYTES_MIN.max(self.store_size().quota_bytes / CAPACITY_DIVISOR))

@@ -1,7 +1,8 @@
-//! The watch operation: the changes of some keys, in order, without gaps, and only while the caller may read them.
+//! The watch operation: the changes of some keys, in order, without gaps, and only while the caller may read
+//! them.
 //!
-//! A [`Watch`] serves `GET /v1/watch`, and etcd's locks and elections. etcd's Watch service interleaves many watches on one
-//! stream and so has its own loop, but uses the same [`Watcher`].
+//! A [`Watch`] serves `GET /v1/watch`, and etcd's locks and elections. etcd's Watch service interleaves many
+//! watches on one stream and so has its own loop, but uses the same [`Watcher`].
 
 mod backlog;
 mod watcher;
@@ -19,11 +20,14 @@ use balsa_store::HistoryError;
 /// The ways in which the users of a [`Watch`] differ.
 pub(crate) struct WatchOptions {
     pub(crate) without_quorum: WithoutQuorum,
-    /// Whether the events go to a client, which is disconnected if it leaves them unread while memory is short.
+    /// Whether the events go to a client, which is disconnected if it leaves them unread while memory is
+    /// short.
     pub(crate) sends_events: bool,
-    /// The last revision of the watch, or `None` if it has no end. Only a watch with an end reaches kept history.
+    /// The last revision of the watch, or `None` if it has no end. Only a watch with an end reaches kept
+    /// history.
     pub(crate) until: Option<u64>,
-    /// Runs on the blocking pool for each revision from history, so that encoding large values holds up no other connection.
+    /// Runs on the blocking pool for each revision from history, so that encoding large values holds up no
+    /// other connection.
     pub(crate) prepare: fn(&Revision, &Filter),
 }
 
@@ -90,8 +94,8 @@ impl Watch {
         self.proofs_seen = self.registration.head().proofs;
     }
 
-    /// Waits for the next update, which the caller gets only if it passes the permission check `may`. The previous update must
-    /// have been sent. Not cancel-safe.
+    /// Waits for the next update, which the caller gets only if it passes the permission check `may`. The
+    /// previous update must have been sent. Not cancel-safe.
     pub(crate) async fn next(&mut self, may: impl Fn(&Caller) -> Result<(), AccessError>) -> Update {
         if self.cursor.backlog().next().is_none() {
             self.unread = None;

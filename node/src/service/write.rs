@@ -70,8 +70,8 @@ write_results! {
 }
 
 impl RequestContext {
-    /// Admits, authorizes and proposes an operation. Returns the result of applying it, and whether that result was replayed
-    /// from an earlier, identical request.
+    /// Admits, authorizes and proposes an operation. Returns the result of applying it, and whether that
+    /// result was replayed from an earlier, identical request.
     pub(crate) async fn write<T: WriteResult>(
         &self,
         operation: Operation,
@@ -160,7 +160,8 @@ impl RequestContext {
                         return Err(Box::pin(self.forbidden(command, missing)).await);
                     }
                 }
-                // Other clients have filled the table of recorded replies, and this command is safe to apply twice.
+                // Other clients have filled the table of recorded replies, and this command is safe to apply
+                // twice.
                 CommandResult::ReplyTableFull(_)
                     if command.request.is_some() && command.operation.as_ref().is_some_and(is_idempotent) =>
                 {
@@ -171,8 +172,9 @@ impl RequestContext {
         }
     }
 
-    /// Authorizes a denied command again, and returns whether to retry it. A node that has not applied the first role yet, as
-    /// after a restart, records no caller, so the store takes its commands for anonymous ones.
+    /// Authorizes a denied command again, and returns whether to retry it. A node that has not applied the
+    /// first role yet, as after a restart, records no caller, so the store takes its commands for anonymous
+    /// ones.
     async fn reauthorize(&self, command: &mut Command) -> Result<bool, Error> {
         let lacks_caller =
             command.caller.is_none() && self.caller.predates_roles() && self.caller.name() != ANONYMOUS;
@@ -241,7 +243,8 @@ impl RequestContext {
             // This node did not know yet that the cluster has roles, and may have ignored the credentials.
             ReadError::Unavailable(Unavailable::NoLeader).into()
         } else if let Some(revocation) = self.caught_up_caller().await.ok().and_then(|it| it.revocation()) {
-            // Clients log in again or reload their token after this error, but not after a missing permission.
+            // Clients log in again or reload their token after this error, but not after a missing
+            // permission.
             revocation.into()
         } else if has_effects && self.caller.lacks(&missing) {
             self.caller.denied(missing).into()

@@ -1,9 +1,10 @@
 //! Applies committed entries to the store, and sends the replies.
 //!
-//! The store has a single writer, which is reached in two ways. On the fast path ([`ApplyLane::try_apply`]), the engine
-//! thread applies entries that need only memory, such as plain puts. All other work may read the disk, so it is queued
-//! for the apply thread. Entries stay in order because the fast path is used only while that thread has no pending
-//! jobs. [`apply_jobs`](balsa_engine::apply_jobs) defines the jobs and their scheduling.
+//! The store has a single writer, which is reached in two ways. On the fast path ([`ApplyLane::try_apply`]),
+//! the engine thread applies entries that need only memory, such as plain puts. All other work may read the
+//! disk, so it is queued for the apply thread. Entries stay in order because the fast path is used only while
+//! that thread has no pending jobs. [`apply_jobs`](balsa_engine::apply_jobs) defines the jobs and their
+//! scheduling.
 
 #[cfg(test)]
 mod tests;
@@ -43,8 +44,8 @@ pub type Flushed = Box<dyn FnOnce() + Send>;
 pub(super) enum Work {
     /// Run a job on the store.
     Job(ApplyJob<Live>),
-    /// Run a job that stores a snapshot chunk, then release the chunk's buffer permit. The permit is separate from the
-    /// chunk's bytes, because the store keeps some of the bytes for longer.
+    /// Run a job that stores a snapshot chunk, then release the chunk's buffer permit. The permit is separate
+    /// from the chunk's bytes, because the store keeps some of the bytes for longer.
     Received(ApplyJob<Live>, BufferPermit),
     /// Start a backup of the state applied so far.
     BeginBackup(oneshot::Sender<SnapshotSource>),
@@ -52,8 +53,8 @@ pub(super) enum Work {
     Halt,
 }
 
-/// Access to the store's single writer, either directly (the fast path) or through the apply thread. Clones share the
-/// writer.
+/// Access to the store's single writer, either directly (the fast path) or through the apply thread. Clones
+/// share the writer.
 #[derive(Clone)]
 pub(super) struct ApplyLane {
     sender: Queue<Work>,
@@ -77,8 +78,8 @@ impl ApplyLane {
         self.sender.send(Work::Job(job));
     }
 
-    /// Applies entries on the calling thread, if the apply thread is idle. Takes entries from the front of `committed`
-    /// until one needs the disk, and returns their replies and events. Never blocks.
+    /// Applies entries on the calling thread, if the apply thread is idle. Takes entries from the front of
+    /// `committed` until one needs the disk, and returns their replies and events. Never blocks.
     pub(super) fn try_apply(
         &self,
         committed: &mut VecDeque<Committed<Live>>,
@@ -171,8 +172,8 @@ impl Writer {
             for (to, reply) in outcome.messages.drain(..) {
                 by_peer.entry(to).or_default().push(reply);
             }
-            // If the reply to a forwarded request is lost, the forwarding peer fails the request when it times out or the connection
-            // breaks.
+            // If the reply to a forwarded request is lost, the forwarding peer fails the request when it
+            // times out or the connection breaks.
             send_all(&self.hub, by_peer);
             self.publish(started, &mut outcome);
             if let Some(event) = outcome.event {
@@ -185,15 +186,16 @@ impl Writer {
                 }
             }
             self.metrics.snapshot_received_bytes.inc_by(outcome.taken_bytes as u64);
-            // A backup that is still waiting needs entries that the finished flush did not include, so flush again.
+            // A backup that is still waiting needs entries that the finished flush did not include, so flush
+            // again.
             let flushes_again = (ends_flush && self.backups.are_waiting()).then_some(ApplyJob::FlushAll);
             next = flushes_again.or(outcome.next);
         }
         Ok(())
     }
 
-    /// Wakes the tasks that wait for the store if `outcome` published a new state, starts a flush if one is due, and
-    /// updates the metrics. `started` is when the job began.
+    /// Wakes the tasks that wait for the store if `outcome` published a new state, starts a flush if one is
+    /// due, and updates the metrics. `started` is when the job began.
     fn publish(&mut self, started: Instant, outcome: &mut Outcome<Live>) {
         match outcome.published.take() {
             Some(Published::Entries(moved_places)) => {

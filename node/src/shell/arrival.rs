@@ -10,7 +10,8 @@ use balsa_store::SnapshotSource;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// The production implementation of [`Tickets`], which delivers the engine's replies through oneshot channels.
+/// The production implementation of [`Tickets`], which delivers the engine's replies through oneshot
+/// channels.
 #[derive(Debug)]
 pub struct Live;
 
@@ -20,8 +21,8 @@ impl Tickets for Live {
     type Admin = oneshot::Sender<Result<AdminReply, AdminError>>;
 }
 
-/// A permit for received snapshot bytes that are not in the store yet, released when its last clone is dropped. The
-/// permits apply backpressure to a sender that is faster than this node's disk.
+/// A permit for received snapshot bytes that are not in the store yet, released when its last clone is
+/// dropped. The permits apply backpressure to a sender that is faster than this node's disk.
 pub type BufferPermit = Arc<OwnedSemaphorePermit>;
 
 /// An input to the engine thread, from a client, a peer or the node itself.
@@ -33,8 +34,8 @@ pub enum Arrival {
     Messages(NodeId, Vec<PeerMessage>),
     /// Snapshot transfer frames from one peer.
     Bulk(NodeId, Vec<SnapshotFrame>, BufferPermit),
-    /// Flush everything that the store has applied, then send back a snapshot of the store for a backup. The reply
-    /// channel is dropped if the node is stopping.
+    /// Flush everything that the store has applied, then send back a snapshot of the store for a backup. The
+    /// reply channel is dropped if the node is stopping.
     Backup(oneshot::Sender<SnapshotSource>),
     /// Stop the engine and its threads.
     Halt,

@@ -1,14 +1,14 @@
 //! Backup requests that are waiting for a store flush.
 //!
 //! A backup starts once everything that was applied at the time of its request is durable
-//! ([`ApplyJob::FlushAll`](balsa_engine::apply_jobs::ApplyJob::FlushAll)). That flush runs on the flush thread like any
-//! other, so waiting backups never block the applying of entries.
+//! ([`ApplyJob::FlushAll`](balsa_engine::apply_jobs::ApplyJob::FlushAll)). That flush runs on the flush
+//! thread like any other, so waiting backups never block the applying of entries.
 
 use balsa_store::{SnapshotSource, Store};
 use tokio::sync::oneshot;
 
-/// The waiting backups, each with the log index that it must include. The API's limit on concurrent backups bounds the
-/// list.
+/// The waiting backups, each with the log index that it must include. The API's limit on concurrent backups
+/// bounds the list.
 #[derive(Default)]
 pub(super) struct WaitingBackups(Vec<(u64, oneshot::Sender<SnapshotSource>)>);
 

@@ -1,8 +1,8 @@
 //! The threads that serve client connections on a machine with more than two CPUs.
 //!
-//! Each is an [`EventLoop`] without an engine. A connection and its HTTP/2 streams stay on one thread, so they
-//! never wake another one, and all replies of an engine's turn share one wake-up. A work-stealing runtime
-//! would pay for both on every request.
+//! Each is an [`EventLoop`] without an engine. A connection and its HTTP/2 streams stay on one thread, so
+//! they never wake another one, and all replies of an engine's turn share one wake-up. A work-stealing
+//! runtime would pay for both on every request.
 
 use super::{ClientTask, ClientTasks, EventLoop, Fatal};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,8 +26,8 @@ impl ClientThreads {
         Ok(ClientThreads(threads))
     }
 
-    /// Returns a function that spawns a task on the calling client thread, or else on each one in turn. Without
-    /// client threads, it uses the engine's.
+    /// Returns a function that spawns a task on the calling client thread, or else on each one in turn.
+    /// Without client threads, it uses the engine's.
     pub fn spawner(&self, engine: &EventLoop) -> impl Fn(ClientTask) + Send + Sync + use<> {
         let mut threads: Vec<ClientTasks> = self.0.iter().map(EventLoop::client_tasks).collect();
         if threads.is_empty() {

@@ -1,8 +1,8 @@
-//! The task that drives the engine on the [`EventLoop`]. Each iteration (a *turn*) collects the pending inputs, passes
-//! them to the engine, and performs the resulting effects.
+//! The task that drives the engine on the [`EventLoop`]. Each iteration (a *turn*) collects the pending
+//! inputs, passes them to the engine, and performs the resulting effects.
 //!
-//! On a leader, this task never waits for the disk, so a slow disk cannot delay a heartbeat. The only blocking call is
-//! a follower's fast path to the log, which is used only while the disk is fast.
+//! On a leader, this task never waits for the disk, so a slow disk cannot delay a heartbeat. The only
+//! blocking call is a follower's fast path to the log, which is used only while the disk is fast.
 
 use super::apply_thread::{ApplyLane, BeginFlush, Work, Writer};
 use super::arrival::{Arrival, BufferPermit, Live};
@@ -36,7 +36,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Maximum number of items that one iteration of the engine's loop takes from each input queue.
 const BATCH: usize = 1024;
-/// An iteration of the engine's loop that takes this long may have made peers close their streams, in milliseconds.
+/// An iteration of the engine's loop that takes this long may have made peers close their streams, in
+/// milliseconds.
 const BLOCKED_MS: u64 = 1_000;
 /// How long the peer transport, which shares the engine's thread, then gets to notice that.
 const TRANSPORT_PAUSE: Duration = Duration::from_millis(20);
@@ -49,9 +50,11 @@ pub struct Wiring {
     pub inputs: mpsc::Receiver<Arrival>,
     /// The cell in which the engine publishes its status.
     pub status: Arc<ArcSwap<Status>>,
-    /// Time of the last iteration of the engine's loop, in milliseconds since `epoch`, for the liveness probe.
+    /// Time of the last iteration of the engine's loop, in milliseconds since `epoch`, for the liveness
+    /// probe.
     pub turned_ms: Arc<AtomicU64>,
-    /// Called with the time at which the store was last known to be up to date, in milliseconds since `epoch`.
+    /// Called with the time at which the store was last known to be up to date, in milliseconds since
+    /// `epoch`.
     pub fresh: Box<dyn Fn(u64) + Send>,
     /// The instant at which the engine's clock is 0.
     pub epoch: Instant,
@@ -162,8 +165,8 @@ pub fn start(
         backups: WaitingBackups::default(),
         last_freed: None,
     });
-    // Give the flush thread only the apply queue, not the whole `ApplyLane`. The lane's writer owns the sender of the
-    // flush queue, so holding the lane would keep the flush thread from ever exiting.
+    // Give the flush thread only the apply queue, not the whole `ApplyLane`. The lane's writer owns the
+    // sender of the flush queue, so holding the lane would keep the flush thread from ever exiting.
     let (done, metrics) = (apply_lane.sender().clone(), wiring.metrics.clone());
     threads.push(spawn("balsa-flush", fatal.clone(), move || {
         balsa_sys::lower_thread_priority();
@@ -202,15 +205,15 @@ struct Driver {
     wiring: Wiring,
     log_lane: LogLane,
     marks: watch::Sender<Mark>,
-    /// Whether the current iteration of the engine's loop has exactly one input, in which case a follower may write the
-    /// log on the engine thread.
+    /// Whether the current iteration of the engine's loop has exactly one input, in which case a follower may
+    /// write the log on the engine thread.
     lone: bool,
     apply_lane: ApplyLane,
     streams: Streams,
     handed_over: Option<oneshot::Sender<()>>,
     outgoing: BTreeMap<NodeId, Vec<PeerMessage>>,
-    /// The last index and the append time of each uncommitted batch, for the commit latency metric. The limit on
-    /// uncommitted bytes bounds this queue.
+    /// The last index and the append time of each uncommitted batch, for the commit latency metric. The limit
+    /// on uncommitted bytes bounds this queue.
     proposed: VecDeque<(Index, Instant)>,
 }
 
@@ -227,8 +230,8 @@ impl Driver {
                 _ = self.wiring.requests.recv_many(&mut requests, BATCH) => {}
                 () = ticker.wait() => {}
             }
-            // Batch all ready inputs into one iteration of the engine's loop, so that they share one log write (group
-            // commit) and one send to each peer.
+            // Batch all ready inputs into one iteration of the engine's loop, so that they share one log
+            // write (group commit) and one send to each peer.
             take_more(&mut told, &mut events);
             take_more_bounded(&mut self.wiring.inputs, &mut arrivals);
             take_more_bounded(&mut self.wiring.requests, &mut requests);
@@ -323,8 +326,8 @@ impl Driver {
         match frame {
             SnapshotFrame::Ask { term, offer } => {
                 self.engine.handle(now, Event::SnapshotOffered { from, term, offer });
-                // Run the engine now, so that the snapshot offer is queued for the store ahead of the snapshot's
-                // chunks.
+                // Run the engine now, so that the snapshot offer is queued for the store ahead of the
+                // snapshot's chunks.
                 self.turn()?;
             }
             SnapshotFrame::Chunk { id, sequence, data } => {
@@ -419,14 +422,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Reports a departure with the engine's status. In the engine's first turn, the published one has no members yet.
+    /// Reports a departure with the engine's status. In the engine's first turn, the published one has no
+    /// members yet.
     fn depart(&self, departure: Departure) {
         // Sending fails only during shutdown.
         let _ = self.wiring.removed.send((departure, self.engine.status()));
     }
 
-    /// Applies committed entries on this thread as far as they need no disk access, and queues the rest for the apply
-    /// thread.
+    /// Applies committed entries on this thread as far as they need no disk access, and queues the rest for
+    /// the apply thread.
     fn apply(&mut self, mut committed: Vec<Committed<Live>>) -> Result<(), String> {
         self.observe_commit(&mut committed);
         let mut committed = VecDeque::from(committed);
@@ -461,8 +465,8 @@ impl Driver {
         }
     }
 
-    /// Sends the outgoing peer messages of this loop iteration. Reports those that could not be queued to the engine,
-    /// which decides whether to retry.
+    /// Sends the outgoing peer messages of this loop iteration. Reports those that could not be queued to the
+    /// engine, which decides whether to retry.
     fn send_outgoing(&mut self) {
         let now = self.now_ms();
         for event in send_all(&self.wiring.hub, std::mem::take(&mut self.outgoing)) {

@@ -1,13 +1,14 @@
-//! The node's event loop: a single-threaded tokio runtime that runs the engine, the peer connections and, on small
-//! machines, the client connections.
+//! The node's event loop: a single-threaded tokio runtime that runs the engine, the peer connections and, on
+//! small machines, the client connections.
 //!
-//! Sharing a thread avoids cross-thread wake-ups, which are the main cost of a single write apart from the disk.
-//! Nothing that runs on this thread may block.
+//! Sharing a thread avoids cross-thread wake-ups, which are the main cost of a single write apart from the
+//! disk. Nothing that runs on this thread may block.
 //!
-//! Scheduling gives Raft priority over clients. The engine is the runtime's root future, which tokio polls before any
-//! task whenever it is woken. Client connections are tasks of a [`LocalSet`] inside that root future. A few dozen of
-//! them run, for at most one [`TimeSlice`], then the runtime's own tasks (peer connections and listeners), and then the
-//! engine again. So no number of client connections can starve a heartbeat or the accept loop.
+//! Scheduling gives Raft priority over clients. The engine is the runtime's root future, which tokio polls
+//! before any task whenever it is woken. Client connections are tasks of a [`LocalSet`] inside that root
+//! future. A few dozen of them run, for at most one [`TimeSlice`], then the runtime's own tasks (peer
+//! connections and listeners), and then the engine again. So no number of client connections can starve a
+//! heartbeat or the accept loop.
 //!
 //! [`FairTurn`] keeps the scheduling fair among clients, whichever thread wakes them.
 
@@ -27,11 +28,13 @@ type Driver = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 /// The future that serves a client connection.
 pub type ClientTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Maximum number of blocking threads per runtime, for work such as disk reads. Each takes about 1 MB. Heavy users of
-/// the pool have lower limits of their own, so that a thread is always left for tasks such as measuring disk space.
+/// Maximum number of blocking threads per runtime, for work such as disk reads. Each takes about 1 MB. Heavy
+/// users of the pool have lower limits of their own, so that a thread is always left for tasks such as
+/// measuring disk space.
 pub const BLOCKING_THREADS_MAX: usize = 32;
 
-/// Spawns client tasks on the event loop, at a lower priority than the engine, peer connections and listeners.
+/// Spawns client tasks on the event loop, at a lower priority than the engine, peer connections and
+/// listeners.
 #[derive(Clone)]
 pub struct ClientTasks {
     tasks: mpsc::UnboundedSender<ClientTask>,
@@ -50,8 +53,8 @@ impl ClientTasks {
     }
 }
 
-/// The event loop's thread and runtime. It also serves the listeners before the engine starts and after it exits.
-/// Dropping it cancels all its tasks.
+/// The event loop's thread and runtime. It also serves the listeners before the engine starts and after it
+/// exits. Dropping it cancels all its tasks.
 pub struct EventLoop {
     handle: Handle,
     client_tasks: ClientTasks,
@@ -109,9 +112,11 @@ impl EventLoop {
                     biased;
                     () = driving => {}
                     () = renewing => {}
-                    // Forwarding wake-ups needs no tokio budget, because the number of client tasks bounds the work.
+                    // Forwarding wake-ups needs no tokio budget, because the number of client tasks bounds
+                    // the work.
                     () = unconstrained(waking) => {}
-                    // Spawning client tasks needs no tokio budget, because the connection limit bounds the work.
+                    // Spawning client tasks needs no tokio budget, because the connection limit bounds the
+                    // work.
                     () = unconstrained(admitting) => {}
                 }
             });
@@ -138,19 +143,20 @@ impl EventLoop {
         self.client_tasks.clone()
     }
 
-    /// Starts the engine's future on the event loop, and returns a receiver that resolves when that future exits.
-    /// Returns `None` if an engine was already started or the thread has exited.
+    /// Starts the engine's future on the event loop, and returns a receiver that resolves when that future
+    /// exits. Returns `None` if an engine was already started or the thread has exited.
     pub(super) fn drive(&mut self, driver: Driver) -> Option<oneshot::Receiver<()>> {
         self.driver.take()?.send(driver).ok()?;
         self.driver_ended.take()
     }
 }
 
-/// Wraps a client task so that a wake-up from another thread puts it in the same run queue as a local wake-up.
+/// Wraps a client task so that a wake-up from another thread puts it in the same run queue as a local
+/// wake-up.
 ///
-/// A [`LocalSet`] has a separate queue for remote wake-ups, and takes only one task from it for about every thirty
-/// local ones. Without this wrapper, a conditional write (which the apply thread completes) could wait for seconds
-/// while plain writes keep the loop busy.
+/// A [`LocalSet`] has a separate queue for remote wake-ups, and takes only one task from it for about every
+/// thirty local ones. Without this wrapper, a conditional write (which the apply thread completes) could wait
+/// for seconds while plain writes keep the loop busy.
 struct FairTurn {
     client_task: ClientTask,
     /// The task's real waker, and the [`SameThreadWaker`] that is passed to the inner future instead.

@@ -1,5 +1,5 @@
-//! The flush thread, which runs the [`FlushStage`] to write the store's frozen overlays (memtables) to disk, one at a
-//! time.
+//! The flush thread, which runs the [`FlushStage`] to write the store's frozen overlays (memtables) to disk,
+//! one at a time.
 
 use super::apply_thread::{Flushed, Work};
 use super::queue::Queue;
@@ -10,7 +10,8 @@ use balsa_store::FlushJob;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// Runs flush jobs until the job queue closes. While the disk is full, retries the current flush periodically.
+/// Runs flush jobs until the job queue closes. While the disk is full, retries the current flush
+/// periodically.
 pub(super) fn run(
     jobs: &Receiver<(FlushJob, Flushed)>,
     done: &Queue<Work>,
@@ -34,7 +35,8 @@ pub(super) fn run(
                     flushed = next;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                // The flush thread can exit safely, because entries that were not flushed are still in the log.
+                // The flush thread can exit safely, because entries that were not flushed are still in the
+                // log.
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         };

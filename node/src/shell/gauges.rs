@@ -47,14 +47,15 @@ pub(super) fn set_engine(metrics: &Metrics, status: &Status) {
     }));
 }
 
-/// Updates the state digest metrics from the latest checkpoints, which all nodes take at the same log indexes.
+/// Updates the state digest metrics from the latest checkpoints, which all nodes take at the same log
+/// indexes.
 pub(super) fn set_digests(metrics: &Metrics, checkpoints: &[Option<Checkpoint>]) {
     for ((index, digest), checkpoint) in metrics.digest_indexes.iter().zip(&metrics.digests).zip(checkpoints)
     {
         let Some(checkpoint) = checkpoint else { continue };
         index.set(gauge(checkpoint.index.0));
-        // Prometheus samples are floats, so export only 52 bits of the state digest. That is enough to detect diverged
-        // states.
+        // Prometheus samples are floats, so export only 52 bits of the state digest. That is enough to detect
+        // diverged states.
         digest.set(gauge(checkpoint.digest as u64 & ((1 << 52) - 1)));
     }
 }
@@ -72,7 +73,8 @@ pub(super) fn set_store(metrics: &Metrics, position: &Position, stats: &Stats) {
     metrics.compacted_revision.set(gauge(position.compacted));
 }
 
-/// Updates the peer transport's metrics. The sums omit former peers, but the exported counters never decrease.
+/// Updates the peer transport's metrics. The sums omit former peers, but the exported counters never
+/// decrease.
 pub fn set_transport(metrics: &Metrics, peers: &[PeerStats], inbound: &InboundStats) {
     let sum = |of: fn(&LaneStats) -> u64| peers.iter().map(|peer| of(&peer.message) + of(&peer.bulk)).sum();
     raise(&metrics.peer_sent_bytes, sum(|lane| lane.sent_bytes));

@@ -91,7 +91,8 @@ impl Handle {
         reply.await.unwrap_or(Err(Unavailable::Stopping.into()))
     }
 
-    /// Waits until everything applied so far is flushed, and returns an immutable snapshot of the store for a backup.
+    /// Waits until everything applied so far is flushed, and returns an immutable snapshot of the store for a
+    /// backup.
     pub async fn begin_backup(&self, deadline: Instant) -> Result<SnapshotSource, ReadError> {
         let (ticket, reply) = oneshot::channel();
         self.send(Arrival::Backup(ticket), deadline).await?;
@@ -116,8 +117,8 @@ impl Handle {
         self.status.load_full()
     }
 
-    /// Queues a request. A full queue serves the waiting requests in order, so that no kind of request can crowd out another.
-    /// Admission control bounds their number.
+    /// Queues a request. A full queue serves the waiting requests in order, so that no kind of request can
+    /// crowd out another. Admission control bounds their number.
     async fn send(&self, request: Arrival, deadline: Instant) -> Result<(), Unavailable> {
         let request = match self.requests.try_send(request) {
             Ok(()) => return Ok(()),

@@ -1,15 +1,15 @@
 //! Persists Raft log entries and hard state.
 //!
-//! The log has a single writer, which is reached in two ways. Normally jobs are queued for the log thread, because an
-//! fsync can take arbitrarily long. The thread writes all queued jobs with one fsync (group commit) and notifies the
-//! engine.
+//! The log has a single writer, which is reached in two ways. Normally jobs are queued for the log thread,
+//! because an fsync can take arbitrarily long. The thread writes all queued jobs with one fsync (group
+//! commit) and notifies the engine.
 //!
-//! On the fast path ([`LogLane::try_persist`]), an otherwise idle follower persists a small job directly on the engine
-//! thread, which saves two thread wake-ups. The fast path is disabled while the disk is slow. A leader never uses it,
-//! because a stalled fsync would delay its heartbeats and trigger an election.
+//! On the fast path ([`LogLane::try_persist`]), an otherwise idle follower persists a small job directly on
+//! the engine thread, which saves two thread wake-ups. The fast path is disabled while the disk is slow. A
+//! leader never uses it, because a stalled fsync would delay its heartbeats and trigger an election.
 //!
-//! The log thread is woken only after the messages to peers have been written. On a machine with few CPUs, it could
-//! otherwise preempt the engine before they are sent, or preempt followers on the same machine.
+//! The log thread is woken only after the messages to peers have been written. On a machine with few CPUs, it
+//! could otherwise preempt the engine before they are sent, or preempt followers on the same machine.
 
 #[cfg(test)]
 mod tests;
@@ -32,26 +32,26 @@ use tokio::sync::mpsc::UnboundedSender;
 
 /// Interval between retries of a log write while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
-/// Idle time after which the end of the log is marked, so that later corruption of the last write is not mistaken for a
-/// torn write.
+/// Idle time after which the end of the log is marked, so that later corruption of the last write is not
+/// mistaken for a torn write.
 const IDLE: Duration = Duration::from_millis(50);
 /// Maximum size of the entries that may be persisted directly on the engine thread (the fast path), in bytes.
 const SMALL_BYTES: usize = 16 << 10;
-/// Minimum preallocated space in the log segment for writing on the engine thread (the fast path), in bytes. With less
-/// space, jobs go to the log thread, which prepares the next segment.
+/// Minimum preallocated space in the log segment for writing on the engine thread (the fast path), in bytes.
+/// With less space, jobs go to the log thread, which prepares the next segment.
 const SEGMENT_SPACE_MIN_BYTES: u64 = 512 << 10;
 /// An fsync that takes longer than this marks the disk as slow.
 const SLOW: Duration = Duration::from_millis(10);
-/// After a slow fsync, log writes on the engine thread (the fast path) are disabled for this multiple of the fsync's
-/// duration. Slow fsyncs therefore block a follower's engine for at most 1% of the time.
+/// After a slow fsync, log writes on the engine thread (the fast path) are disabled for this multiple of the
+/// fsync's duration. Slow fsyncs therefore block a follower's engine for at most 1% of the time.
 const BACKOFF_FACTOR: u32 = 100;
 
 /// A message to the log thread.
 pub(super) enum Work {
     /// Run a job on the log.
     Job(LogJob),
-    /// Mark the end of the log, because the engine thread wrote to the log directly (the fast path) and has been idle
-    /// since.
+    /// Mark the end of the log, because the engine thread wrote to the log directly (the fast path) and has
+    /// been idle since.
     Settle,
 }
 
@@ -63,8 +63,8 @@ pub(super) struct LogLane {
     /// Whether work was queued since the log thread was last woken.
     needs_wake: bool,
     writer: Arc<Mutex<Writer>>,
-    /// Time of the last log write on the engine thread (the fast path), if the log thread has not yet been told to mark
-    /// the end of the log.
+    /// Time of the last log write on the engine thread (the fast path), if the log thread has not yet been
+    /// told to mark the end of the log.
     unsettled: Option<Instant>,
 }
 
@@ -92,8 +92,8 @@ impl LogLane {
         }
     }
 
-    /// Wakes the log thread after the tasks that are currently ready have run, such as those that write messages to
-    /// peers.
+    /// Wakes the log thread after the tasks that are currently ready have run, such as those that write
+    /// messages to peers.
     pub(super) fn wake_after_messages(&mut self) {
         if std::mem::take(&mut self.needs_wake) {
             let wake_up = self.wake_up.clone();
@@ -101,9 +101,9 @@ impl LogLane {
         }
     }
 
-    /// Persists a log job on the calling thread (the fast path) if possible, which blocks for one fsync, and returns
-    /// the job's completion token. Otherwise queues the job for the log thread, which reports its completion, and
-    /// returns `None`.
+    /// Persists a log job on the calling thread (the fast path) if possible, which blocks for one fsync, and
+    /// returns the job's completion token. Otherwise queues the job for the log thread, which reports its
+    /// completion, and returns `None`.
     pub(super) fn try_persist(&mut self, job: LogJob) -> Result<Option<PersistToken>, String> {
         let mut jobs = VecDeque::from([job]);
         let token = match self.quick_writer(&jobs[0]) {
@@ -117,8 +117,8 @@ impl LogLane {
         Ok(token)
     }
 
-    /// Locks the log's writer for a direct write (the fast path) if the job is small, the log thread is idle, the disk
-    /// has been fast, and enough segment space is preallocated.
+    /// Locks the log's writer for a direct write (the fast path) if the job is small, the log thread is idle,
+    /// the disk has been fast, and enough segment space is preallocated.
     fn quick_writer(&self, job: &LogJob) -> Option<MutexGuard<'_, Writer>> {
         let small = matches!(job, LogJob::Persist { reset: None, .. }) && job.bytes() <= SMALL_BYTES;
         if !small {
@@ -129,8 +129,8 @@ impl LogLane {
         quick.then_some(writer)
     }
 
-    /// Tells the log thread to mark the end of the log once direct writes (the fast path) have paused for a while. Call
-    /// this on every tick.
+    /// Tells the log thread to mark the end of the log once direct writes (the fast path) have paused for a
+    /// while. Call this on every tick.
     pub(super) fn tick(&mut self) {
         if self.unsettled.take_if(|last| last.elapsed() >= IDLE).is_some() {
             self.work.send_unordered(Work::Settle);
@@ -166,8 +166,8 @@ impl Writer {
         Ok(progress)
     }
 
-    /// Records the duration of a write and fsync that ended at `now`. A slow fsync disables log writes on the engine
-    /// thread (the fast path) for a while.
+    /// Records the duration of a write and fsync that ended at `now`. A slow fsync disables log writes on the
+    /// engine thread (the fast path) for a while.
     fn note(&mut self, now: Instant, took: Duration) {
         if took > SLOW {
             self.slow_until = self.slow_until.max(Some(now + took * BACKOFF_FACTOR));
@@ -203,14 +203,14 @@ impl LogThread {
         let mut maker = None;
         let mut make = |next: Option<NextSegment>| {
             if let Some(next) = next {
-                // If the helper thread cannot be spawned, the write that needs the next log segment creates the segment
-                // itself.
+                // If the helper thread cannot be spawned, the write that needs the next log segment creates
+                // the segment itself.
                 maker = spawn("balsa-segment", fatal.clone(), move || next.make()).ok();
             }
         };
         if let Err(reason) = self.persist(events, &mut make) {
-            // Report the error before joining the thread that creates the next segment, which may hang on the failed
-            // disk too.
+            // Report the error before joining the thread that creates the next segment, which may hang on the
+            // failed disk too.
             fatal.report(reason);
         }
         maker.map_or(Ok(()), |maker| {
@@ -263,7 +263,8 @@ impl LogThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => {
                     writer.stage.clear_archive();
-                    // The jobs that still wait for disk space were never acknowledged, so they can be dropped.
+                    // The jobs that still wait for disk space were never acknowledged, so they can be
+                    // dropped.
                     return if full { Ok(()) } else { writer.idle() };
                 }
             }

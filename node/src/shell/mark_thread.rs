@@ -1,4 +1,5 @@
-//! Writes the log's [mark](balsa_engine::evidence::Mark) on its own thread, so that no write waits for that sync.
+//! Writes the log's [mark](balsa_engine::evidence::Mark) on its own thread, so that no write waits for that
+//! sync.
 
 use balsa_engine::evidence::{Mark, MarkFile};
 use std::time::Duration;
@@ -8,8 +9,8 @@ use tokio::sync::watch;
 /// The delay before a failed write is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes the newest mark whenever it changes, until the sender is dropped. A failure is not fatal, because an old mark is still
-/// true.
+/// Writes the newest mark whenever it changes, until the sender is dropped. A failure is not fatal, because
+/// an old mark is still true.
 pub(super) fn run(mut file: MarkFile, mut marks: watch::Receiver<Mark>, runtime: &Handle) {
     let mut is_failing = false;
     while runtime.block_on(marks.changed()).is_ok() {

@@ -9,14 +9,16 @@
 //! | `balsa-flush` | nothing | writes frozen overlays to disk at low priority; waits while the disk is full |
 //!
 //! The queue of client requests is bounded, and requests wait while it is full. The queue of peer messages is
-//! bounded, and applies backpressure to the connections. The queues between the threads are unbounded channels, so the
-//! threads cannot deadlock on them; the engine limits their contents by limiting uncommitted and unapplied bytes.
+//! bounded, and applies backpressure to the connections. The queues between the threads are unbounded
+//! channels, so the threads cannot deadlock on them; the engine limits their contents by limiting uncommitted
+//! and unapplied bytes.
 //!
-//! The log and apply threads use the same kind of queue (`queue.rs`), which lets the engine thread bypass an idle
-//! worker. Each has a *lane* that decides which jobs may take this fast path, and when to wake the worker.
+//! The log and apply threads use the same kind of queue (`queue.rs`), which lets the engine thread bypass an
+//! idle worker. Each has a *lane* that decides which jobs may take this fast path, and when to wake the
+//! worker.
 //!
-//! A disk failure or a broken invariant on any thread stops the node, which never guesses what is on the disk. Only a damaged
-//! store file does not, because the engine can repair it.
+//! A disk failure or a broken invariant on any thread stops the node, which never guesses what is on the
+//! disk. Only a damaged store file does not, because the engine can repair it.
 //!
 //! [`Engine`]: balsa_engine::Engine
 

@@ -1,4 +1,5 @@
-//! Queues outgoing peer messages. Forwarded client requests have their own queue, so that they cannot crowd out Raft.
+//! Queues outgoing peer messages. Forwarded client requests have their own queue, so that they cannot crowd
+//! out Raft.
 
 use super::arrival::Live;
 use balsa_engine::Event;
@@ -8,8 +9,8 @@ use balsa_raft::NodeId;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Queues each peer's protocol messages as one batch, and as many forwarded client requests as fit. Returns a `NotSent`
-/// event for each message that was not queued.
+/// Queues each peer's protocol messages as one batch, and as many forwarded client requests as fit. Returns a
+/// `NotSent` event for each message that was not queued.
 pub(super) fn send_all(hub: &PeerHub, outgoing: BTreeMap<NodeId, Vec<PeerMessage>>) -> Vec<Event<Live>> {
     send(outgoing, |to, frames| hub.send(to, frames), |to, frames| hub.send_requests(to, frames))
 }

@@ -1,7 +1,7 @@
 //! A worker thread's job queue, with a fast path that bypasses it.
 //!
-//! The engine thread may borrow the worker's writer and run a job itself, but only while no job is queued or running.
-//! This keeps the jobs in order.
+//! The engine thread may borrow the worker's writer and run a job itself, but only while no job is queued or
+//! running. This keeps the jobs in order.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::Deref;
@@ -36,14 +36,14 @@ impl<W> Queue<W> {
         self.send_unordered(job);
     }
 
-    /// Queues a message that does not count as a pending job, so jobs that bypass the queue (the fast path) may
-    /// overtake it.
+    /// Queues a message that does not count as a pending job, so jobs that bypass the queue (the fast path)
+    /// may overtake it.
     pub(super) fn send_unordered(&self, work: W) {
         let _ = self.work.send(work); // sending to the worker thread fails only during shutdown
     }
 
-    /// Locks the worker's `writer`, so that the caller can run a job itself (the fast path). Returns `None` if a job is
-    /// pending or the lock is held. Never blocks.
+    /// Locks the worker's `writer`, so that the caller can run a job itself (the fast path). Returns `None`
+    /// if a job is pending or the lock is held. Never blocks.
     pub(super) fn pass<'a, T>(&self, writer: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
         if self.pending.load(Ordering::Acquire) > 0 { None } else { writer.try_lock() }
     }
@@ -56,7 +56,8 @@ impl<W> Clone for Queue<W> {
 }
 
 impl<W> QueueReceiver<W> {
-    /// Reports that `jobs` jobs have finished. The fast path that bypasses the queue reopens when no job is pending.
+    /// Reports that `jobs` jobs have finished. The fast path that bypasses the queue reopens when no job is
+    /// pending.
     pub(super) fn done(&self, jobs: usize) {
         self.pending.fetch_sub(jobs, Ordering::Release);
     }

@@ -1,16 +1,16 @@
-//! Wakes the tasks that are waiting for the store to change: the watch hub, lock requests, and reads of future
-//! revisions.
+//! Wakes the tasks that are waiting for the store to change: the watch hub, lock requests, and reads of
+//! future revisions.
 
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// Number of notifiers that lock queue entries are spread over. Even with many thousands of waiting lock requests, a
-/// change to one entry wakes only a few unrelated requests.
+/// Number of notifiers that lock queue entries are spread over. Even with many thousands of waiting lock
+/// requests, a change to one entry wakes only a few unrelated requests.
 const LOCK_ENTRY_SIGNALS: usize = 1_024;
 
-/// Notifies waiting tasks each time the store publishes a new state. Without listeners, a notification costs only a
-/// fence and an atomic load.
+/// Notifies waiting tasks each time the store publishes a new state. Without listeners, a notification costs
+/// only a fence and an atomic load.
 #[derive(Debug)]
 pub struct Signal {
     waiting: AtomicUsize,
@@ -31,8 +31,8 @@ impl Default for Signal {
 pub struct Listener<'a>(&'a Signal);
 
 impl Signal {
-    /// Announces a new store state. `moved_places` lists the tokens of the lock queue entries that were added, were
-    /// removed or reached the front.
+    /// Announces a new store state. `moved_places` lists the tokens of the lock queue entries that were
+    /// added, were removed or reached the front.
     pub fn published(&self, moved_places: &[u64]) {
         fence(Ordering::SeqCst); // publish the store's state before checking for listeners
         if self.waiting.load(Ordering::SeqCst) > 0 {
@@ -41,8 +41,8 @@ impl Signal {
         moved_places.iter().for_each(|token| self.place(*token).notify_waiters());
     }
 
-    /// Announces that a snapshot has replaced the store's state. Wakes all lock waiters, because any queue entry may
-    /// have changed.
+    /// Announces that a snapshot has replaced the store's state. Wakes all lock waiters, because any queue
+    /// entry may have changed.
     pub fn replaced(&self) {
         self.published(&[]);
         self.places.iter().for_each(Notify::notify_waiters);
@@ -55,7 +55,8 @@ impl Signal {
         Listener(self)
     }
 
-    /// Returns a future that resolves when the lock queue entry `token` next changes. Spurious wake-ups are possible.
+    /// Returns a future that resolves when the lock queue entry `token` next changes. Spurious wake-ups are
+    /// possible.
     pub fn next_move(&self, token: u64) -> Notified<'_> {
         self.place(token).notified()
     }
@@ -66,8 +67,8 @@ impl Signal {
 }
 
 impl Listener<'_> {
-    /// Returns a future that resolves when the store publishes its next state. To avoid a lost wake-up, create the
-    /// future, check the state, and only then await the future.
+    /// Returns a future that resolves when the store publishes its next state. To avoid a lost wake-up,
+    /// create the future, check the state, and only then await the future.
     pub fn next(&self) -> Notified<'_> {
         self.0.notify.notified()
     }

@@ -1,9 +1,9 @@
 //! Sends snapshots to peers, with one task per transfer.
 //!
-//! [`OutgoingSnapshot`] is the pure protocol state machine; this module adds timers, connections and transfer IDs. A transfer
-//! survives a broken connection: the task queries the peer's progress, and resumes from there unless the peer stays
-//! silent for [`StreamSettings::timeout`]. All transfers of a node share one rate limit, so that they do not starve
-//! heartbeats or writes.
+//! [`OutgoingSnapshot`] is the pure protocol state machine; this module adds timers, connections and transfer
+//! IDs. A transfer survives a broken connection: the task queries the peer's progress, and resumes from there
+//! unless the peer stays silent for [`StreamSettings::timeout`]. All transfers of a node share one rate
+//! limit, so that they do not starve heartbeats or writes.
 
 use super::arrival::Live;
 use crate::metrics::{Metrics, SnapshotEvent};
@@ -28,8 +28,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Delay after a failed transfer before the next snapshot for the same peer can start.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
-/// Capacity of a snapshot transfer's queue of peer responses. Dropping further responses is safe, because the transfer
-/// repeats its request.
+/// Capacity of a snapshot transfer's queue of peer responses. Dropping further responses is safe, because the
+/// transfer repeats its request.
 const RESPONSES: usize = 64;
 
 /// The settings for sending snapshots.
@@ -39,7 +39,8 @@ pub struct StreamSettings {
     pub bytes_per_second: u64,
     /// Time without a response from the peer after which a snapshot transfer fails.
     pub timeout: Duration,
-    /// The base of this process's snapshot transfer IDs, above all IDs that earlier processes of this node used.
+    /// The base of this process's snapshot transfer IDs, above all IDs that earlier processes of this node
+    /// used.
     pub first_id: u64,
 }
 
@@ -105,8 +106,8 @@ impl Streams {
         index
     }
 
-    /// Starts sending the snapshot that [`Streams::begin`] took for `to`, and reports the result to the engine. A
-    /// transfer that is already running continues in the new `term`.
+    /// Starts sending the snapshot that [`Streams::begin`] took for `to`, and reports the result to the
+    /// engine. A transfer that is already running continues in the new `term`.
     pub(super) fn start(&self, to: NodeId, term: Term, meta: SnapshotMeta) {
         let mut state = self.0.state.lock();
         let Some(stream) = state.by_peer.get_mut(&to) else {
@@ -125,8 +126,8 @@ impl Streams {
             outgoing.lock().start(term, meta);
             let outcome = shared.stream(to, &outgoing, heard).await;
             if outcome.is_err() {
-                // Back off after a failed snapshot transfer, because its cause would probably make the next transfer
-                // fail too.
+                // Back off after a failed snapshot transfer, because its cause would probably make the next
+                // transfer fail too.
                 sleep(FAILURE_PAUSE).await;
             }
             streams.ended(to, index, &outgoing, outcome);

@@ -19,7 +19,8 @@ pub(super) struct Ticker {
 pub(super) struct Elapsed {
     /// The ticks at which nothing was due. They precede the pending inputs.
     pub(super) quiet: u64,
-    /// Whether the planned tick has come. It follows the inputs, so that a node reads its peers' messages before its timers expire.
+    /// Whether the planned tick has come. It follows the inputs, so that a node reads its peers' messages
+    /// before its timers expire.
     pub(super) is_due: bool,
 }
 

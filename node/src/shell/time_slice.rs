@@ -1,6 +1,7 @@
 //! Limits how long client tasks run between two turns of the engine.
 //!
-//! Tokio limits only their number, and a few dozen tasks that each parse a large body can outlast the election timeout.
+//! Tokio limits only their number, and a few dozen tasks that each parse a large body can outlast the
+//! election timeout.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,11 +12,13 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::task;
 
-/// How long after the first client task of a turn further ones may start: a tenth of the default election timeout. On a
-/// busy machine, a much shorter slice would end at each preemption, which shrinks the batches and costs throughput.
+/// How long after the first client task of a turn further ones may start: a tenth of the default election
+/// timeout. On a busy machine, a much shorter slice would end at each preemption, which shrinks the batches
+/// and costs throughput.
 pub(super) const SLICE: Duration = Duration::from_millis(50);
 
-/// The time that the client tasks of the event loop share. Those that come too late run in later slices, in order.
+/// The time that the client tasks of the event loop share. Those that come too late run in later slices, in
+/// order.
 #[derive(Default)]
 pub(super) struct TimeSlice {
     /// When the current slice ends, or `None` if no task has run in it yet.

@@ -1,6 +1,7 @@
 //! Timestamps of a write's stages, from its submission to its reply.
 //!
-//! The submitter and the engine share the timestamps, so the submitter can tell where a write is stuck even if no reply comes.
+//! The submitter and the engine share the timestamps, so the submitter can tell where a write is stuck even
+//! if no reply comes.
 
 use crate::metrics::{Metrics, WriteStage};
 use balsa_engine::request::WriteError;
@@ -35,8 +36,8 @@ impl WriteProgress {
         self.ends[stage as usize].get().copied()
     }
 
-    /// Records when the write finished `stage`, unless an earlier stage was skipped, as `Commit` is for a write that is
-    /// forwarded to the leader.
+    /// Records when the write finished `stage`, unless an earlier stage was skipped, as `Commit` is for a
+    /// write that is forwarded to the leader.
     pub fn finish(&self, stage: WriteStage) {
         if self.ends[..stage as usize].iter().all(|end| end.get().is_some()) {
             self.ends[stage as usize].get_or_init(Instant::now);

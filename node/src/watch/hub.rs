@@ -1,10 +1,12 @@
-//! The watch hub: a thread that copies the store's changes into a ring buffer shared by all watchers, and wakes them.
+//! The watch hub: a thread that copies the store's changes into a ring buffer shared by all watchers, and
+//! wakes them.
 //!
-//! The thread sleeps while there are no watchers. To send progress events, it periodically runs one ReadIndex for all
-//! watchers. Once a quorum confirms it, the store has everything that was committed before, which proves that the
-//! watchers have missed nothing. If the confirmation fails, this node has lost contact with the cluster. The hub then
-//! cancels all watches, so that their clients resume on other nodes. It keeps following the store, so a watcher may
-//! ignore that cancellation (see [`WithoutQuorum`]) and continue without a gap when the quorum returns.
+//! The thread sleeps while there are no watchers. To send progress events, it periodically runs one ReadIndex
+//! for all watchers. Once a quorum confirms it, the store has everything that was committed before, which
+//! proves that the watchers have missed nothing. If the confirmation fails, this node has lost contact with
+//! the cluster. The hub then cancels all watches, so that their clients resume on other nodes. It keeps
+//! following the store, so a watcher may ignore that cancellation (see [`WithoutQuorum`]) and continue
+//! without a gap when the quorum returns.
 
 use super::endings::{EndReason, Endings, WithoutQuorum};
 use crate::fair::{Budget, Claim, Holder};
@@ -29,11 +31,11 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
-/// The watch hub's pause between batches of changes, per woken watcher. It is about the time needed to wake one watcher and
-/// write to its connection.
+/// The watch hub's pause between batches of changes, per woken watcher. It is about the time needed to wake
+/// one watcher and write to its connection.
 const PACE_PER_WATCHER: Duration = Duration::from_micros(1);
-/// The watch hub's minimum pause between batches of changes. Shorter pauses are skipped, because tokio's timers have
-/// millisecond resolution.
+/// The watch hub's minimum pause between batches of changes. Shorter pauses are skipped, because tokio's
+/// timers have millisecond resolution.
 const PACE_LEAST: Duration = Duration::from_millis(1);
 
 /// The configuration of the watch hub.
@@ -41,7 +43,8 @@ const PACE_LEAST: Duration = Duration::from_millis(1);
 pub struct HubConfig {
     /// Maximum number of watchers on this node.
     pub watchers_max: usize,
-    /// Interval between progress confirmations: ReadIndex requests that prove that the watchers have missed no change.
+    /// Interval between progress confirmations: ReadIndex requests that prove that the watchers have missed
+    /// no change.
     pub progress_interval: Duration,
     /// Timeout of the ReadIndex request that confirms the watchers' progress.
     pub progress_timeout: Duration,
@@ -54,8 +57,8 @@ pub struct Head {
     pub newest: RingHead,
     /// Number of times that a ReadIndex has confirmed the watchers' progress.
     pub proofs: u64,
-    /// The store's revision when a ReadIndex last confirmed progress. A watcher that has reached this revision has seen
-    /// every change committed at that time.
+    /// The store's revision when a ReadIndex last confirmed progress. A watcher that has reached this
+    /// revision has seen every change committed at that time.
     pub proven: u64,
     /// The cancellations of all watches so far.
     pub endings: Endings,
@@ -139,14 +142,14 @@ impl Hub {
         &self.0.ring
     }
 
-    /// Subscribes to the watch hub's state, for a stream that multiplexes several watches. The receiver reports a
-    /// change only when all watchers must wake up.
+    /// Subscribes to the watch hub's state, for a stream that multiplexes several watches. The receiver
+    /// reports a change only when all watchers must wake up.
     pub fn subscribe(&self) -> watch::Receiver<Head> {
         self.0.head.subscribe()
     }
 
-    /// Returns a future that resolves when the ring buffer of changes next catches up with the store, even if no
-    /// watcher matches the changes. To avoid a lost wake-up, call this before reading the [`Head`].
+    /// Returns a future that resolves when the ring buffer of changes next catches up with the store, even if
+    /// no watcher matches the changes. To avoid a lost wake-up, call this before reading the [`Head`].
     pub fn followed(&self) -> OwnedNotified {
         Arc::clone(&self.0.followed).notified_owned()
     }
@@ -172,8 +175,8 @@ impl Hub {
         let mut head = shared.head.subscribe();
         let endings = head.borrow_and_update().endings;
         let registration = Registration { shared, filter, interest, head, endings, _claim: claim };
-        // Read the watch hub's cancellation count (`endings`) before checking whether the hub is closed. If the hub
-        // closes after this check, its final cancellation still reaches this watcher.
+        // Read the watch hub's cancellation count (`endings`) before checking whether the hub is closed. If
+        // the hub closes after this check, its final cancellation still reaches this watcher.
         if *registration.shared.is_closed.borrow() {
             return Err(RegisterError::Closed);
         }
@@ -220,8 +223,8 @@ impl Registration {
         head.endings.since(&self.endings, without_quorum)
     }
 
-    /// Returns a future that resolves on the next change to the watched keys. To avoid a lost wake-up, call this before
-    /// [`Registration::head`].
+    /// Returns a future that resolves on the next change to the watched keys. To avoid a lost wake-up, call
+    /// this before [`Registration::head`].
     pub fn listen(&self) -> OwnedNotified {
         self.notify().notified_owned()
     }
@@ -254,8 +257,9 @@ impl Drop for Registration {
     }
 }
 
-/// Returns the pause after waking this many watchers. Changes during the pause are combined into the next batch. This
-/// limits how often many watchers are woken, since their connections share a thread with other clients.
+/// Returns the pause after waking this many watchers. Changes during the pause are combined into the next
+/// batch. This limits how often many watchers are woken, since their connections share a thread with other
+/// clients.
 fn pace(woken: usize) -> Duration {
     let pace = PACE_PER_WATCHER * u32::try_from(woken).unwrap_or(u32::MAX);
     if pace < PACE_LEAST { Duration::ZERO } else { pace }
@@ -284,8 +288,8 @@ impl Shared {
         self.end_all(EndReason::Stopping);
     }
 
-    /// Delivers changes to the watchers until none is left or the watch hub is closed. On an error, the caller cancels
-    /// all watches.
+    /// Delivers changes to the watchers until none is left or the watch hub is closed. On an error, the
+    /// caller cancels all watches.
     async fn attend_to_watchers(
         &self,
         feed: &mut Feed,
@@ -326,8 +330,8 @@ impl Shared {
                     if is_due {
                         published.await;
                     }
-                    // Skip the sleep if its deadline has already passed, because even an expired timer can take up to a
-                    // timer tick.
+                    // Skip the sleep if its deadline has already passed, because even an expired timer can
+                    // take up to a timer tick.
                     if due > tokio::time::Instant::now() {
                         tokio::time::sleep_until(due).await;
                     }
@@ -352,11 +356,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Copies the store's newly published changes into the ring buffer, and wakes the watchers that match them.
-    /// Returns the largest number of watchers that one batch woke.
+    /// Copies the store's newly published changes into the ring buffer, and wakes the watchers that match
+    /// them. Returns the largest number of watchers that one batch woke.
     fn follow(&self, feed: &mut Feed) -> Result<usize, EndReason> {
-        // Take the store's view before reading which keys are watched. A watcher that registers later starts after this
-        // view, unless it asks for history, so it cannot miss a change that is skipped as unwatched.
+        // Take the store's view before reading which keys are watched. A watcher that registers later starts
+        // after this view, unless it asks for history, so it cannot miss a change that is skipped as
+        // unwatched.
         let view = self.view();
         let mut woken = 0;
         loop {
@@ -390,8 +395,8 @@ impl Shared {
         }
     }
 
-    /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if no watch can
-    /// continue.
+    /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if no watch
+    /// can continue.
     fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), EndReason> {
         match proven {
             Ok(()) => {
@@ -402,8 +407,8 @@ impl Shared {
                 });
                 Ok(())
             }
-            // An overloaded node may still be in contact with the leader, so keep the watches and retry at the next
-            // interval.
+            // An overloaded node may still be in contact with the leader, so keep the watches and retry at
+            // the next interval.
             Err(ReadError::Unavailable(Unavailable::Overloaded(_))) => Ok(()),
             Err(ReadError::Unavailable(Unavailable::NoLeader)) => {
                 self.end_all(EndReason::NoLeader);
@@ -546,8 +551,8 @@ mod tests {
     fn a_watcher_that_registers_while_the_hub_prepares_a_batch_is_notified_again() {
         let mut rig = Rig::new();
         let mut newcomer = rig.watch("a");
-        // A new watcher is woken once, because the watch hub may have skipped a change to its keys just before it
-        // registered.
+        // A new watcher is woken once, because the watch hub may have skipped a change to its keys just
+        // before it registered.
         assert!(rig.wakes(&mut newcomer, Rig::follow));
         assert!(!rig.wakes(&mut newcomer, Rig::follow));
     }

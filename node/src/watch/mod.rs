@@ -1,9 +1,9 @@
-//! Watch delivery in a running node. This module adds the thread and the wake-ups to the pure logic of [`balsa_watch`],
-//! whose types it re-exports.
+//! Watch delivery in a running node. This module adds the thread and the wake-ups to the pure logic of
+//! [`balsa_watch`], whose types it re-exports.
 //!
 //! The [`Hub`] runs the thread that fills the ring buffer of changes, confirms progress and cancels watches.
-//! [`Signal`](crate::shell::Signal) wakes that thread when the store publishes a new state. [`ChangedWatches`] tells a
-//! multiplexed stream which of its watches to poll.
+//! [`Signal`](crate::shell::Signal) wakes that thread when the store publishes a new state.
+//! [`ChangedWatches`] tells a multiplexed stream which of its watches to poll.
 //!
 //! While there are no watchers, the only cost for a write is one atomic load.
 

@@ -1,5 +1,5 @@
-//! Wake-ups for a stream that multiplexes many watches. Watches of the same keys share one notifier, so the stream
-//! needs only one listener for each such group.
+//! Wake-ups for a stream that multiplexes many watches. Watches of the same keys share one notifier, so the
+//! stream needs only one listener for each such group.
 
 use super::hub::Registration;
 use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll, StreamExt, abortable};
@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 /// Tracks the watches of one stream, and reports which of them may have new events.
 #[derive(Default)]
 pub struct ChangedWatches {
-    /// The groups of watches on the same keys, keyed by the memory address of each group's shared notifier. The
-    /// watches' registrations keep the notifier alive, so its address is not reused.
+    /// The groups of watches on the same keys, keyed by the memory address of each group's shared notifier.
+    /// The watches' registrations keep the notifier alive, so its address is not reused.
     groups: HashMap<usize, Group>,
     group_of: HashMap<i64, usize>,
     listeners: SelectAll<BoxStream<'static, usize>>,
@@ -54,8 +54,8 @@ impl ChangedWatches {
         }
     }
 
-    /// Waits until some watched keys change, and returns the IDs of their watches. Returns `None` if there are no
-    /// watches. Cancel-safe.
+    /// Waits until some watched keys change, and returns the IDs of their watches. Returns `None` if there
+    /// are no watches. Cancel-safe.
     pub async fn next(&mut self) -> Option<impl Iterator<Item = i64> + '_> {
         let address = self.listeners.next().await?;
         Some(self.groups.get(&address).into_iter().flat_map(|group| group.registrations.keys().copied()))

@@ -1,7 +1,7 @@
 //! The API's error code for each way in which the engine fails a read or a write.
 //!
-//! Clients decide whether to retry from these codes and outcomes. The simulator passes them to the real retry logic, and checks
-//! that a write reported as not applied never takes effect.
+//! Clients decide whether to retry from these codes and outcomes. The simulator passes them to the real retry
+//! logic, and checks that a write reported as not applied never takes effect.
 
 use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};

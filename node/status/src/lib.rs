@@ -1,7 +1,8 @@
-//! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs persistent faults.
+//! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs persistent
+//! faults.
 //!
-//! This crate does no I/O, so the simulator can compare the status that each node reports with the true state of the
-//! cluster.
+//! This crate does no I/O, so the simulator can compare the status that each node reports with the true state
+//! of the cluster.
 
 pub mod error;
 pub mod notices;
@@ -17,8 +18,8 @@ use balsa_wire::cluster::{
 use balsa_wire::verdict::{Diagnostics, Fault, MemberFault};
 use std::collections::BTreeMap;
 
-/// A fault is logged once it has lasted this long, and counts as over once it has been absent this long, in ms. Elections
-/// and quick restarts therefore log nothing.
+/// A fault is logged once it has lasted this long, and counts as over once it has been absent this long, in
+/// ms. Elections and quick restarts therefore log nothing.
 const SETTLE_MS: u64 = 5_000;
 
 /// Describes the cluster as this node sees it.
@@ -109,8 +110,8 @@ fn fault_of(impairment: Impairment) -> Fault {
     }
 }
 
-/// Returns whether the cluster would lose its quorum without the node that produced this status. Always `false` for
-/// clusters of one or two voters, where every voter is needed anyway.
+/// Returns whether the cluster would lose its quorum without the node that produced this status. Always
+/// `false` for clusters of one or two voters, where every voter is needed anyway.
 pub fn is_needed(cluster: &ClusterAnswer) -> bool {
     let voters = cluster.voters().count();
     let others = cluster.voters().filter(|member| cluster.node.as_ref() != Some(&member.id));
@@ -153,8 +154,8 @@ struct Episode {
 }
 
 impl FaultLog {
-    /// Returns the log lines for faults that have persisted or cleared. Call this about once a second, with the time of
-    /// a monotonic clock.
+    /// Returns the log lines for faults that have persisted or cleared. Call this about once a second, with
+    /// the time of a monotonic clock.
     pub fn update(&mut self, now_ms: u64, status: &Status) -> Vec<Line> {
         let mut lines = Vec::new();
         for (topic, text) in faults(status) {

@@ -49,7 +49,8 @@ pub fn add_findings(status: &Status, place: &Place, quorum: &mut Verdict, findin
 fn without_redundant(notices: &[(u32, Notice)]) -> Vec<&(u32, Notice)> {
     let of_kind = |kind| notices.iter().map(|(_, notice)| notice).filter(move |notice| notice.kind() == kind);
     let is_decided = of_kind(NoticeKind::Diverged).next().is_some();
-    // A former member tells every member of its diverged data, and reports that data itself once it has joined again.
+    // A former member tells every member of its diverged data, and reports that data itself once it has
+    // joined again.
     let mut paths: BTreeSet<&str> = of_kind(NoticeKind::SetAside).map(|notice| &notice.detail[..]).collect();
     let shown = notices.iter().filter(|(_, notice)| match notice.kind() {
         NoticeKind::Contradiction => !is_decided,
@@ -167,7 +168,8 @@ fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
     }
 }
 
-/// Returns the steps that get the keys out of the diverged data in `kept`. `host` describes its machine, or names its Pod.
+/// Returns the steps that get the keys out of the diverged data in `kept`. `host` describes its machine, or
+/// names its Pod.
 fn steps_to_export(kept: &Path, host: &str, place: &Place) -> Vec<Step> {
     let (machine, exec) = match place {
         Place::Machines => (format!(" on the machine of {host}"), String::new()),

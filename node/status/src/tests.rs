@@ -6,8 +6,8 @@ use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_raft::{Index, NodeId};
 use balsa_wire::problem::{Code, Outcome};
 
-/// Builds the status of the node in slot 0, which is also the leader. Each word of `members` is the state of one slot,
-/// with the prefix `learner-` if that member does not vote.
+/// Builds the status of the node in slot 0, which is also the leader. Each word of `members` is the state of
+/// one slot, with the prefix `learner-` if that member does not vote.
 fn status(members: &str) -> Status {
     let member = |(slot, word): (u32, &str)| {
         let (active, impairment) = match word.trim_start_matches("learner-") {

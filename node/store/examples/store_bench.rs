@@ -1,10 +1,11 @@
 //! Measures the store: CPU time per write, flush times, memory, and the time to open after a kill.
 //!
-//! `cargo run -p balsa-store --release --example store_bench -- --keys 1000000 [--value-bytes 256] [--folder DIR]`
+//! `cargo run -p balsa-store --release --example store_bench -- --keys 1000000 [--value-bytes 256]
+//! [--folder DIR]`
 //!
-//! There are three rounds of PUTs: new keys in random order, the same keys again, and the same keys with a condition,
-//! which requires a read. One thread applies entries in batches of 64 and publishes, another one flushes. The CPU time is
-//! that of the whole process, including the row store's threads.
+//! There are three rounds of PUTs: new keys in random order, the same keys again, and the same keys with a
+//! condition, which requires a read. One thread applies entries in batches of 64 and publishes, another one
+//! flushes. The CPU time is that of the whole process, including the row store's threads.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -128,8 +129,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Starts a flush if one is due. Waits for the flush if the overlays (memtables) are full, or if everything must be
-    /// flushed.
+    /// Starts a flush if one is due. Waits for the flush if the overlays (memtables) are full, or if
+    /// everything must be flushed.
     fn flush(&mut self, all: bool) -> Result<(), StoreError> {
         loop {
             let job = if all { self.store.force_rotate() } else { self.store.maybe_rotate() };
@@ -168,8 +169,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Measures how long a `Clear` command takes after filling an overlay (memtable) with puts that are not yet
-    /// included in the store's key count.
+    /// Measures how long a `Clear` command takes after filling an overlay (memtable) with puts that are not
+    /// yet included in the store's key count.
     fn clear(&mut self) -> Result<(), StoreError> {
         let mut number = 0;
         while (self.store.stats().overlay_bytes as usize) < StoreConfig::default().overlay_bytes {
@@ -189,8 +190,8 @@ impl Bench {
     }
 }
 
-/// Returns the benchmark key for `number`. Multiplication modulo `keys` permutes the numbers, so that the keys come in
-/// a seemingly random order and each comes once.
+/// Returns the benchmark key for `number`. Multiplication modulo `keys` permutes the numbers, so that the
+/// keys come in a seemingly random order and each comes once.
 fn key(number: u64, keys: u64) -> Bytes {
     let mixed = (u128::from(number) * 2_654_435_761 % u128::from(keys.max(1))) as u64;
     Bytes::from(format!("bench/key/{mixed:012}"))

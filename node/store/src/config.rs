@@ -2,34 +2,39 @@
 
 /// Settings of the store.
 ///
-/// Settings marked *replicated* influence the result of applying an entry. They must be equal on all nodes of a cluster
-/// and never change. The node uses the defaults; tests use smaller values. From [`SHARES_LEVEL`](crate::SHARES_LEVEL), the limits
-/// on replies, sessions, leases and locks are those of one principal, and all together can hold less than twice as much.
+/// Settings marked *replicated* influence the result of applying an entry. They must be equal on all nodes of
+/// a cluster and never change. The node uses the defaults; tests use smaller values. From
+/// [`SHARES_LEVEL`](crate::SHARES_LEVEL), the limits on replies, sessions, leases and locks are those of one
+/// principal, and all together can hold less than twice as much.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// The size in bytes at which the active overlay (memtable) is frozen and flushed. The overlay being flushed may
-    /// take as much memory again. Default 16 MiB.
+    /// The size in bytes at which the active overlay (memtable) is frozen and flushed. The overlay being
+    /// flushed may take as much memory again. Default 16 MiB.
     pub overlay_bytes: usize,
-    /// The number of log entries after which the overlay (memtable) is flushed even if it is not full. Some entries add
-    /// nothing to the overlay, but until a flush the log must keep them and a restart must apply them again. Default
-    /// 200,000.
+    /// The number of log entries after which the overlay (memtable) is flushed even if it is not full. Some
+    /// entries add nothing to the overlay, but until a flush the log must keep them and a restart must apply
+    /// them again. Default 200,000.
     pub overlay_entries: u64,
-    /// The number of published batches after which the overlay (memtable) is flushed even if it is not full. Each batch
-    /// costs the log an fsync, and so at least 4 KiB of disk space. The total must fit into the space that a nearly
-    /// full disk reserves for deletions. Default 25,000 (100 MiB).
+    /// The number of published batches after which the overlay (memtable) is flushed even if it is not full.
+    /// Each batch costs the log an fsync, and so at least 4 KiB of disk space. The total must fit into the
+    /// space that a nearly full disk reserves for deletions. Default 25,000 (100 MiB).
     pub overlay_batches: u64,
-    /// The number of revisions of history to keep. The leader proposes compaction of older ones. Default 100,000.
+    /// The number of revisions of history to keep. The leader proposes compaction of older ones. Default
+    /// 100,000.
     pub history_revisions: u64,
-    /// How long to keep history, in milliseconds of cluster time. The leader proposes compaction of older revisions. 0 (the
-    /// default): no limit.
+    /// How long to keep history, in milliseconds of cluster time. The leader proposes compaction of older
+    /// revisions. 0 (the default): no limit.
     pub history_age_ms: u64,
-    /// The age up to which history is kept beyond `history_revisions`, in milliseconds of cluster time. Default 0.
+    /// The age up to which history is kept beyond `history_revisions`, in milliseconds of cluster time.
+    /// Default 0.
     pub history_min_age_ms: u64,
     /// The total size of changes at which `history_min_age_ms` no longer applies. Default 1 GiB.
     pub history_budget_bytes: u64,
-    /// The minimum number of rows that each memtable flush scans for garbage left by compaction. Default 10,000.
+    /// The minimum number of rows that each memtable flush scans for garbage left by compaction. Default
+    /// 10,000.
     pub sweep_rows: usize,
-    /// *Replicated.* How long the reply to an idempotency key is kept, in milliseconds of cluster time. Default 600,000.
+    /// *Replicated.* How long the reply to an idempotency key is kept, in milliseconds of cluster time.
+    /// Default 600,000.
     pub reply_ttl_ms: u64,
     /// *Replicated.* Maximum number of live idempotency keys; further ones are rejected. Default 100,000.
     pub reply_limit: usize,
@@ -37,8 +42,8 @@ pub struct StoreConfig {
     pub session_ttl_ms: u64,
     /// *Replicated.* Maximum number of open sessions. Default 10,000.
     pub session_limit: usize,
-    /// *Replicated.* Maximum number of recorded replies in all sessions together; further requests are rejected.
-    /// Default 100,000.
+    /// *Replicated.* Maximum number of recorded replies in all sessions together; further requests are
+    /// rejected. Default 100,000.
     pub session_reply_limit: usize,
     /// *Replicated.* Maximum number of leases. Default 2,000,000.
     pub lease_limit: usize,
@@ -46,7 +51,8 @@ pub struct StoreConfig {
     pub leased_key_limit: usize,
     /// *Replicated.* Maximum number of requests in all lock queues together. Default 100,000.
     pub lock_limit: usize,
-    /// *Replicated.* Maximum total size of the names, keys and values of lock requests, in bytes. Default 64 MiB.
+    /// *Replicated.* Maximum total size of the names, keys and values of lock requests, in bytes. Default
+    /// 64 MiB.
     pub lock_bytes_limit: usize,
     /// *Replicated.* Maximum number of prefix rules. Default 1,000.
     pub prefix_rule_limit: usize,

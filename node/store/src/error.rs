@@ -1,10 +1,10 @@
-//! The errors of the store. Unless stated otherwise, they are fatal to the node: it must not guess a state that it cannot
-//! read or write, nor skip an entry that it cannot apply.
+//! The errors of the store. Unless stated otherwise, they are fatal to the node: it must not guess a state
+//! that it cannot read or write, nor skip an entry that it cannot apply.
 
 use crate::command::DecodeError;
 
-/// A failed call to the row store. It is never retried, because the row store may have lost unsynced data. The
-/// exception is a full disk: the whole operation is then rolled back, and can be repeated.
+/// A failed call to the row store. It is never retried, because the row store may have lost unsynced data.
+/// The exception is a full disk: the whole operation is then rolled back, and can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the row store failed to {call}: {message}")]
 pub struct RowStoreError {
@@ -21,7 +21,8 @@ pub struct RowStoreError {
 pub enum FailureKind {
     /// The disk is full. Nothing has changed.
     NoSpace,
-    /// A stored file is corrupt or unreadable. The store can be reloaded if the fault passes, and replaced otherwise.
+    /// A stored file is corrupt or unreadable. The store can be reloaded if the fault passes, and replaced
+    /// otherwise.
     Damage,
     /// Any other cause.
     Other,
@@ -79,13 +80,14 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Returns whether the disk is full. This is not fatal: nothing has changed, and the call can be retried later.
+    /// Returns whether the disk is full. This is not fatal: nothing has changed, and the call can be retried
+    /// later.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, StoreError::Engine(RowStoreError { kind: FailureKind::NoSpace, .. }))
     }
 
-    /// Returns whether a stored file is damaged. This is not fatal: [`Store::damage`](crate::Store::damage) reports the
-    /// file until the store is repaired.
+    /// Returns whether a stored file is damaged. This is not fatal: [`Store::damage`](crate::Store::damage)
+    /// reports the file until the store is repaired.
     pub fn is_damage(&self) -> bool {
         matches!(self, StoreError::Engine(RowStoreError { kind: FailureKind::Damage, .. }))
     }
@@ -96,8 +98,8 @@ impl StoreError {
     }
 }
 
-/// An error from applying an entry. A node cannot skip an entry that other nodes apply, so the error is fatal unless its
-/// cause can be repaired ([`StoreError::is_damage`]).
+/// An error from applying an entry. A node cannot skip an entry that other nodes apply, so the error is fatal
+/// unless its cause can be repaired ([`StoreError::is_damage`]).
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The entry is not a command that this build can decode.

@@ -1,16 +1,19 @@
-//! Import: builds a state from the history of another key-value store, keeping each key's revisions and lease.
+//! Import: builds a state from the history of another key-value store, keeping each key's revisions and
+//! lease.
 //!
-//! The history arrives in revision order, and a row store is written in key order. A scratch row store performs the
-//! external merge sort between the two, so memory use does not depend on the number of keys:
+//! The history arrives in revision order, and a row store is written in key order. A scratch row store
+//! performs the external merge sort between the two, so memory use does not depend on the number of keys:
 //!
 //! 1. [`Sorter`] writes each change to the scratch table `d`, where it replaces the key's older changes.
-//! 2. [`Sorter::finish`] scans the keys that are left, and indexes them by revision in `h` and by lease in `k`.
-//! 3. [`Import::stage`] scans all three tables, and converts each scratch row to the real row with the same key.
+//! 2. [`Sorter::finish`] scans the keys that are left, and indexes them by revision in `h` and by lease in
+//!    `k`.
+//! 3. [`Import::stage`] scans all three tables, and converts each scratch row to the real row with the same
+//!    key.
 //!
 //! Large values never enter the scratch rows. Step 3 reads them from the source, in revision order.
 //!
-//! All history is compacted, but each key keeps the history row of its last change, as it does after a sweep. A later
-//! change refers to that row for the previous value.
+//! All history is compacted, but each key keeps the history row of its last change, as it does after a sweep.
+//! A later change refers to that row for the previous value.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -38,7 +41,8 @@ use crate::tables::lease_table::Lease;
 const BATCH_BYTES: usize = 32 << 20;
 /// The memory overhead of a row in a batch.
 const ROW_BYTES: usize = 160;
-/// The maximum length of a key in the scratch rows. It is above every valid key length, and within the row store's limit.
+/// The maximum length of a key in the scratch rows. It is above every valid key length, and within the row
+/// store's limit.
 const KEY_BYTES_MAX: usize = 32 << 10;
 
 /// The first step of an import, which sorts changes by key and keeps the last change of each.
@@ -104,7 +108,8 @@ struct Location {
 }
 
 impl Sorter {
-    /// Starts an import. `scratch` must be empty. `leases` has the TTL of each lease in milliseconds, by lease number.
+    /// Starts an import. `scratch` must be empty. `leases` has the TTL of each lease in milliseconds, by
+    /// lease number.
     pub fn new(scratch: Arc<dyn RowStore>, leases: BTreeMap<u64, u64>) -> Sorter {
         Sorter { scratch, batch: BTreeMap::new(), batch_bytes: 0, leases }
     }
@@ -114,7 +119,8 @@ impl Sorter {
         let Value { value, content_type, revision, create_revision, version, lease } = value;
         let (key_bytes, value_bytes) = (key.len() as u64, value.len() as u64);
         let value = Some(value).filter(|value| value.len() <= INLINE_VALUE_BYTES_MAX);
-        // Every revision counts as shared between several keys. That only adds the key to the row key of its history row.
+        // Every revision counts as shared between several keys. That only adds the key to the row key of its
+        // history row.
         let row = KeyRow {
             revision,
             create_revision,
@@ -177,11 +183,11 @@ impl Import {
         &self.totals
     }
 
-    /// Writes the imported state to `target`, where it takes effect with `Store::install_snapshot`. `read` returns the key
-    /// and value at a location that was passed to [`Sorter::put`].
+    /// Writes the imported state to `target`, where it takes effect with `Store::install_snapshot`. `read`
+    /// returns the key and value at a location that was passed to [`Sorter::put`].
     ///
-    /// The state is at `position`, and all its history is compacted. Leases have their full TTL and no owner. Below level 7,
-    /// the first caller that renews one becomes its owner.
+    /// The state is at `position`, and all its history is compacted. Leases have their full TTL and no owner.
+    /// Below level 7, the first caller that renews one becomes its owner.
     ///
     /// # Panics
     /// If a key is longer than 32 KiB.
@@ -274,8 +280,8 @@ impl LargestKey {
     }
 }
 
-/// Returns the row key of a key in the scratch table `d`. The end of an overlong key is replaced by a hash, because such a
-/// key is an error only if no later change deletes it.
+/// Returns the row key of a key in the scratch table `d`. The end of an overlong key is replaced by a hash,
+/// because such a key is an error only if no later change deletes it.
 fn scratch_key(key: &[u8]) -> Bytes {
     if key.len() <= KEY_BYTES_MAX {
         return rows::row_key(TABLE_KEYS, key);

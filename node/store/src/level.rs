@@ -1,23 +1,24 @@
-//! Feature levels. The feature level is the version of the replicated state machine. A cluster raises it only when all
-//! members support the new level, which makes rolling upgrades safe.
+//! Feature levels. The feature level is the version of the replicated state machine. A cluster raises it only
+//! when all members support the new level, which makes rolling upgrades safe.
 
 /// The feature level that every build supports. An empty store has this level.
 pub const FIRST_LEVEL: u32 = 1;
 
 /// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
 /// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`]. 5: [`ROLE_CONDITIONS_LEVEL`], [`STAMPS_LEVEL`] and
-/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`]. 7: [`SHARES_LEVEL`] and [`PREFIXES_LEVEL`].
-/// 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
+/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`]. 7: [`SHARES_LEVEL`] and
+/// [`PREFIXES_LEVEL`]. 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
 pub const FEATURE_LEVEL: u32 = 8;
 
-/// The feature level from which the store authorizes a command's indirect effects through leases, locks and sessions,
-/// such as the deletion of a revoked lease's keys.
+/// The feature level from which the store authorizes a command's indirect effects through leases, locks and
+/// sessions, such as the deletion of a revoked lease's keys.
 pub const EFFECTS_LEVEL: u32 = 4;
 
 /// The feature level from which the store checks the precondition of a role change.
 pub const ROLE_CONDITIONS_LEVEL: u32 = 5;
 
-/// The feature level from which the store records each revision's time and author, and keeps history for a minimum age.
+/// The feature level from which the store records each revision's time and author, and keeps history for a
+/// minimum age.
 pub const STAMPS_LEVEL: u32 = 5;
 
 /// The feature level from which one command can renew several leases.
@@ -35,7 +36,8 @@ pub const SHARES_LEVEL: u32 = 7;
 /// The feature level from which a prefix can have a quota and keep its history.
 pub const PREFIXES_LEVEL: u32 = 7;
 
-/// The feature level from which a renewal leaves a lease without an owner if the lease is imported or the caller is an administrator.
+/// The feature level from which a renewal leaves a lease without an owner if the lease is imported or the
+/// caller is an administrator.
 pub(crate) const UNOWNED_LEASES_LEVEL: u32 = 7;
 
 /// The feature level from which an increment can create a counter with a TTL.

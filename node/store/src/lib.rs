@@ -1,8 +1,9 @@
-//! The replicated state machine of Balsa: a multi-version keyspace with sessions, leases, locks and access control.
+//! The replicated state machine of Balsa: a multi-version keyspace with sessions, leases, locks and access
+//! control.
 //!
-//! The store turns log entries into replies and a readable state. It knows nothing about Raft: an index is just a number
-//! that increases by one. The main types are [`Store`], which one thread uses to apply entries, and [`View`], which any
-//! thread can read.
+//! The store turns log entries into replies and a readable state. It knows nothing about Raft: an index is
+//! just a number that increases by one. The main types are [`Store`], which one thread uses to apply entries,
+//! and [`View`], which any thread can read.
 //!
 //! ```text
 //! entry ──apply──▶ active overlay ──rotate──▶ frozen overlay ──flush job──▶ row store (on disk)
@@ -10,17 +11,18 @@
 //!                     └────────────── publish: a View over all three ─────────┘
 //! ```
 //!
-//! The store is deterministic. It never reads a clock, draws a random number or skips an entry, and no result depends on
-//! the order of a hash map.
+//! The store is deterministic. It never reads a clock, draws a random number or skips an entry, and no result
+//! depends on the order of a hash map.
 //!
 //! # Terms
 //!
 //! - The *revision* is a counter that increases with each entry that changes keys.
 //! - An *overlay* is a memtable: the sorted changes that have been applied but not flushed.
-//! - A *blind put* does not read the previous value. The key's version is computed later, by a reader or by the flush.
+//! - A *blind put* does not read the previous value. The key's version is computed later, by a reader or by
+//!   the flush.
 //! - A *clear* deletes all keys with one marker, which hides every older change.
-//! - *Compaction* makes old revisions unreadable, and the *sweep* later removes their rows. The row store also compacts its
-//!   files, which is unrelated.
+//! - *Compaction* makes old revisions unreadable, and the *sweep* later removes their rows. The row store
+//!   also compacts its files, which is unrelated.
 //! - A *kept* prefix stays readable below the compacted revision, down to its own *floor*.
 //! - *Cluster time* is the timestamp that the leader puts on each entry. All expiry is based on it.
 //! - A *stamp* is the wall-clock time and the author of a revision. No result of a command depends on it.

@@ -1,8 +1,8 @@
 //! The position of a state in the log.
 //!
-//! Invariants: `compacted <= revision` and `last_clear <= revision`. The revision is the one that the entries up to
-//! `applied_index` produced, except after a revision jump (continuing a restored state as a new cluster), which advances
-//! both numbers.
+//! Invariants: `compacted <= revision` and `last_clear <= revision`. The revision is the one that the entries
+//! up to `applied_index` produced, except after a revision jump (continuing a restored state as a new
+//! cluster), which advances both numbers.
 
 use crate::level::FIRST_LEVEL;
 
@@ -25,8 +25,8 @@ pub struct Position {
     pub feature_level: u32,
     /// The index of the last entry that changed roles or tokens, or 0 if there was none.
     pub access: u64,
-    /// The cluster time in milliseconds until which compaction by revision count is left to a client that compacts
-    /// periodically.
+    /// The cluster time in milliseconds until which compaction by revision count is left to a client that
+    /// compacts periodically.
     pub client_compacts_until_ms: u64,
     /// The revisions that can be found by their time, or `None` if the newest revision has no time.
     pub timeline: Option<Timeline>,
@@ -34,8 +34,8 @@ pub struct Position {
     pub hold: Option<Hold>,
 }
 
-/// Keeps automatic compaction from the history that unfinished reverts need. It only guides a leader, so it needs no feature level:
-/// older builds ignore it.
+/// Keeps automatic compaction from the history that unfinished reverts need. It only guides a leader, so it
+/// needs no feature level: older builds ignore it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Hold {
     /// The oldest revision that is being reverted.
@@ -49,7 +49,8 @@ pub struct Hold {
     pub limit_ms: u64,
 }
 
-/// The newest readable revisions whose wall-clock times are known and ascending. Times are Unix time in milliseconds.
+/// The newest readable revisions whose wall-clock times are known and ascending. Times are Unix time in
+/// milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Timeline {
     /// The first of the revisions. The last one is the store's revision.
@@ -61,7 +62,8 @@ pub struct Timeline {
     /// The time of the last revision.
     #[prost(uint64, tag = "3")]
     pub last_ms: u64,
-    /// The period in which times cannot be trusted. It only restricts reads, so it needs no feature level: older builds ignore it.
+    /// The period in which times cannot be trusted. It only restricts reads, so it needs no feature level:
+    /// older builds ignore it.
     #[prost(message, optional, tag = "4")]
     pub doubt: Option<ClockDoubt>,
 }
@@ -69,7 +71,8 @@ pub struct Timeline {
 /// The largest difference between two clocks that casts no doubt on them.
 pub(crate) const SKEW_MS: u64 = 60_000;
 
-/// A period that covers all steps back of the leader's clock. The times before a step, or those after it, are wrong.
+/// A period that covers all steps back of the leader's clock. The times before a step, or those after it, are
+/// wrong.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ClockDoubt {
     /// The lowest time to which the clock stepped back.

@@ -1,13 +1,13 @@
 //! Snapshots: converts the rows of the durable state into a stream of chunks, and back.
 //!
-//! Each chunk has a checksum and a sequence number. The last one is marked, and contains totals. A snapshot takes effect
-//! atomically, and only after all of it has arrived and been checked. This module does not know how chunks are
-//! transferred.
+//! Each chunk has a checksum and a sequence number. The last one is marked, and contains totals. A snapshot
+//! takes effect atomically, and only after all of it has arrived and been checked. This module does not know
+//! how chunks are transferred.
 //!
-//! A chunk is `checksum (8) format (1) kind (1) sequence (4) payload`. Numbers are little endian, and the checksum is an
-//! xxh3 over everything after it. The payload of a chunk of rows repeats `key length (4) value length (4) key value`. The
-//! payload of the last chunk is `index (8) rows (8) bytes (8) chain (8)`, where `chain` hashes the checksums of all
-//! earlier chunks.
+//! A chunk is `checksum (8) format (1) kind (1) sequence (4) payload`. Numbers are little endian, and the
+//! checksum is an xxh3 over everything after it. The payload of a chunk of rows repeats
+//! `key length (4) value length (4) key value`. The payload of the last chunk is
+//! `index (8) rows (8) bytes (8) chain (8)`, where `chain` hashes the checksums of all earlier chunks.
 
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -34,8 +34,8 @@ const TOTALS_BYTES: usize = 32;
 /// Received rows are passed to the row store in batches of about this size.
 const STAGE_BYTES: usize = 16 << 20;
 
-/// The running totals of a snapshot's chunks. The sender and the receiver both compute them, so that the receiver can
-/// verify the transfer.
+/// The running totals of a snapshot's chunks. The sender and the receiver both compute them, so that the
+/// receiver can verify the transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Totals {
     rows: u64,
@@ -65,8 +65,8 @@ pub struct SnapshotSource {
     rows: Peekable<RowIter>,
     totals: Totals,
     is_done: bool,
-    /// The start of each snapshot chunk created so far: its first row, if it has any, and the running totals before the
-    /// chunk.
+    /// The start of each snapshot chunk created so far: its first row, if it has any, and the running totals
+    /// before the chunk.
     starts: Vec<(Option<Bytes>, Totals)>,
 }
 
@@ -110,7 +110,8 @@ impl SnapshotSource {
         self.live_keys
     }
 
-    /// Returns the next chunk, or `None` after the last. A chunk exceeds `bytes_max` only if a single row does.
+    /// Returns the next chunk, or `None` after the last. A chunk exceeds `bytes_max` only if a single row
+    /// does.
     pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StoreError> {
         if self.is_done {
             return Ok(None);
@@ -152,8 +153,8 @@ impl SnapshotSource {
         Ok(Some(self.seal(KIND_LAST, sequence, &payload)))
     }
 
-    /// Rewinds to an earlier chunk, so that the receiver can resume a transfer ([`SnapshotSink::wanted_sequence`]).
-    /// Fails if the stream has not reached that chunk.
+    /// Rewinds to an earlier chunk, so that the receiver can resume a transfer
+    /// ([`SnapshotSink::wanted_sequence`]). Fails if the stream has not reached that chunk.
     pub fn resume_at(&mut self, sequence: u32) -> Result<(), StoreError> {
         let made = self.starts.len();
         let index = sequence as usize;
@@ -248,7 +249,8 @@ impl SnapshotSink {
         self.sequence
     }
 
-    /// Returns the position of the received state and its number of keys; `None` until the last chunk has arrived.
+    /// Returns the position of the received state and its number of keys; `None` until the last chunk has
+    /// arrived.
     pub fn arrived(&self) -> Result<Option<(Position, u64)>, StoreError> {
         if !self.is_complete() {
             return Ok(None);
@@ -262,8 +264,8 @@ impl SnapshotSink {
         self.index.is_some()
     }
 
-    /// Adds the next chunk. A corrupt, duplicate or out-of-order chunk is rejected with [`StoreError::BadChunk`] and
-    /// has no effect.
+    /// Adds the next chunk. A corrupt, duplicate or out-of-order chunk is rejected with
+    /// [`StoreError::BadChunk`] and has no effect.
     pub fn add_chunk(&mut self, chunk: &Bytes) -> Result<(), StoreError> {
         let (checksum, kind, payload) = self.check(chunk)?;
         match kind {

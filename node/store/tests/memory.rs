@@ -44,7 +44,8 @@ impl Bench {
         self.apply(Operation::Put(Put { key, value: Bytes::from("1"), lease, ttl_ms, ..Put::default() }));
     }
 
-    /// Creates, reads and expires leases, keys and locks. Every round uses the same keys, so the state does not grow.
+    /// Creates, reads and expires leases, keys and locks. Every round uses the same keys, so the state does
+    /// not grow.
     fn round(&mut self) {
         let CommandResult::LeaseActive(shared) =
             self.apply(Operation::GrantLease(GrantLease { ttl_ms: TTL_MS, number: 0 }))

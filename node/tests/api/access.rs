@@ -139,7 +139,8 @@ async fn a_token_works_as_basic_or_bearer_until_it_is_revoked_or_expires() {
     assert_eq!(closed.ask(&caller, "GET", "/v1/kv/a/1", "").await, (401, "credentials_invalid".into()));
 }
 
-/// The permission error is the same whether or not the key exists, so that it does not reveal the key's existence.
+/// The permission error is the same whether or not the key exists, so that it does not reveal the key's
+/// existence.
 #[tokio::test]
 async fn requests_outside_the_callers_prefix_are_forbidden() {
     let closed = SecureServer::start().await;
@@ -430,8 +431,8 @@ async fn a_lock_is_not_released_by_a_caller_that_may_not_delete_its_key() {
             denied.text().contains("may not delete all keys") && !denied.text().contains("hidden"),
             "{denied:?}"
         );
-        // Only the store can rule out that a key is attached to the lock's lease before the release is applied, so this
-        // lock release raises the feature level.
+        // Only the store can rule out that a key is attached to the lock's lease before the release is
+        // applied, so this lock release raises the feature level.
         assert_eq!(closed.ask(&locker, "DELETE", &without, "").await.0, 200);
     }
     assert_eq!(closed.ask(&web, "GET", "/v1/kv/a/hidden", "").await.0, 200);

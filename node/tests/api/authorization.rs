@@ -1,5 +1,5 @@
-//! Table tests of authorization in both APIs: the permissions of each request, the keys that a response may name, and
-//! the loss of a permission during a long-lived request.
+//! Table tests of authorization in both APIs: the permissions of each request, the keys that a response may
+//! name, and the loss of a permission during a long-lived request.
 
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 const TIMEOUT: Duration = Duration::from_secs(20);
 const FULL_ACCESS: &str = "read=a/ write=a/ lock=a/";
 
-/// A request, written as `METHOD PATH [BODY]`. Paths under `/v3/` go to the etcd API, and `<text>` in the body stands
-/// for a JSON string with the text in base64.
+/// A request, written as `METHOD PATH [BODY]`. Paths under `/v3/` go to the etcd API, and `<text>` in the
+/// body stands for a JSON string with the text in base64.
 struct Request<'a> {
     address: SocketAddr,
     method: &'a str,
@@ -411,7 +411,8 @@ async fn without_a_quorum_only_anonymous_callers_are_denied() {
     }
 }
 
-/// The store does not authorize these requests again, so a role that may have been revoked must not be enough.
+/// The store does not authorize these requests again, so a role that may have been revoked must not be
+/// enough.
 #[tokio::test]
 async fn without_current_roles_only_the_cluster_key_can_change_the_cluster() {
     let closed = SecureServer::start().await;

@@ -1,4 +1,5 @@
-//! A minimal HTTP client for tests. It sends paths byte for byte, and opens a new connection for each request.
+//! A minimal HTTP client for tests. It sends paths byte for byte, and opens a new connection for each
+//! request.
 
 use balsa_wire::problem::Problem;
 use bytes::Bytes;
@@ -33,8 +34,8 @@ impl TestResponse {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// Parses the body as a problem document (a JSON error response), and asserts that the document matches the HTTP
-    /// status.
+    /// Parses the body as a problem document (a JSON error response), and asserts that the document matches
+    /// the HTTP status.
     pub(crate) fn problem(&self) -> Problem {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{self:?}");
         let problem: Problem = self.json();

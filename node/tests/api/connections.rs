@@ -253,8 +253,8 @@ async fn a_client_that_does_not_wait_for_100_continue_can_read_the_error() {
     }
 }
 
-/// The HTTP library drops everything in a request target from the `#` onwards, which would silently address a different
-/// key.
+/// The HTTP library drops everything in a request target from the `#` onwards, which would silently address a
+/// different key.
 #[tokio::test]
 async fn a_target_with_a_fragment_is_rejected() {
     let server = start().await;

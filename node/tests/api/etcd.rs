@@ -54,8 +54,8 @@ async fn one_store_is_behind_both_apis() {
     assert_eq!(found["kvs"][1]["value"], text("{\"a\":1}"));
 }
 
-/// etcd clients treat revision 0 as "unknown", so an empty store reports revision 1, and the first write must get a
-/// later one.
+/// etcd clients treat revision 0 as "unknown", so an empty store reports revision 1, and the first write must
+/// get a later one.
 #[tokio::test]
 async fn an_empty_store_has_a_revision_before_the_first_write() {
     let server = start().await;
@@ -128,8 +128,8 @@ async fn the_newest_revision_is_readable_however_far_history_is_compacted() {
     }
 }
 
-/// On a busy cluster, automatic compaction has always passed the revision that Kubernetes asks to compact to. That
-/// failed request must still hand control of compaction to the client.
+/// On a busy cluster, automatic compaction has always passed the revision that Kubernetes asks to compact to.
+/// That failed request must still hand control of compaction to the client.
 #[tokio::test]
 async fn a_late_compaction_still_hands_compaction_over_to_the_client() {
     let server = start().await;

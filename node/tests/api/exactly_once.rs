@@ -144,8 +144,8 @@ async fn a_session_deduplicates_retries_until_it_expires() {
     assert_eq!(again.body, first.body);
     assert_eq!(put("1:1", "2").await.status, 422);
     assert_eq!(put("2:2", "2").await.status, 200);
-    // The client has declared its session's first request finished. The store discards the recorded response, but must
-    // not apply the request again.
+    // The client has declared its session's first request finished. The store discards the recorded response,
+    // but must not apply the request again.
     let forgotten = put("1:1", "1").await.problem();
     server.engine.time_ms.store(10_000_000, Ordering::Relaxed);
     let expired = put("3:3", "3").await.problem();

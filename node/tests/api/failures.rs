@@ -198,8 +198,8 @@ async fn a_full_queue_means_overloaded() {
     server.set_mode(EngineMode::Busy);
     let first = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     eventually("the engine has taken one", || server.taken() == 1).await;
-    // Of two further requests to the blocked engine, one waits in the engine's queue, and the other finds the queue
-    // full.
+    // Of two further requests to the blocked engine, one waits in the engine's queue, and the other finds the
+    // queue full.
     let mut second = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     let mut third = tokio::spawn(super::client::send(server.address, "GET", "/a", &[], ""));
     let (rejected, waits) = tokio::select! {

@@ -8,7 +8,8 @@ use proptest::test_runner::TestRunner;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Reads all pages of one level of the key hierarchy. Returns the level's keys, and the key count of each folder.
+/// Reads all pages of one level of the key hierarchy. Returns the level's keys, and the key count of each
+/// folder.
 async fn level(server: &Server, prefix: &str, limit: usize) -> (Vec<String>, BTreeMap<String, u64>) {
     let (mut keys, mut folders, mut cursor) = (Vec::new(), BTreeMap::new(), String::new());
     let first = format!("/v1/kv?prefix={}&delimiter=/&keys_only&limit={limit}", encode_segment(prefix));

@@ -1,4 +1,5 @@
-//! A property test with randomly corrupted HTTP requests: each connection must end, and the server must keep running.
+//! A property test with randomly corrupted HTTP requests: each connection must end, and the server must keep
+//! running.
 
 use super::server::{Setup, start_with};
 use proptest::prelude::*;

@@ -75,7 +75,8 @@ async fn a_client_that_disconnects_before_the_response_does_not_keep_the_lock() 
     until(&server, false, 0).await;
 }
 
-/// A client that sent an idempotency key can retry its lock request and keep its position in the lock's queue.
+/// A client that sent an idempotency key can retry its lock request and keep its position in the lock's
+/// queue.
 #[tokio::test]
 async fn a_waiter_with_an_idempotency_key_stays_in_the_queue() {
     let server = start().await;
@@ -106,8 +107,8 @@ async fn a_stopping_node_removes_its_waiters_from_the_queue() {
     drop(waiting);
 }
 
-/// The node's clock and the cluster's clock may differ by up to a second, so a wait for a lock that ends slightly early
-/// still counts as a timeout.
+/// The node's clock and the cluster's clock may differ by up to a second, so a wait for a lock that ends
+/// slightly early still counts as a timeout.
 #[tokio::test]
 async fn a_wait_that_ends_slightly_early_reports_lock_busy() {
     let server = start().await;

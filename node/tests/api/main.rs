@@ -1,4 +1,5 @@
-//! Integration tests of the HTTP and etcd APIs over real sockets, with a fake engine that applies commands immediately.
+//! Integration tests of the HTTP and etcd APIs over real sockets, with a fake engine that applies commands
+//! immediately.
 
 mod access;
 mod authorization;

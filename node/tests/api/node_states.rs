@@ -1,5 +1,5 @@
-//! A table-driven test of the HTTP and etcd APIs in each node state. The APIs must agree on which requests fail, and
-//! count the failures in the same way.
+//! A table-driven test of the HTTP and etcd APIs in each node state. The APIs must agree on which requests
+//! fail, and count the failures in the same way.
 
 use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
@@ -25,7 +25,8 @@ enum State {
     Hung,
 }
 
-/// The expected result of an operation: the HTTP API's status and problem code, and the etcd API's gRPC code and message.
+/// The expected result of an operation: the HTTP API's status and problem code, and the etcd API's gRPC code
+/// and message.
 #[derive(Clone, Copy)]
 struct Expected(u16, &'static str, u64, &'static str);
 
@@ -42,8 +43,8 @@ const LIMIT: Expected = Expected(
     "this node has reached its limit of client connections; try another node [limit: connections, setting: connections_max]",
 );
 
-/// A node state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz` and
-/// `/livez`, and the reason under which `balsa_rejected_total` counts each failure.
+/// A node state with the results of a put, a linearizable read and a stale read, the statuses of `/readyz`
+/// and `/livez`, and the reason under which `balsa_rejected_total` counts each failure.
 type Row = (State, [Expected; 3], [u16; 2], Option<&'static str>);
 
 #[rustfmt::skip]
@@ -111,7 +112,8 @@ async fn node_in(state: State) -> Node {
             server.set_mode(EngineMode::FailsWrites(WriteError::StorageFull { why: "a disk".into() }));
         }
         State::ConnectionLimit => {
-            // The HTTP and etcd ports share one connection limit, so a single HTTP connection exhausts it for both.
+            // The HTTP and etcd ports share one connection limit, so a single HTTP connection exhausts it for
+            // both.
             held = Some(TcpStream::connect(server.address).await.unwrap());
             eventually("the connection is open", || server.metrics.connections.get() == 1).await;
         }
@@ -125,8 +127,8 @@ async fn node_in(state: State) -> Node {
 }
 
 impl Node {
-    /// Sends a request. Also returns how much the rejection metric grew under `reason`, or under any reason if `reason`
-    /// is `None`.
+    /// Sends a request. Also returns how much the rejection metric grew under `reason`, or under any reason
+    /// if `reason` is `None`.
     async fn send(
         &self,
         port: std::net::SocketAddr,

@@ -64,7 +64,8 @@ async fn compaction_discards_older_revisions() {
     assert_eq!((problem.status, problem.code, problem.oldest_revision), (410, Code::Compacted, Some(2)));
     assert_eq!(server.get("/v1/kv/a?revision=2").await.json::<Item>().value.unwrap().get(), "2");
 
-    // Compaction never moves the oldest readable revision back, and a mistyped revision does not discard all history.
+    // Compaction never moves the oldest readable revision back, and a mistyped revision does not discard all
+    // history.
     let done = server.send("POST", "/v1/compact", &[], "{\"revision\":1}").await;
     assert_eq!(done.json::<CompactAnswer>().oldest_revision, 2);
     let problem = server.send("POST", "/v1/compact", &[], "{\"revision\":4}").await.problem();

@@ -1,5 +1,5 @@
-//! Tests of requests that are rejected before they reach the engine: bad routes, methods, names, parameters and
-//! origins.
+//! Tests of requests that are rejected before they reach the engine: bad routes, methods, names, parameters
+//! and origins.
 
 use super::client::send_bytes;
 use super::server::start;
@@ -155,7 +155,8 @@ async fn extra_slashes_around_a_route_are_ignored() {
     );
 }
 
-/// An unset shell variable leaves the name in a path empty. Such a request must fail instead of reaching another route.
+/// An unset shell variable leaves the name in a path empty. Such a request must fail instead of reaching
+/// another route.
 #[tokio::test]
 async fn a_missing_name_is_an_error() {
     let server = start().await;

@@ -1,5 +1,5 @@
-//! A test server on ephemeral ports. Its fake engine applies commands to a real store immediately, and can be told to
-//! fail.
+//! A test server on ephemeral ports. Its fake engine applies commands to a real store immediately, and can be
+//! told to fail.
 
 use super::client::{self, TestResponse};
 use arc_swap::ArcSwap;
@@ -44,8 +44,8 @@ pub(crate) enum EngineMode {
     FailsReads(ReadError),
     /// The fake engine fails membership changes with the given error.
     FailsChanges(AdminError),
-    /// The fake engine returns the given reply for the next write, but applies the write only when its mode changes,
-    /// like a lagging follower.
+    /// The fake engine returns the given reply for the next write, but applies the write only when its mode
+    /// changes, like a lagging follower.
     Lags(Reply),
     /// The fake engine accepts requests but does not respond to them.
     Holds,
@@ -308,7 +308,8 @@ impl Server {
         self.send("DELETE", target, &[], "").await
     }
 
-    /// Runs `work` while the cluster's clock advances, no faster than real time, and expires the leases that are due.
+    /// Runs `work` while the cluster's clock advances, no faster than real time, and expires the leases that
+    /// are due.
     pub(crate) async fn in_time<T>(&self, work: impl Future<Output = T>) -> T {
         let expire = Command::of(Operation::Expire(Expire { limit: 128 }));
         let began = Instant::now();
@@ -332,8 +333,8 @@ impl Server {
         self.handle.write(&command, Instant::now() + Duration::from_secs(5)).await.unwrap();
     }
 
-    /// Applies an operation while blocking the test's thread. The server runs on the same thread, so it cannot react in
-    /// between.
+    /// Applies an operation while blocking the test's thread. The server runs on the same thread, so it
+    /// cannot react in between.
     pub(crate) fn apply_meanwhile(&self, operation: Operation) {
         let handle = self.handle.clone();
         let command = Command::of(operation);

@@ -1,5 +1,5 @@
-//! Tests of how `balsa-node` merges settings from flags, environment variables and a file. Most cases fail before the
-//! node starts, and the error message shows which value was used.
+//! Tests of how `balsa-node` merges settings from flags, environment variables and a file. Most cases fail
+//! before the node starts, and the error message shows which value was used.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
@@ -68,7 +68,8 @@ fn an_unknown_variable_is_reported_before_a_missing_setting() {
 #[test]
 fn a_dev_cluster_ignores_per_node_variables() {
     let folder = tempfile::tempdir().unwrap();
-    // The peer port is 300 above the client port. Both are below the ephemeral range, so no outgoing connection takes them.
+    // The peer port is 300 above the client port. Both are below the ephemeral range, so no outgoing
+    // connection takes them.
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let port = (9_000..9_300).find(|port| [*port, port + 300, port - 621].into_iter().all(is_free)).unwrap();
     let (port, etcd) = (port.to_string(), format!("localhost:{}", port - 621));

@@ -62,8 +62,8 @@ async fn ranges_in_both_orders_page_by_page_at_one_revision() {
         loop {
             let page = page(&server, &format!("order={order}&limit=2{cursor}")).await;
             found.extend(keys(&page).into_iter().map(str::to_owned));
-            // A write between two pages of a key listing has a later revision than the listing, so it must not appear
-            // in later pages.
+            // A write between two pages of a key listing has a later revision than the listing, so it must
+            // not appear in later pages.
             server.put(&format!("/v1/kv/a/{order}-{}", found.len()), "2").await;
             match page.cursor {
                 Some(text) => cursor = format!("&cursor={text}"),
@@ -375,8 +375,8 @@ async fn leases_are_granted_renewed_listed_and_revoked() {
     let state: LeaseState = server.get(&format!("/v1/leases/{lease}")).await.json();
     assert_eq!((state.keys, state.ttl_ms, state.more), (vec!["a".to_owned()], 10_000, false));
     let item = server.get("/v1/kv/a").await;
-    // The test server stamps log entries with a cluster time of 1 ms but reports 5 s as the current time, so 5,001 ms
-    // of the 10 s lease remain.
+    // The test server stamps log entries with a cluster time of 1 ms but reports 5 s as the current time, so
+    // 5,001 ms of the 10 s lease remain.
     assert!(item.text().ends_with(&format!(r#","lease":{lease},"ttl_ms":5001}}"#)), "{}", item.text());
     let all: LeasesAnswer = server.get("/v1/leases").await.json();
     assert_eq!((all.leases.len(), all.more), (2, false));

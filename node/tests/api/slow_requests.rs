@@ -1,5 +1,5 @@
-//! Tests of the slow-request log and the `Server-Timing` header. `tests/system/disk_faults.rs` checks a slow disk
-//! on a real node.
+//! Tests of the slow-request log and the `Server-Timing` header. `tests/system/disk_faults.rs` checks a slow
+//! disk on a real node.
 
 use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, eventually, start_with};

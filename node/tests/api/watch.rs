@@ -112,7 +112,8 @@ async fn a_watch_continues_from_history() {
         assert!(event.contains(&format!("\"key\":\"k{n}\",\"revision\":6")), "{event}");
         assert_eq!(event.starts_with("id: 6\n"), n == 5, "{event}");
     }
-    // A watch resumes after the revision in `Last-Event-ID`. If `from` is also given, the later start applies.
+    // A watch resumes after the revision in `Last-Event-ID`. If `from` is also given, the later start
+    // applies.
     let mut resumed = watch(&server, "prefix=&from=2", Some(4)).await;
     assert_eq!((resumed.short().await, resumed.short().await), ("progress 4".into(), "put 5 k5".into()));
     let mut later = watch(&server, "key=k5&from=5&events=delete", Some(1)).await;

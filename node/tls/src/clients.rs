@@ -1,9 +1,9 @@
-//! TLS for client connections. A node issues its own certificate on demand for whichever name or address the client
-//! dialled, and signs it with the cluster key. Operators therefore maintain no list of names and renew nothing. Clients
-//! trust [`ca_certificates`].
+//! TLS for client connections. A node issues its own certificate on demand for whichever name or address the
+//! client dialled, and signs it with the cluster key. Operators therefore maintain no list of names and renew
+//! nothing. Clients trust [`ca_certificates`].
 //!
-//! A node signs any name, so give these CA certificates only to Balsa's clients. Never add them to a system trust
-//! store.
+//! A node signs any name, so give these CA certificates only to Balsa's clients. Never add them to a system
+//! trust store.
 
 use crate::jwt::{self, TokenCache, TokenError, VerifiedToken};
 use crate::key::{ClusterKeys, Key, KeyError, KeyId};
@@ -35,27 +35,28 @@ use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{self, DEFAULT_VERSIONS, SignatureScheme};
 use tokio_rustls::server::TlsStream;
 
-/// Generated certificates are backdated by a week to tolerate clock skew. They are valid for 90 days, because some
-/// clients reject much longer lifetimes.
+/// Generated certificates are backdated by a week to tolerate clock skew. They are valid for 90 days, because
+/// some clients reject much longer lifetimes.
 const BACKDATE_BY: Duration = Duration::from_secs(7 * 86_400);
 const VALID_FOR: Duration = Duration::from_secs(90 * 86_400);
 /// A generated certificate is reissued after one day.
 const REISSUE_AFTER: Duration = Duration::from_secs(86_400);
 /// The maximum number of cached server configurations. The whole cache is cleared when it is full.
 const NAMES_MAX: usize = 256;
-/// Loopback names included in every generated certificate. TLS clients do not send the IP address that they dialled,
-/// and a port mapping hides it from the node.
+/// Loopback names included in every generated certificate. TLS clients do not send the IP address that they
+/// dialled, and a port mapping hides it from the node.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The maximum number of concurrent TLS handshakes; further ones wait for a permit. A handshake takes its permit only
-/// after the whole ClientHello has arrived, so clients that send partial hellos cannot block others.
+/// The maximum number of concurrent TLS handshakes; further ones wait for a permit. A handshake takes its
+/// permit only after the whole ClientHello has arrived, so clients that send partial hellos cannot block
+/// others.
 const HANDSHAKES_MAX: usize = 256;
 /// The timeout for the ClientHello, and again for the rest of the handshake once it has a permit.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shorter TLS handshake timeout that applies while the limit of concurrent handshakes is reached.
 const HANDSHAKE_TIMEOUT_UNDER_LOAD: Duration = Duration::from_secs(1);
 
-/// The TLS acceptor of the client listeners. It also accepts other nodes that connect to a client port. Clones share
-/// all state.
+/// The TLS acceptor of the client listeners. It also accepts other nodes that connect to a client port.
+/// Clones share all state.
 #[derive(Clone)]
 pub struct ClientTls {
     signer: Arc<ArcSwap<Signer>>,
@@ -68,8 +69,8 @@ pub struct ClientTls {
     advertised: Arc<[String]>,
 }
 
-/// A handle to the cluster key with which a caller authenticated, for checking later whether that key is still
-/// configured.
+/// A handle to the cluster key with which a caller authenticated, for checking later whether that key is
+/// still configured.
 #[derive(Clone)]
 pub struct HeldKey {
     id: KeyId,
@@ -77,8 +78,8 @@ pub struct HeldKey {
 }
 
 impl HeldKey {
-    /// Returns whether the caller's cluster key has been removed from this node's key file. Client listeners stop
-    /// accepting such a key immediately, whereas the peer listener accepts it for a grace period.
+    /// Returns whether the caller's cluster key has been removed from this node's key file. Client listeners
+    /// stop accepting such a key immediately, whereas the peer listener accepts it for a grace period.
     pub fn is_deleted(&self) -> bool {
         self.signer.load().keys.all().iter().all(|key| key.id != self.id)
     }
@@ -97,12 +98,14 @@ pub enum Protocols {
 pub struct AcceptedClient {
     /// The encrypted stream.
     pub stream: TlsStream<Socket>,
-    /// The cluster key that the client authenticated with, if the client is another node. See [`ClientTls::held`].
+    /// The cluster key that the client authenticated with, if the client is another node. See
+    /// [`ClientTls::held`].
     pub node_key: Option<KeyId>,
 }
 
-/// A TLS handshake failed after the client was sent the fallback certificate, signed with the cluster key, instead of
-/// the operator's certificate. This is the inner error of the [`io::Error`] that [`ClientTls::accept`] returns.
+/// A TLS handshake failed after the client was sent the fallback certificate, signed with the cluster key,
+/// instead of the operator's certificate. This is the inner error of the [`io::Error`] that
+/// [`ClientTls::accept`] returns.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct FallbackRejected {
@@ -161,7 +164,8 @@ fn authority(key: &Key) -> CertificateParams {
     params
 }
 
-/// Returns a random serial number. RFC 5280 (4.1.2.2) requires a different, positive one for each certificate of an issuer.
+/// Returns a random serial number. RFC 5280 (4.1.2.2) requires a different, positive one for each certificate
+/// of an issuer.
 fn random_serial() -> io::Result<SerialNumber> {
     let mut bytes = [0; 16];
     ring::default_provider()
@@ -172,8 +176,8 @@ fn random_serial() -> io::Result<SerialNumber> {
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-/// Returns the CA certificates that clients must trust, as PEM, one for each cluster key. The bytes differ between
-/// calls, but the certificates are equivalent.
+/// Returns the CA certificates that clients must trust, as PEM, one for each cluster key. The bytes differ
+/// between calls, but the certificates are equivalent.
 pub fn ca_certificates(keys: &ClusterKeys) -> io::Result<String> {
     let self_signed = |key: &Key| {
         let mut params = authority(key);
@@ -196,8 +200,9 @@ impl ClientTls {
         })
     }
 
-    /// Adds `hosts` to every generated certificate, for clients that send no SNI. No client sends SNI for an IP
-    /// address, which may be translated on the way to the node, and Java sends none for a name without a dot.
+    /// Adds `hosts` to every generated certificate, for clients that send no SNI. No client sends SNI for an
+    /// IP address, which may be translated on the way to the node, and Java sends none for a name without a
+    /// dot.
     pub fn advertising(self, hosts: impl IntoIterator<Item = String>) -> ClientTls {
         ClientTls { advertised: hosts.into_iter().collect(), ..self }
     }
@@ -207,7 +212,8 @@ impl ClientTls {
         HeldKey { id, signer: Arc::clone(&self.signer) }
     }
 
-    /// Replaces the cluster keys (key rotation). New connections get certificates signed by the first of `keys`.
+    /// Replaces the cluster keys (key rotation). New connections get certificates signed by the first of
+    /// `keys`.
     pub fn replace(&self, keys: &ClusterKeys) -> io::Result<()> {
         self.signer.store(Arc::new(Signer::new(keys)?));
         Ok(())
@@ -218,8 +224,8 @@ impl ClientTls {
         self.provided.store(Arc::new(provided));
     }
 
-    /// Verifies a client's certificate chain against the current client CAs and time, and returns its common name. A
-    /// successful handshake is not enough, because a resumed TLS session skips verification.
+    /// Verifies a client's certificate chain against the current client CAs and time, and returns its common
+    /// name. A successful handshake is not enough, because a resumed TLS session skips verification.
     pub fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         self.provided.load().authorities.as_ref()?.name_in(chain)
     }
@@ -234,8 +240,8 @@ impl ClientTls {
         first == FIRST_BYTE_OF_TLS
     }
 
-    /// Performs the server side of a TLS handshake. Fails with [`io::ErrorKind::PermissionDenied`] if the client
-    /// connects as a node but does not authenticate with a cluster key.
+    /// Performs the server side of a TLS handshake. Fails with [`io::ErrorKind::PermissionDenied`] if the
+    /// client connects as a node but does not authenticate with a cluster key.
     pub async fn accept(&self, stream: TcpStream, protocols: Protocols) -> io::Result<AcceptedClient> {
         let address = stream.local_addr()?.ip().to_canonical();
         let hello = timeout(HANDSHAKE_TIMEOUT, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream)))
@@ -261,7 +267,8 @@ impl ClientTls {
         .await
     }
 
-    /// Returns a function that turns a handshake error into [`FallbackRejected`] if the operator's certificate was not sent.
+    /// Returns a function that turns a handshake error into [`FallbackRejected`] if the operator's
+    /// certificate was not sent.
     fn explaining_fallback(
         &self,
         name: String,
@@ -283,8 +290,8 @@ impl ClientTls {
         }
     }
 
-    /// Runs a TLS handshake once the concurrency limit permits. The handshake times out sooner while all permits are in
-    /// use.
+    /// Runs a TLS handshake once the concurrency limit permits. The handshake times out sooner while all
+    /// permits are in use.
     async fn with_permit<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let _permit = self.permits.acquire().await;
         self.pace.next().await;
@@ -311,8 +318,8 @@ impl ClientTls {
         self.signer.load().keys.all().iter().any(|key| ::ring::hmac::verify(&key.mac, message, code).is_ok())
     }
 
-    /// Verifies an administrator token, a JWT signed with a cluster key. Returns `Ok(None)` for a JWT from another
-    /// issuer.
+    /// Verifies an administrator token, a JWT signed with a cluster key. Returns `Ok(None)` for a JWT from
+    /// another issuer.
     pub fn administrator(&self, token: &str) -> Result<Option<VerifiedToken>, TokenError> {
         let signer = self.signer.load();
         signer.checked.or(token, || jwt::administrator(signer.keys.all(), token))
@@ -375,8 +382,8 @@ impl Signer {
         Ok(config)
     }
 
-    /// Issues a certificate for `name`, the loopback names and the advertised hosts. Clients may dial those without
-    /// sending SNI.
+    /// Issues a certificate for `name`, the loopback names and the advertised hosts. Clients may dial those
+    /// without sending SNI.
     fn sign(
         &self,
         name: &str,
@@ -413,7 +420,8 @@ mod tests {
     use tokio_rustls::rustls::pki_types::pem::PemObject;
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-    /// Connects to `tls` under the server name `name`, trusting the CA certificates in `trusted`, and reads a response.
+    /// Connects to `tls` under the server name `name`, trusting the CA certificates in `trusted`, and reads a
+    /// response.
     async fn reaches(tls: &ClientTls, trusted: &str, name: ServerName<'static>) -> Result<(), String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

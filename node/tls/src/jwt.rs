@@ -1,5 +1,5 @@
-//! Verification of JSON Web Tokens (JWTs), which the cluster does not store: administrator tokens signed with the
-//! cluster key, and Kubernetes service account tokens.
+//! Verification of JSON Web Tokens (JWTs), which the cluster does not store: administrator tokens signed with
+//! the cluster key, and Kubernetes service account tokens.
 
 use crate::key::{ClusterKeys, Key, KeyId};
 use crate::token::{Digest, digest_of};
@@ -28,8 +28,8 @@ use tokio_rustls::rustls::SignatureScheme;
 const ISSUER: &str = "balsa";
 /// The lifetime of an administrator token, in seconds.
 const ADMIN_TOKEN_LIFETIME_S: u64 = 3_600;
-/// The longest remaining lifetime that an accepted token may have, in seconds. It is limited because a JWT cannot be
-/// revoked.
+/// The longest remaining lifetime that an accepted token may have, in seconds. It is limited because a JWT
+/// cannot be revoked.
 const LIFETIME_MAX_S: u64 = 86_400;
 /// The clock skew that is tolerated when checking a token's lifetime, in seconds.
 const CLOCK_SKEW_S: u64 = 60;
@@ -63,7 +63,8 @@ impl VerifiedToken {
     }
 }
 
-/// A cache of verified tokens. Verifying a signature costs about a hundred times as much as the rest of a request.
+/// A cache of verified tokens. Verifying a signature costs about a hundred times as much as the rest of a
+/// request.
 #[derive(Default)]
 pub(crate) struct TokenCache(Mutex<HashMap<Digest, VerifiedToken>>);
 
@@ -76,8 +77,8 @@ impl TokenCache {
         self.known().get(digest).filter(|verified| !verified.has_ended()).cloned()
     }
 
-    /// Returns the cached result for `token`, or verifies it with `check` and caches a success. The cache must be
-    /// dropped when the verification keys change.
+    /// Returns the cached result for `token`, or verifies it with `check` and caches a success. The cache
+    /// must be dropped when the verification keys change.
     pub(crate) fn or(
         &self,
         token: &str,
@@ -136,7 +137,8 @@ pub fn is_signed_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
-/// Verifies an administrator token against the cluster keys. Returns `Ok(None)` for a JWT from another issuer.
+/// Verifies an administrator token against the cluster keys. Returns `Ok(None)` for a JWT from another
+/// issuer.
 pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<VerifiedToken>, TokenError> {
     let said: Result<Claims, _> = insecure_decode_claims(token);
     if said.is_ok_and(|said| said.iss != ISSUER) {
@@ -160,8 +162,9 @@ pub struct ServiceAccountKeys {
 }
 
 impl ServiceAccountKeys {
-    /// Creates a verifier. `keys` is the key set that the API server serves at `/openid/v1/jwks`. The accepted issuers
-    /// are `other_issuers` and the issuer of `own`, which is any token from that Kubernetes cluster.
+    /// Creates a verifier. `keys` is the key set that the API server serves at `/openid/v1/jwks`. The
+    /// accepted issuers are `other_issuers` and the issuer of `own`, which is any token from that Kubernetes
+    /// cluster.
     pub fn new(
         keys: &[u8],
         own: &str,
@@ -184,7 +187,8 @@ impl ServiceAccountKeys {
         verified.ok_or(TokenError::UnknownKey)
     }
 
-    /// Returns the cached result of an earlier successful [`ServiceAccountKeys::check`], unless the token has expired.
+    /// Returns the cached result of an earlier successful [`ServiceAccountKeys::check`], unless the token has
+    /// expired.
     pub fn remembered(&self, token: &str) -> Option<VerifiedToken> {
         self.checked.remembered(&digest_of(token))
     }
@@ -193,7 +197,8 @@ impl ServiceAccountKeys {
         let header = decode_header(token).map_err(wrong)?;
         let key = header.kid.as_deref().and_then(|kid| self.keys.find(kid)).ok_or(TokenError::UnknownKey)?;
         let key = DecodingKey::from_jwk(key).map_err(wrong)?;
-        // Derive the algorithm from the key, not from the token's header, to prevent algorithm confusion attacks.
+        // Derive the algorithm from the key, not from the token's header, to prevent algorithm confusion
+        // attacks.
         let algorithm = match key.kind() {
             DecodingKeyKind::RsaModulusExponent { .. } => Algorithm::RS256,
             DecodingKeyKind::SecretOrDer(point) if point.len() == P384_POINT_BYTES => Algorithm::ES384,

@@ -1,5 +1,5 @@
-//! The cluster key file: one or more private keys in PEM format. The node authenticates with the first key and trusts
-//! all of them, which allows key rotation without downtime.
+//! The cluster key file: one or more private keys in PEM format. The node authenticates with the first key
+//! and trusts all of them, which allows key rotation without downtime.
 
 use balsa_wire::base64;
 use balsa_wire::secrets;
@@ -41,8 +41,8 @@ pub enum KeyError {
 #[derive(Clone)]
 pub struct ClusterKeys(Vec<Key>);
 
-/// A short fingerprint of a cluster key: the first four bytes of the public key's SHA-256 digest. It tells keys apart,
-/// but is too short to authenticate anyone.
+/// A short fingerprint of a cluster key: the first four bytes of the public key's SHA-256 digest. It tells
+/// keys apart, but is too short to authenticate anyone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyId([u8; 4]);
 

@@ -1,8 +1,9 @@
 //! TLS and credentials: the cluster key, mutual TLS (mTLS) between nodes, TLS for clients, and tokens.
 //!
-//! A node authenticates solely by holding the cluster key; host names, addresses and dates are not checked. Operators
-//! distribute a single file, and connections between members never fail because of an expired certificate or a wrong
-//! clock. Nodes therefore present raw public keys ([RFC 7250]) to each other. Only clients are sent certificates.
+//! A node authenticates solely by holding the cluster key; host names, addresses and dates are not checked.
+//! Operators distribute a single file, and connections between members never fail because of an expired
+//! certificate or a wrong clock. Nodes therefore present raw public keys ([RFC 7250]) to each other. Only
+//! clients are sent certificates.
 //!
 //! This crate knows nothing about Raft or HTTP, and reads no files.
 //!

@@ -2,8 +2,8 @@
 
 use tokio::sync::Mutex;
 
-/// Yields to the scheduler between TLS handshakes. Each handshake computes a signature that costs as much as dozens of
-/// requests, and other tasks on the same thread, possibly the engine, must get to run in between.
+/// Yields to the scheduler between TLS handshakes. Each handshake computes a signature that costs as much as
+/// dozens of requests, and other tasks on the same thread, possibly the engine, must get to run in between.
 #[derive(Default)]
 pub(crate) struct HandshakePacer(Mutex<()>);
 

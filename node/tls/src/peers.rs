@@ -1,7 +1,7 @@
 //! Mutual TLS 1.3 between nodes, in which both sides authenticate with the cluster key.
 //!
-//! A running cluster can be given a key one node at a time. Until every member has the key, nodes fall back to
-//! plaintext for peers that have none. [`PeerTls::close`] disables that fallback.
+//! A running cluster can be given a key one node at a time. Until every member has the key, nodes fall back
+//! to plaintext for peers that have none. [`PeerTls::close`] disables that fallback.
 
 use crate::key::{ClusterKeys, name};
 use crate::pace::HandshakePacer;
@@ -32,8 +32,8 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 pub(crate) const PROTOCOL: &[u8] = b"balsa-peer/1";
 /// The first byte of every TLS connection. A plaintext HTTP request starts with a letter instead.
 pub(crate) const FIRST_BYTE_OF_TLS: u8 = 0x16;
-/// How long a cluster key stays trusted after its removal from the key file, because other nodes reload their files
-/// slightly later.
+/// How long a cluster key stays trusted after its removal from the key file, because other nodes reload their
+/// files slightly later.
 const RETIRED_KEY_GRACE: Duration = Duration::from_secs(600);
 /// The read buffer size for peer connections. Without a buffer, rustls makes a system call for every 4 KiB.
 const READ_BYTES: usize = 32 << 10;
@@ -70,7 +70,8 @@ struct TrustedKey {
 }
 
 impl PeerTls {
-    /// Creates the configuration from the cluster keys. If `is_closed` is set, peers without a key are rejected.
+    /// Creates the configuration from the cluster keys. If `is_closed` is set, peers without a key are
+    /// rejected.
     pub fn new(keys: &ClusterKeys, is_closed: bool) -> Result<PeerTls, Error> {
         let current = ArcSwap::from_pointee(KeyState::new(keys, &[])?);
         Ok(PeerTls(Arc::new(Shared {
@@ -80,7 +81,8 @@ impl PeerTls {
         })))
     }
 
-    /// Replaces the cluster keys for new connections. Removed keys stay trusted for a grace period of ten minutes.
+    /// Replaces the cluster keys for new connections. Removed keys stay trusted for a grace period of ten
+    /// minutes.
     pub fn replace(&self, keys: &ClusterKeys) -> Result<(), Error> {
         let next = KeyState::new(keys, &self.0.current.load().trusted)?;
         self.0.current.store(Arc::new(next));
@@ -173,8 +175,8 @@ impl KeyState {
     }
 }
 
-/// Connects to a node, and returns the stream and whether it is encrypted. Uses plaintext if `tls` is `None`, or if the
-/// peer has no key and the plaintext fallback is still enabled.
+/// Connects to a node, and returns the stream and whether it is encrypted. Uses plaintext if `tls` is `None`,
+/// or if the peer has no key and the plaintext fallback is still enabled.
 pub async fn connect(address: SocketAddr, tls: Option<&PeerTls>) -> io::Result<(Stream, bool)> {
     let dial = async || {
         let stream = TcpStream::connect(address).await?;
@@ -196,7 +198,8 @@ pub async fn connect(address: SocketAddr, tls: Option<&PeerTls>) -> io::Result<(
     }
 }
 
-/// Returns whether a handshake failed because the peer responded in plaintext HTTP, as a node without a key does.
+/// Returns whether a handshake failed because the peer responded in plaintext HTTP, as a node without a key
+/// does.
 fn is_plaintext_response(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     matches!(inner, Some(Error::InvalidMessage(_)))
@@ -206,13 +209,13 @@ fn is_plaintext_response(error: &io::Error) -> bool {
 pub struct Accepted {
     /// The plaintext or TLS stream.
     pub stream: Stream,
-    /// Set if the connection is plaintext although this node requires the cluster key. The server must respond with a
-    /// rejection and serve nothing else.
+    /// Set if the connection is plaintext although this node requires the cluster key. The server must
+    /// respond with a rejection and serve nothing else.
     pub lacks_key: bool,
 }
 
-/// Accepts a connection from a node, and performs the TLS handshake if the node starts one. The caller must apply a
-/// timeout.
+/// Accepts a connection from a node, and performs the TLS handshake if the node starts one. The caller must
+/// apply a timeout.
 pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Accepted> {
     stream.set_nodelay(true)?;
     let mut first = [0];
@@ -225,8 +228,8 @@ pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Acce
             tls.0.pace.next().await;
             Ok(Accepted { stream: Box::new(hello.into_stream(tls.server()).await?), lacks_key: false })
         }
-        // A node without a cluster key lets its HTTP server reject the TLS handshake, which tells the connecting peer
-        // that this node has no key.
+        // A node without a cluster key lets its HTTP server reject the TLS handshake, which tells the
+        // connecting peer that this node has no key.
         (tls, _) => Ok(Accepted { stream: Box::new(stream), lacks_key: tls.is_some_and(PeerTls::is_closed) }),
     }
 }
@@ -255,7 +258,8 @@ impl ClusterKeyVerifier {
     }
 }
 
-/// Generates the handshake signature methods, which are identical in rustls's client and server verifier traits.
+/// Generates the handshake signature methods, which are identical in rustls's client and server verifier
+/// traits.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(
@@ -335,7 +339,8 @@ mod tests {
         PeerTls::new(&keys(files), is_closed).unwrap()
     }
 
-    /// Exchanges one byte between two nodes, and returns whether the connection was encrypted, plaintext or rejected.
+    /// Exchanges one byte between two nodes, and returns whether the connection was encrypted, plaintext or
+    /// rejected.
     async fn exchange(from: Option<&PeerTls>, to: Option<&PeerTls>) -> Result<&'static str, String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -392,7 +397,8 @@ mod tests {
             why.contains(&format!("it has the cluster key {}, and this node has {}", names[0], names[1])),
             "{why}"
         );
-        // The node `both` trusts the old cluster key, but presents a new key that the node `open` does not trust.
+        // The node `both` trusts the old cluster key, but presents a new key that the node `open` does not
+        // trust.
         assert!(exchange(Some(&open), Some(&both)).await.is_err());
         assert!(exchange(Some(&both), Some(&open)).await.is_err());
     }

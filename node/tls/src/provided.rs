@@ -1,4 +1,5 @@
-//! Certificates supplied by the operator: a server certificate for the node, and CAs for client certificates (mTLS).
+//! Certificates supplied by the operator: a server certificate for the node, and CAs for client certificates
+//! (mTLS).
 
 use balsa_wire::secrets;
 use std::io;
@@ -42,7 +43,8 @@ pub struct ServerCertificate {
     pub is_default: bool,
 }
 
-/// The certificate authorities that verify client certificates. Clients without a certificate may still connect.
+/// The certificate authorities that verify client certificates. Clients without a certificate may still
+/// connect.
 #[derive(Clone, Debug)]
 pub struct ClientCas(pub(crate) Arc<dyn ClientCertVerifier>);
 
@@ -95,8 +97,8 @@ impl ServerCertificate {
         }
     }
 
-    /// Returns the reason why this certificate is not sent to a client that connects to `name`, if there is one. `name`
-    /// is the client's SNI if `has_sni` is set, and the node's own address otherwise.
+    /// Returns the reason why this certificate is not sent to a client that connects to `name`, if there is
+    /// one. `name` is the client's SNI if `has_sni` is set, and the node's own address otherwise.
     pub(crate) fn fallback_reason(&self, name: &str, has_sni: bool, now: SystemTime) -> Option<String> {
         if self.serves(name, now) {
             return None;
@@ -147,7 +149,8 @@ impl ClientCas {
         verifier.allow_unauthenticated().build().map(ClientCas).map_err(io::Error::other)
     }
 
-    /// Returns the common name of a client certificate, if its chain is currently valid under one of these CAs.
+    /// Returns the common name of a client certificate, if its chain is currently valid under one of these
+    /// CAs.
     pub(crate) fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         let (own, between) = chain.split_first()?;
         self.0.verify_client_cert(own, between, UnixTime::now()).ok()?;

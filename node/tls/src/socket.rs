@@ -1,7 +1,7 @@
 //! A TCP stream that turns small vectored writes into a single plain write.
 //!
-//! hyper and rustls use vectored writes even for one slice. In the kernel, `writev` goes through the file layer, which
-//! costs more than copying a few hundred bytes and calling `send`.
+//! hyper and rustls use vectored writes even for one slice. In the kernel, `writev` goes through the file
+//! layer, which costs more than copying a few hundred bytes and calling `send`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Vectored writes up to this size are copied into one buffer. Most HTTP responses, including headers, and most peer
-/// messages fit.
+/// Vectored writes up to this size are copied into one buffer. Most HTTP responses, including headers, and
+/// most peer messages fit.
 const JOINED_BYTES: usize = 1024;
 
 /// A [`TcpStream`] that coalesces small vectored writes.

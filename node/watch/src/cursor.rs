@@ -1,7 +1,7 @@
 //! Cursors: a watcher's position in the stream of changes.
 //!
-//! A cursor reads from the ring buffer of recent changes if it can. Otherwise it returns [`Next::Behind`], and its
-//! owner calls [`Cursor::read_history`] on a thread that may block on the disk.
+//! A cursor reads from the ring buffer of recent changes if it can. Otherwise it returns [`Next::Behind`],
+//! and its owner calls [`Cursor::read_history`] on a thread that may block on the disk.
 
 use crate::event::{Event, EventKind, EventPool};
 use crate::filter::{Filter, Interest, LargePages, LastChange};
@@ -17,11 +17,11 @@ use tokio::sync::OwnedSemaphorePermit;
 const ROWS_MAX: usize = 1_000;
 /// The maximum number of events in one chunk of a revision that deleted all keys.
 const CHUNK_EVENTS_MAX: usize = 256;
-/// The approximate number of bytes of keys and values in a page of history. It is small because each of thousands of
-/// watchers may hold one.
+/// The approximate number of bytes of keys and values in a page of history. It is small because each of
+/// thousands of watchers may hold one.
 const PAGE_BYTES: usize = 32 << 10;
-/// The size of a page of history for a cursor that has a permit. Each page costs a handoff to another thread, so with
-/// small pages a watcher cannot keep up with large values.
+/// The size of a page of history for a cursor that has a permit. Each page costs a handoff to another thread,
+/// so with small pages a watcher cannot keep up with large values.
 const LARGE_PAGE_BYTES: usize = 768 << 10;
 
 /// A watcher's position in the stream of changes.
@@ -30,27 +30,28 @@ pub struct Cursor {
     filter: Filter,
     /// The watcher has received all events up to this revision.
     after: u64,
-    /// The first generation (version) of the registry of watch filters that includes this cursor's filter. Batches
-    /// built for an older generation may lack the cursor's changes.
+    /// The first generation (version) of the registry of watch filters that includes this cursor's filter.
+    /// Batches built for an older generation may lack the cursor's changes.
     generation: u64,
     last_change: LastChange,
-    /// Whether the cursor has reached the ring's head before. Until then it does not skip, so that a watch that starts
-    /// at a compacted revision is told so.
+    /// Whether the cursor has reached the ring's head before. Until then it does not skip, so that a watch
+    /// that starts at a compacted revision is told so.
     has_caught_up: bool,
     /// The sequence number of the next batch to read from the ring buffer.
     seq: u64,
-    /// Undelivered events read from the store's history. Together with `unfinished`, they cover all revisions up to
-    /// `page_through`.
+    /// Undelivered events read from the store's history. Together with `unfinished`, they cover all revisions
+    /// up to `page_through`.
     page: VecDeque<Revision>,
     page_through: u64,
     pool: EventPool,
     large_pages: LargePages,
     /// The permit for a large page, held until the page has been delivered.
     large_page: Option<OwnedSemaphorePermit>,
-    /// The changes read from history that come after the undelivered events in `page`, and whose previous values have
-    /// not been looked up yet.
+    /// The changes read from history that come after the undelivered events in `page`, and whose previous
+    /// values have not been looked up yet.
     unfinished: VecDeque<Arc<Event>>,
-    /// If the cursor is in the middle of a revision that deleted all keys: that revision, and the last key returned.
+    /// If the cursor is in the middle of a revision that deleted all keys: that revision, and the last key
+    /// returned.
     clearing: Option<(u64, Option<Bytes>)>,
 }
 
@@ -241,8 +242,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Adds previous values to the changes read from history, and moves them to the page of undelivered events until it
-    /// is full.
+    /// Adds previous values to the changes read from history, and moves them to the page of undelivered
+    /// events until it is full.
     fn finish_events(&mut self, view: &View) -> Result<(), HistoryError> {
         let mut bytes = 0;
         while bytes < self.page_bytes() {
@@ -297,7 +298,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Advances the cursor to the end of the page of events read from history, once all of them have been delivered.
+    /// Advances the cursor to the end of the page of events read from history, once all of them have been
+    /// delivered.
     fn finish_page(&mut self) {
         if self.page.is_empty() && self.unfinished.is_empty() {
             self.after = self.after.max(self.page_through);

@@ -9,7 +9,8 @@ use balsa_store::command::Value;
 use bytes::Bytes;
 use std::sync::OnceLock;
 
-/// A smaller value from the store may be a slice of a much larger buffer, such as a chunk of the overlay's arena.
+/// A smaller value from the store may be a slice of a much larger buffer, such as a chunk of the overlay's
+/// arena.
 const OWN_BUFFER_BYTES: usize = 8 << 10;
 
 /// A change of a key.
@@ -21,8 +22,8 @@ pub struct Event {
     pub key: Bytes,
     /// The kind of change.
     pub what: EventKind,
-    /// The key's previous value. `Some(None)` means that the key did not exist, and `None` that no watcher requested
-    /// the value.
+    /// The key's previous value. `Some(None)` means that the key did not exist, and `None` that no watcher
+    /// requested the value.
     pub prev: Option<Option<Value>>,
     /// The order of this change within its revision, as in [`balsa_store::Change`].
     pub nth: u32,
@@ -43,7 +44,8 @@ pub enum EventKind {
 }
 
 impl Event {
-    /// Creates an event. The key and small values are copied, so that [`Event::bytes`] covers all memory that the event keeps alive.
+    /// Creates an event. The key and small values are copied, so that [`Event::bytes`] covers all memory that
+    /// the event keeps alive.
     pub fn new(revision: u64, key: Bytes, what: EventKind, prev: Option<Option<Value>>) -> Event {
         let what = match what {
             EventKind::Put(value) => EventKind::Put(detach(value)),
@@ -53,8 +55,8 @@ impl Event {
         Event { revision, key, what, prev, nth: 0, written: Default::default(), before: None, pooled: None }
     }
 
-    /// Returns the serialised event, with or without the previous value. The result is cached, so only the first caller
-    /// runs `write`.
+    /// Returns the serialised event, with or without the previous value. The result is cached, so only the
+    /// first caller runs `write`.
     pub fn written(&self, with_prev: bool, write: impl FnOnce(&Event) -> Bytes) -> Bytes {
         self.written[usize::from(with_prev)].get_or_init(|| write(self)).clone()
     }

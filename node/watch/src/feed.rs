@@ -1,5 +1,5 @@
-//! The feed, the only writer of the watchers' ring buffer: reads new changes from the store, and groups them into
-//! batches.
+//! The feed, the only writer of the watchers' ring buffer: reads new changes from the store, and groups them
+//! into batches.
 
 use crate::event::{Event, EventKind};
 use crate::filter::{Interests, Wanted};
@@ -12,7 +12,8 @@ use std::sync::Arc;
 const ROWS_MAX: usize = 1_000;
 /// The maximum size of the changes in a batch, in bytes. A batch may exceed it to complete its last revision.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The maximum memory of a batch in bytes, including previous values. A batch may exceed it by its last event.
+/// The maximum memory of a batch in bytes, including previous values. A batch may exceed it by its last
+/// event.
 const BATCH_MEMORY_MAX: usize = 4 << 20;
 /// The approximate memory limit of the ring buffer, in bytes. Above it, the oldest batches are dropped.
 const RING_BYTES_MAX: usize = 16 << 20;
@@ -50,8 +51,8 @@ impl Feed {
         RingHead { seq: self.seq, revision: self.through }
     }
 
-    /// Returns whether half of the ring buffer has been replaced since this method last returned `true`. Idle watchers
-    /// must then be woken, or their next batch is overwritten.
+    /// Returns whether half of the ring buffer has been replaced since this method last returned `true`. Idle
+    /// watchers must then be woken, or their next batch is overwritten.
     pub fn is_half_replaced(&mut self) -> bool {
         let (batches, bytes) = self.since_half;
         let is_half_replaced = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
@@ -61,30 +62,30 @@ impl Feed {
         is_half_replaced
     }
 
-    /// Skips the feed (the ring buffer's writer) ahead to the revision of `view`. Cursors read older changes from the
-    /// store's history.
+    /// Skips the feed (the ring buffer's writer) ahead to the revision of `view`. Cursors read older changes
+    /// from the store's history.
     pub fn restart(&mut self, view: &View, interests: &Interests) {
         self.through = view.revision();
         interests.record_unknown_changes(self.through);
     }
 
-    /// Skips changes that are no longer available, for example after a snapshot. Cursors that needed them read history,
-    /// which reports the compaction.
+    /// Skips changes that are no longer available, for example after a snapshot. Cursors that needed them
+    /// read history, which reports the compaction.
     fn skip_ahead(&mut self, view: &View, interests: &Interests) -> FeedResult {
         self.restart(view, interests);
         FeedResult::Gap
     }
 
-    /// Puts the next batch of changes into the ring buffer. Consecutive empty batches are merged, so that they do not
-    /// evict an idle watcher's next batch.
+    /// Puts the next batch of changes into the ring buffer. Consecutive empty batches are merged, so that
+    /// they do not evict an idle watcher's next batch.
     pub fn follow(
         &mut self,
         ring: &Ring,
         view: &View,
         interests: &Interests,
     ) -> Result<FeedResult, HistoryError> {
-        // Read the filter registry's generation (version) before building the batch, so that watchers that register
-        // from now on read the store's history instead of this batch.
+        // Read the filter registry's generation (version) before building the batch, so that watchers that
+        // register from now on read the store's history instead of this batch.
         let generation = interests.begin_batch(self.through);
         if view.revision() <= self.through {
             return Ok(FeedResult::Nothing);

@@ -75,7 +75,8 @@ pub struct Filter {
     pub prev: bool,
 }
 
-/// The union of all watchers' filters. Changes of unwatched keys are not put into the ring buffer, and wake no watcher.
+/// The union of all watchers' filters. Changes of unwatched keys are not put into the ring buffer, and wake
+/// no watcher.
 #[derive(Default, Debug)]
 pub struct Interests(Mutex<Table>);
 
@@ -125,8 +126,9 @@ struct Group {
     last_change: LastChange,
 }
 
-/// An upper bound on the revision of the last change to a group's keys, among the revisions that the feed has covered.
-/// A cursor at or above it can skip to the ring's head, so an idle watcher does not inspect other watchers' events.
+/// An upper bound on the revision of the last change to a group's keys, among the revisions that the feed has
+/// covered. A cursor at or above it can skip to the ring's head, so an idle watcher does not inspect other
+/// watchers' events.
 ///
 /// The feed raises the bound before it publishes the head that includes a change.
 #[derive(Clone, Debug)]
@@ -152,8 +154,8 @@ impl LastChange {
 /// A watcher's registration in [`Interests`].
 #[derive(Clone, Debug)]
 pub struct Interest {
-    /// The first generation (version) of the registry of watch filters that includes this watcher's filter. Batches
-    /// built for an older generation may lack the watcher's changes.
+    /// The first generation (version) of the registry of watch filters that includes this watcher's filter.
+    /// Batches built for an older generation may lack the watcher's changes.
     pub generation: u64,
     /// Wakes the watcher for each batch that changes the watched keys.
     pub news: Arc<Notify>,
@@ -241,8 +243,8 @@ impl Interests {
         table.generation += u64::from(is_last || is_last_prev);
     }
 
-    /// Begins a batch of the changes above revision `after`, and returns its generation. The batch covers all watchers
-    /// registered so far. See [`Interest::generation`].
+    /// Begins a batch of the changes above revision `after`, and returns its generation. The batch covers all
+    /// watchers registered so far. See [`Interest::generation`].
     pub(crate) fn begin_batch(&self, after: u64) -> u64 {
         let mut table = self.lock();
         table.unset.drain(..).for_each(|last_change| last_change.0.store(after, Ordering::Release));
@@ -282,8 +284,8 @@ impl Interests {
                 Item::Event(event) => {
                     table.for_each_group(&event.key, |group| group.notify(batch.seq, &mut to_notify))
                 }
-                // The batch does not list the keys of a revision that deleted all keys or is too large for the ring
-                // buffer, so notify all watchers. Only the store's history has those keys.
+                // The batch does not list the keys of a revision that deleted all keys or is too large for
+                // the ring buffer, so notify all watchers. Only the store's history has those keys.
                 Item::Clear(_) | Item::Large(_) => {
                     table.for_all_groups(|group| group.notify(batch.seq, &mut to_notify));
                     break;
@@ -295,8 +297,8 @@ impl Interests {
         to_notify.iter().map(|(_, watchers)| watchers).sum()
     }
 
-    /// Notifies the watchers that have registered since the last call. A batch that was being prepared while they
-    /// registered may lack their changes, and they may have begun to wait before the batch was finished.
+    /// Notifies the watchers that have registered since the last call. A batch that was being prepared while
+    /// they registered may lack their changes, and they may have begun to wait before the batch was finished.
     pub fn notify_new_watchers(&self) {
         let newcomers = std::mem::take(&mut self.lock().newcomers);
         newcomers.iter().for_each(|news| news.notify_waiters());
@@ -309,8 +311,8 @@ impl Interests {
 }
 
 impl Table {
-    /// Calls `visit` for each group of watchers that watches `key`. This takes one lookup for the key, and one for each
-    /// prefix length.
+    /// Calls `visit` for each group of watchers that watches `key`. This takes one lookup for the key, and
+    /// one for each prefix length.
     fn for_each_group(&mut self, key: &[u8], mut visit: impl FnMut(&mut Group)) {
         self.keys.get_mut(key).into_iter().for_each(&mut visit);
         for length in self.lengths.range(..=key.len()).map(|(length, _)| *length) {

@@ -5,16 +5,19 @@
 //!   └──────────────── history, for cursors that are behind the ring ──────▲
 //! ```
 //!
-//! A [`Filter`] selects the changes that a watcher receives as [`Event`]s. The [`Feed`] reads new changes from the store once
-//! and caches them in the [`Ring`]. Each watcher has a [`Cursor`], which reads from the ring if it can, and from the store's
-//! history otherwise. A [`Multiplex`] schedules many cursors on one stream.
+//! A [`Filter`] selects the changes that a watcher receives as [`Event`]s. The [`Feed`] reads new changes
+//! from the store once and caches them in the [`Ring`]. Each watcher has a [`Cursor`], which reads from the
+//! ring if it can, and from the store's history otherwise. A [`Multiplex`] schedules many cursors on one
+//! stream.
 //!
-//! This crate starts no threads, reads no clock, and knows nothing of HTTP or Raft. The node and the simulator both drive it.
+//! This crate starts no threads, reads no clock, and knows nothing of HTTP or Raft. The node and the
+//! simulator both drive it.
 //!
 //! # Invariants
 //!
 //! - A watcher has a position instead of a queue, so a slow watcher does not accumulate events in memory.
-//! - A cursor returns each revision exactly once, complete and in order, whether it comes from the ring or from history.
+//! - A cursor returns each revision exactly once, complete and in order, whether it comes from the ring or
+//!   from history.
 
 pub mod filter;
 

@@ -1,9 +1,10 @@
 //! Multiplexing of many watches on one stream: fair scheduling and progress notifications.
 //!
-//! The watches take turns in *rounds*. All turns of a round read up to the same head of the ring, and each turn is bounded,
-//! so a watch that is catching up does not starve the others.
+//! The watches take turns in *rounds*. All turns of a round read up to the same head of the ring, and each
+//! turn is bounded, so a watch that is catching up does not starve the others.
 //!
-//! After a progress notification, a client resumes from its revision. Each watch that the notification covers must satisfy:
+//! After a progress notification, a client resumes from its revision. Each watch that the notification covers
+//! must satisfy:
 //! ```text
 //! resume_after <= revision <= cursor
 //! ```
@@ -16,14 +17,14 @@ use balsa_store::{HistoryError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The size limit of one watch's turn on the stream, as measured by [`Event::bytes`]. The turn ends with the revision
-/// that reaches the limit.
+/// The size limit of one watch's turn on the stream, as measured by [`Event::bytes`]. The turn ends with the
+/// revision that reaches the limit.
 const TURN_BYTES: usize = 768 << 10;
-/// The size limit of one revision's events on a watch stream, as measured by [`Event::bytes`]: about 16 MiB of keys and
-/// values.
+/// The size limit of one revision's events on a watch stream, as measured by [`Event::bytes`]: about 16 MiB
+/// of keys and values.
 const REVISION_BYTES_MAX: usize = 48 << 20;
-/// The maximum number of pages that one call of [`Multiplex::read_history`] reads. It reads more to complete a revision, so that
-/// only the running calls hold incomplete ones.
+/// The maximum number of pages that one call of [`Multiplex::read_history`] reads. It reads more to complete
+/// a revision, so that only the running calls hold incomplete ones.
 const PAGES_AT_ONCE: usize = 64;
 
 /// The watches of a stream, by their IDs.
@@ -41,7 +42,8 @@ pub struct Multiplex {
     is_behind: bool,
     /// The client has requested a progress notification for all watches, at this revision or a later one.
     awaited: Option<u64>,
-    /// Whether this round visits all watches, to determine if a progress notification for the whole stream can be sent.
+    /// Whether this round visits all watches, to determine if a progress notification for the whole stream
+    /// can be sent.
     is_progress_round: bool,
     /// Whether the client has a watch that is no longer served.
     has_abandoned: bool,
@@ -89,14 +91,15 @@ impl Multiplex {
         self.wake(id);
     }
 
-    /// Stops serving a watch without telling its client. The client would apply a progress notification for the whole stream
-    /// to this watch too, so none is sent from now on.
+    /// Stops serving a watch without telling its client. The client would apply a progress notification for
+    /// the whole stream to this watch too, so none is sent from now on.
     pub fn abandon(&mut self, id: i64) {
         self.remove(id);
         self.has_abandoned = true;
     }
 
-    /// Removes a watch, even while it is being served. The client must be told before it is sent anything else.
+    /// Removes a watch, even while it is being served. The client must be told before it is sent anything
+    /// else.
     pub fn remove(&mut self, id: i64) {
         if self.round.last() == Some(&id) {
             self.round.pop();
@@ -138,14 +141,14 @@ impl Multiplex {
             (Some(revision), self.is_progress_round && revision <= self.head.revision);
     }
 
-    /// Returns whether a progress notification for the whole stream is pending. If so, the stream's owner must begin a
-    /// round whenever the ring buffer's head moves, even without events.
+    /// Returns whether a progress notification for the whole stream is pending. If so, the stream's owner
+    /// must begin a round whenever the ring buffer's head moves, even without events.
     pub fn owes_progress(&self) -> bool {
         self.awaited.is_some()
     }
 
-    /// Begins the next scheduling round, after [`Multiplex::next`] has ended the previous one. Returns whether the
-    /// round has any work.
+    /// Begins the next scheduling round, after [`Multiplex::next`] has ended the previous one. Returns
+    /// whether the round has any work.
     pub fn begin_round(&mut self, head: RingHead) -> bool {
         assert!(self.round.is_empty(), "a round begins before the turns of {:?}", self.round);
         self.head = head;
@@ -179,11 +182,12 @@ impl Multiplex {
         resume_after.map(|_| Step::Progress(None, through))
     }
 
-    /// Reads the history of a watch that is behind, and continues the round. Returns the steps taken, which the owner
-    /// must carry out in order before it calls [`Multiplex::next`] again. May read the disk.
+    /// Reads the history of a watch that is behind, and continues the round. Returns the steps taken, which
+    /// the owner must carry out in order before it calls [`Multiplex::next`] again. May read the disk.
     ///
-    /// Many watches fall behind together when a client reconnects. One call serves as many of them as fit into one turn,
-    /// because a handoff to a thread that may block costs more than reading a quiet watch's history.
+    /// Many watches fall behind together when a client reconnects. One call serves as many of them as fit
+    /// into one turn, because a handoff to a thread that may block costs more than reading a quiet watch's
+    /// history.
     pub fn read_history(&mut self, id: i64, ring: &Ring, view: &View) -> Vec<Step> {
         let (mut steps, mut pages, mut bytes) = (Vec::new(), 0, 0);
         let mut next = Some(Step::ReadHistory(id));
@@ -262,7 +266,8 @@ impl Multiplex {
 }
 
 impl Watch {
-    /// Returns whether the client could resume this watch after `revision` without missing or repeating events.
+    /// Returns whether the client could resume this watch after `revision` without missing or repeating
+    /// events.
     fn is_at(&self, revision: u64) -> bool {
         self.resume_after <= revision && revision <= self.cursor.after()
     }

@@ -1,7 +1,8 @@
 //! A ring buffer of the newest changes, written by one thread and shared by all watchers.
 //!
-//! Batches are numbered. An empty batch may later be extended to further revisions. A reader that falls behind finds its
-//! batch overwritten or evicted, and reads history instead. Readers and the writer never block each other.
+//! Batches are numbered. An empty batch may later be extended to further revisions. A reader that falls
+//! behind finds its batch overwritten or evicted, and reads history instead. Readers and the writer never
+//! block each other.
 
 use crate::event::Event;
 use arc_swap::ArcSwapOption;
@@ -42,7 +43,8 @@ pub enum Item {
     Event(Arc<Event>),
     /// All keys were deleted at this revision. The deleted keys must be read from the store's history.
     Clear(u64),
-    /// The previous values at this revision are too large for the ring, and must be read from history in chunks.
+    /// The previous values at this revision are too large for the ring, and must be read from history in
+    /// chunks.
     Large(u64),
 }
 
@@ -87,8 +89,8 @@ impl Ring {
         self.slot(seq).load_full().filter(|batch| batch.seq == seq)
     }
 
-    /// Returns the number of the batch that contains the revision after `after`, if the ring has it. `newest` is the number
-    /// of the newest batch.
+    /// Returns the number of the batch that contains the revision after `after`, if the ring has it. `newest`
+    /// is the number of the newest batch.
     pub fn seek(&self, newest: u64, after: u64) -> Option<u64> {
         let oldest = newest.saturating_sub(self.slots.len() as u64 - 1);
         for seq in (oldest..=newest).rev() {

@@ -1,5 +1,5 @@
-//! Model-based tests: whether it reads the ring buffer or the store's history, each watcher gets its changes exactly
-//! once, complete and in order.
+//! Model-based tests: whether it reads the ring buffer or the store's history, each watcher gets its changes
+//! exactly once, complete and in order.
 
 use crate::{Cursor, EventKind, Feed, FeedResult, Filter, Interests, Keys, Multiplex, Next, Ring, multiplex};
 use balsa_store::command::{self, Clear, Command, Compact, Delete, DeleteRange, Operation, Put, Value};
@@ -267,8 +267,8 @@ fn a_clear_of_very_many_keys_comes_in_pieces_without_duplicates() {
     assert_eq!(keys, (0..1_000).map(|n| Bytes::from(format!("k/{n:04}"))).collect::<Vec<_>>());
 }
 
-/// Large previous values must be read in chunks, whether many keys are deleted at one revision or one key at each of
-/// many revisions.
+/// Large previous values must be read in chunks, whether many keys are deleted at one revision or one key at
+/// each of many revisions.
 #[test]
 fn large_previous_values_are_read_piece_by_piece() {
     const KEYS: usize = 40;

@@ -12,12 +12,13 @@ use verdict::{Verdict, conclude};
 
 /// Runs an acceptance test with real processes.
 ///
-/// The last line of the output is the verdict. Exit codes: 0 if the test passed; 1 if it failed; 3 if only a measurement
-/// missed its limit, which can happen on a busy machine.
+/// The last line of the output is the verdict. Exit codes: 0 if the test passed; 1 if it failed; 3 if only a
+/// measurement missed its limit, which can happen on a busy machine.
 #[derive(Parser)]
 #[command(bin_name = "tests/run")]
 struct Args {
-    /// Run the short form of the test, which takes one or two minutes. Tests that are always short ignore this flag.
+    /// Run the short form of the test, which takes one or two minutes. Tests that are always short ignore
+    /// this flag.
     #[arg(long, global = true)]
     quick: bool,
     #[command(subcommand)]
@@ -34,71 +35,85 @@ enum Suite {
     UserInput(suites::user_input::Arguments),
     /// Checks the CLI's output in a terminal, and that its output in a pipe matches the released build's.
     CliOutput(suites::user_input::Arguments),
-    /// Checks backward compatibility with the released builds. Quick: one upgrade and rollback for each release.
+    /// Checks backward compatibility with the released builds. Quick: one upgrade and rollback for each
+    /// release.
     Released(suites::released::Arguments),
-    /// Checks a node against the OpenAPI document, with its examples and with schemathesis. Quick: fewer requests.
+    /// Checks a node against the OpenAPI document, with its examples and with schemathesis. Quick: fewer
+    /// requests.
     Openapi(suites::openapi::Arguments),
     /// Sends the same random etcd API calls to etcd and to Balsa, and compares the responses.
     EtcdSame(suites::etcd_same::Arguments),
-    /// Checks that etcd's Go client keeps its leases and gets no timeouts while a follower is partitioned. Needs root and Go.
+    /// Checks that etcd's Go client keeps its leases and gets no timeouts while a follower is partitioned.
+    /// Needs root and Go.
     EtcdPartition,
     /// Runs etcd's load generator against three Balsa nodes and three etcd nodes. Quick: shorter loads.
     EtcdBench(suites::etcd_bench::Arguments),
-    /// Sends the load of a large Kubernetes cluster to three Balsa nodes and then to three etcd nodes, and compares CPU
-    /// time, latency, memory and disk use. Needs 15 GB of disk. Quick: a small store and a short load.
+    /// Sends the load of a large Kubernetes cluster to three Balsa nodes and then to three etcd nodes, and
+    /// compares CPU time, latency, memory and disk use. Needs 15 GB of disk. Quick: a small store and a short
+    /// load.
     KubernetesLoad(suites::kubernetes_load::Arguments),
     /// Kills random nodes with SIGKILL during writes.
     CrashLoop(suites::crash_loop::Arguments),
-    /// Stops the leader under load, with SIGKILL and then with SIGTERM, and checks that it is replaced in time.
+    /// Stops the leader under load, with SIGKILL and then with SIGTERM, and checks that it is replaced in
+    /// time.
     Failover(suites::failover::Arguments),
     /// Measures memory, disk space and crash recovery time with a million keys, and then with ten million.
     MillionKeys(suites::many_keys::Arguments),
-    /// Checks that the space of overwritten and deleted values is reclaimed. Needs 10 GB of disk. Quick: a twentieth of
-    /// the keys, with lower limits.
+    /// Checks that the space of overwritten and deleted values is reclaimed. Needs 10 GB of disk. Quick: a
+    /// twentieth of the keys, with lower limits.
     DiskGrowth(suites::disk_growth::Arguments),
-    /// Grows a cluster from one node to five and shrinks it under load, with a wiped disk and a replaced node.
+    /// Grows a cluster from one node to five and shrinks it under load, with a wiped disk and a replaced
+    /// node.
     Membership(suites::membership::Arguments),
-    /// Injects faults into nodes in separate network namespaces, and checks the client histories. Needs root. Quick: one
-    /// minute of shorter faults.
+    /// Injects faults into nodes in separate network namespaces, and checks the client histories. Needs root.
+    /// Quick: one minute of shorter faults.
     Nemesis(suites::nemesis::Arguments),
     /// Compares the throughput of puts and gets with that of a plain HTTP server and of etcd.
     ///
-    /// If etcd is not on the PATH, set `BALSA_ETCD` to its binary. The quick form uses shorter loads, and does not require etcd.
+    /// If etcd is not on the PATH, set `BALSA_ETCD` to its binary. The quick form uses shorter loads, and
+    /// does not require etcd.
     BenchRatio(suites::bench_ratio::Arguments),
     /// Measures throughput while one follower is dead, and while its disk stalls. Quick: shorter rounds.
     SlowFollower(suites::slow_follower::Arguments),
     /// Checks that writes do not stall while many leases expire at once, and measures how late leases expire.
     Leases(suites::leases::Arguments),
-    /// Runs the linearizability checker on large histories, and on those with known verdicts in `BALSA_TESTDATA`.
+    /// Runs the linearizability checker on large histories, and on those with known verdicts in
+    /// `BALSA_TESTDATA`.
     Histories,
     /// Injects pairs of partial faults, and checks linearizability, watches, leases, memory and status.
     Degraded(suites::degraded::Arguments),
-    /// Checks that a cluster keeps its throughput at twice the saturating load, and rejects the excess quickly.
+    /// Checks that a cluster keeps its throughput at twice the saturating load, and rejects the excess
+    /// quickly.
     Overload(suites::overload::Arguments),
-    /// Measures how quickly a lock passes to the next client when its holder releases it or dies. Quick: fewer handovers.
+    /// Measures how quickly a lock passes to the next client when its holder releases it or dies. Quick:
+    /// fewer handovers.
     Locks,
-    /// Overwrites 10,000 keys, and checks that log, store and memory stop growing. Quick: the nodes keep less history.
+    /// Overwrites 10,000 keys, and checks that log, store and memory stop growing. Quick: the nodes keep less
+    /// history.
     Soak(suites::soak::Arguments),
     /// Measures the duration of backups under load and their effect on puts, and restores one.
     Backup(suites::backup::Arguments),
-    /// Checks scheduled backups against a real SeaweedFS: their schedule and memory under load, restores, encryption,
-    /// retention, and failures of nodes and of the store. Needs 8 GB of disk. Quick: less data and a shorter load.
+    /// Checks scheduled backups against a real SeaweedFS: their schedule and memory under load, restores,
+    /// encryption, retention, and failures of nodes and of the store. Needs 8 GB of disk. Quick: less data
+    /// and a shorter load.
     BackupObjects(suites::backup_objects::Arguments),
-    /// Measures watch latency and the cost of many watchers. Quick: shorter, and no latency limit for a single watcher.
+    /// Measures watch latency and the cost of many watchers. Quick: shorter, and no latency limit for a
+    /// single watcher.
     Watch(suites::watch::Arguments),
     /// Sends malformed and oversized requests. Quick: fewer repetitions.
     BadInput(suites::bad_input::Arguments),
-    /// Checks that `KUBECONFIG` names an API server, without connecting to it. Scripts run this before kubectl or helm.
+    /// Checks that `KUBECONFIG` names an API server, without connecting to it. Scripts run this before
+    /// kubectl or helm.
     Kubeconfig,
     /// Checks that the chart passes lint, renders as recorded, and is accepted by the API server.
     K8sChart,
-    /// Runs a node against the real Kubernetes API server, and checks TLS, the service account's permissions, and the
-    /// rotation of its token and CA.
+    /// Runs a node against the real Kubernetes API server, and checks TLS, the service account's permissions,
+    /// and the rotation of its token and CA.
     K8sAccount,
     /// Runs the `balsa-deploy` commands on a cluster installed from that tool's rendered manifests.
     K8sDeploy,
-    /// Runs `helm install`, `helm test`, curl through port-forwards, `deploy/kind-up`, and the failover Job. Quick: only
-    /// `helm install`, curl, and `helm test` with one deletion.
+    /// Runs `helm install`, `helm test`, curl through port-forwards, `deploy/kind-up`, and the failover Job.
+    /// Quick: only `helm install`, curl, and `helm test` with one deletion.
     K8sInstall,
     /// Checks metrics, alerts and the dashboard with a real Prometheus.
     K8sMetrics,
@@ -110,30 +125,35 @@ enum Suite {
     BenchEveryday,
     /// Runs one of the security tests. `tests/run security` runs all of them.
     Security(suites::security::Arguments),
-    /// Checks that unauthenticated clients are rejected, and that key rotation and an upgrade from the released chart fail
-    /// no authorized request. Quick: no upgrade.
+    /// Checks that unauthenticated clients are rejected, and that key rotation and an upgrade from the
+    /// released chart fail no authorized request. Quick: no upgrade.
     K8sSecurity,
-    /// Deletes the namespace of a cluster with scheduled backups, and installs the same values. Quick: no restore with the
-    /// plugin, and only S3.
+    /// Deletes the namespace of a cluster with scheduled backups, and installs the same values. Quick: no
+    /// restore with the plugin, and only S3.
     K8sBackup,
-    /// Kills leaders, removes Pods, volumes and nodes, and scales up and down, all under load. Quick: fewer rounds, and no nodes.
+    /// Kills leaders, removes Pods, volumes and nodes, and scales up and down, all under load. Quick: fewer
+    /// rounds, and no nodes.
     K8sHeal(suites::k8s_failover::Arguments),
-    /// Removes two of three members and their volumes, and checks the alert and `recover`. Quick: no wait for the alert.
+    /// Removes two of three members and their volumes, and checks the alert and `recover`. Quick: no wait for
+    /// the alert.
     K8sQuorumLoss,
-    /// Runs a rolling restart and upgrades under load, the last one to a higher feature level. Quick: one image upgrade.
+    /// Runs a rolling restart and upgrades under load, the last one to a higher feature level. Quick: one
+    /// image upgrade.
     K8sUpgrade,
-    /// Manages a cluster with the operator, under load and with faults. Quick: the installation and one rollout.
+    /// Manages a cluster with the operator, under load and with faults. Quick: the installation and one
+    /// rollout.
     K8sOperator(suites::k8s_operator::Arguments),
-    /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a tight quota. Then undoes
-    /// a clear by the runbook. Quick: fewer rounds, and no timing.
+    /// Pastes the commands that undo random operations, among other writes, leader kills, interruptions and a
+    /// tight quota. Then undoes a clear by the runbook. Quick: fewer rounds, and no timing.
     Undo(suites::undo::Arguments),
-    /// Applies 5,000 keys 50 times, with leader kills and a competing writer, while `balsa sync` and a watcher follow. Quick: 10
-    /// times.
+    /// Applies 5,000 keys 50 times, with leader kills and a competing writer, while `balsa sync` and a
+    /// watcher follow. Quick: 10 times.
     ConfigFlow,
     /// Makes the calls of the suite `clients` with the Rust client.
     #[command(hide = true)]
     ClientDriver,
-    /// Among 20 callers, `balsa top` names the one that rewrites a large key and the one that lists a large prefix
+    /// Among 20 callers, `balsa top` names the one that rewrites a large key and the one that lists a large
+    /// prefix
     NoisyClient,
 }
 
@@ -201,7 +221,8 @@ fn run(suite: impl Future<Output = Outcome<impl Into<Verdict>>>) -> Outcome<Verd
     runtime.context("start a runtime")?.block_on(suite).map(Into::into)
 }
 
-/// Runs a latency test on a single thread, so that cross-thread wakeups in the clients do not add to the measurements.
+/// Runs a latency test on a single thread, so that cross-thread wakeups in the clients do not add to the
+/// measurements.
 fn run_on_one_thread(suite: impl Future<Output = Outcome<Verdict>>) -> Outcome<Verdict> {
     suites::bench_ratio::runtime()?.block_on(suite)
 }

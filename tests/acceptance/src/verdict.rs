@@ -3,8 +3,8 @@
 use balsa_harness::failure::Outcome;
 use std::process::ExitCode;
 
-/// The exit code if the only failure is a measurement that missed its limit. Machines stall now and then, so a single miss
-/// does not prove anything.
+/// The exit code if the only failure is a measurement that missed its limit. Machines stall now and then, so
+/// a single miss does not prove anything.
 pub(crate) const EXIT_MISSED: u8 = 3;
 
 /// The result of a test that found no errors.
@@ -60,7 +60,8 @@ pub(crate) fn conclude(name: &str, outcome: Outcome<impl Into<Verdict>>) -> Exit
             ExitCode::from(EXIT_MISSED)
         }
         Err(why) => {
-            // The failure message may have several lines, but the last line of output must be the test's verdict.
+            // The failure message may have several lines, but the last line of output must be the test's
+            // verdict.
             println!("{why}");
             let first = why.0.lines().next().unwrap_or_default();
             println!("{name}: FAIL {first}");

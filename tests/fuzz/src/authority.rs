@@ -9,7 +9,8 @@ use tokio::io::AsyncReadExt;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Checks that the output does not depend on how the input is split, and that filtering twice changes nothing more.
+/// Checks that the output does not depend on how the input is split, and that filtering twice changes nothing
+/// more.
 pub(crate) fn feed() -> Box<dyn FnMut(&mut Random)> {
     Box::new(|random| {
         let input = connection(random);

@@ -1,5 +1,5 @@
-//! Fuzz targets for credentials: cluster key files and signed tokens. Each run generates a new key, so in rare cases a
-//! failure does not replay.
+//! Fuzz targets for credentials: cluster key files and signed tokens. Each run generates a new key, so in
+//! rare cases a failure does not replay.
 
 use super::mutate;
 use crate::random::Random;

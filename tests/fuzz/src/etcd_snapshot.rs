@@ -5,8 +5,8 @@ use crate::random::Random;
 use balsa_etcd_snapshot::testing::{Builder, PAGE_BYTES, encode_revision, etcd_3_6, seal};
 use balsa_etcd_snapshot::{Change, Error, Snapshot};
 
-/// Feeds the reader snapshots in which a few pages are mutated. The other pages stay in place, because shifting them would
-/// make nearly every case fail at the first page number.
+/// Feeds the reader snapshots in which a few pages are mutated. The other pages stay in place, because
+/// shifting them would make nearly every case fail at the first page number.
 pub(crate) fn files() -> Box<dyn FnMut(&mut Random)> {
     let mut builder = Builder::default();
     for revision in 2..24 {

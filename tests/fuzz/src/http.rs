@@ -1,5 +1,5 @@
-//! Fuzz target for the HTTP API. Sends requests with arbitrary methods, targets, headers and bodies to an API whose
-//! store applies writes immediately.
+//! Fuzz target for the HTTP API. Sends requests with arbitrary methods, targets, headers and bodies to an API
+//! whose store applies writes immediately.
 
 use super::mutate;
 use crate::random::Random;
@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// The maximum size of a response in bytes. The largest is the metrics page, which has a fixed set of series for each route.
+/// The maximum size of a response in bytes. The largest is the metrics page, which has a fixed set of series
+/// for each route.
 const RESPONSE_BYTES_MAX: usize = 320 << 10;
 
 const METHODS: [&str; 7] = ["GET", "PUT", "DELETE", "POST", "HEAD", "PATCH", "put"];
@@ -180,7 +181,8 @@ fn status() -> Status {
     }
 }
 
-/// Generates a request from valid and malformed parts. Returns `None` if the result is not representable in HTTP.
+/// Generates a request from valid and malformed parts. Returns `None` if the result is not representable in
+/// HTTP.
 fn request(random: &mut Random) -> Option<Request<Full<Bytes>>> {
     let part = |random: &mut Random, of: &[&str], bent_per_mille| {
         if random.chance(bent_per_mille) {

@@ -1,9 +1,9 @@
 //! A mutation-based fuzzer for every parser of untrusted bytes from peers, clients and files.
 //!
-//! The case number seeds all random choices: the valid input to start from, the mutations ([`mutate`]), and the call to
-//! the target ([`targets`]). A target must not panic, allocate more than its [`Target::bytes_max`] or run for seconds,
-//! and it must be able to re-encode any input that it accepts. Checksums are recomputed after mutation, because they
-//! would otherwise reject nearly every input.
+//! The case number seeds all random choices: the valid input to start from, the mutations ([`mutate`]), and
+//! the call to the target ([`targets`]). A target must not panic, allocate more than its
+//! [`Target::bytes_max`] or run for seconds, and it must be able to re-encode any input that it accepts.
+//! Checksums are recomputed after mutation, because they would otherwise reject nearly every input.
 
 mod authority;
 mod credentials;

@@ -1,7 +1,8 @@
-//! The fuzzer's command line, for example `fuzz --seconds 60`. A failing case prints the command that replays it.
+//! The fuzzer's command line, for example `fuzz --seconds 60`. A failing case prints the command that replays
+//! it.
 //!
-//! Each target runs in a child process that records each case number before running it, so the fuzzer can also identify
-//! cases that abort the process by exhausting memory or the stack.
+//! Each target runs in a child process that records each case number before running it, so the fuzzer can
+//! also identify cases that abort the process by exhausting memory or the stack.
 
 use balsa_fuzz::{self as fuzz, targets};
 use clap::Parser;

@@ -177,8 +177,8 @@ fn messages() -> Box<dyn FnMut(&mut Random)> {
     let seeds: Vec<Vec<u8>> = all.iter().map(|message| message::encode(message).to_vec()).collect();
     Box::new(move |random| {
         let Ok(message) = message::decode(Bytes::from(mutate::bytes(random, &seeds))) else { return };
-        // A decoded peer message must survive another encode and decode. Its bytes may differ from the input, because
-        // decoding drops some numbers.
+        // A decoded peer message must survive another encode and decode. Its bytes may differ from the input,
+        // because decoding drops some numbers.
         let again = message::decode(message::encode(&message)).expect("it was encoded here");
         assert_eq!(message, again);
         if let PeerMessage::Raft(Message { body: Body::Append { entries, .. }, .. }) = message {
@@ -375,8 +375,8 @@ fn memberships() -> Box<dyn FnMut(&mut Random)> {
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 0xc1, node: 0xa1 };
 const SEGMENT_BYTES: u64 = 16 << 10;
-/// The offset of the first batch in a log segment, and the length of a batch's header (`node/log/src/segment.rs`,
-/// `batch.rs`).
+/// The offset of the first batch in a log segment, and the length of a batch's header
+/// (`node/log/src/segment.rs`, `batch.rs`).
 const SEGMENT_HEADER_BYTES: usize = 4096;
 const BATCH_HEADER_BYTES: usize = 64;
 

@@ -1,8 +1,9 @@
-//! Locates the Balsa binaries and the disk fault library, built from this source tree in the same profile as the test.
+//! Locates the Balsa binaries and the disk fault library, built from this source tree in the same profile as
+//! the test.
 //!
-//! Cargo only provides a binary's path to tests of the same package, and does not build the binaries when only this
-//! package is tested. This module therefore looks in Cargo's target directory, and builds any binary that is missing or
-//! older than its sources. `BALSA_NODE` and `BALSA_CLI` override the paths.
+//! Cargo only provides a binary's path to tests of the same package, and does not build the binaries when
+//! only this package is tested. This module therefore looks in Cargo's target directory, and builds any
+//! binary that is missing or older than its sources. `BALSA_NODE` and `BALSA_CLI` override the paths.
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::workspace;
@@ -82,7 +83,8 @@ pub fn scratch() -> Outcome<PathBuf> {
     Ok(folder)
 }
 
-/// Returns the directory with `balsa` and `balsa-node` of a released version, if `tests/released/build` has made it.
+/// Returns the directory with `balsa` and `balsa-node` of a released version, if `tests/released/build` has
+/// made it.
 pub fn released(version: &str) -> Outcome<Option<PathBuf>> {
     let folder = profile_folder()?.with_file_name("released").join(version);
     Ok(folder.join("balsa-node").is_file().then_some(folder))
@@ -140,8 +142,8 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
     let Artifact { name, package, .. } = artifact;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    // Cargo sets these variables for the running test. The build script of `ring` watches them, so inheriting them would
-    // rebuild most of the workspace, and replace the test's own executable.
+    // Cargo sets these variables for the running test. The build script of `ring` watches them, so inheriting
+    // them would rebuild most of the workspace, and replace the test's own executable.
     for (variable, _) in std::env::vars_os() {
         let text = variable.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -155,7 +157,8 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
         command.arg("--profile").arg(profile);
     }
     if profile.is_none() && !name.ends_with(".so") {
-        // With a test among the targets, the features are those of `cargo test --workspace`, so that build is reused.
+        // With a test among the targets, the features are those of `cargo test --workspace`, so that build is
+        // reused.
         command.args(["--workspace", "--bin", name, "--test", "system"]);
     } else {
         command.args(["--package", package]);
@@ -164,8 +167,8 @@ fn build(profile_folder: &Path, artifact: &Artifact) -> Outcome<()> {
     ensure(status.success(), || format!("cargo could not build {package}: {status}"))
 }
 
-/// Returns whether a binary is at least as new as all its sources. Uses the dep-info file that `cargo build` writes
-/// next to the binary. `cargo test` writes none, in which case all files in `sources` are checked.
+/// Returns whether a binary is at least as new as all its sources. Uses the dep-info file that `cargo build`
+/// writes next to the binary. `cargo test` writes none, in which case all files in `sources` are checked.
 fn is_fresh(binary: &Path, sources: &[&str]) -> bool {
     let modified = |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified());
     let Ok(built) = modified(binary) else { return false };

@@ -1,9 +1,9 @@
-//! A test cluster of real node processes, each with its own data directory on a real disk. The nodes run on loopback or
-//! in separate network namespaces.
+//! A test cluster of real node processes, each with its own data directory on a real disk. The nodes run on
+//! loopback or in separate network namespaces.
 //!
-//! [`Cluster`] polls for conditions instead of sleeping, and observes nodes only through their HTTP API. Dropping it
-//! kills the processes and removes their directories. If the test is panicking, it first prints the tail of each node's
-//! log.
+//! [`Cluster`] polls for conditions instead of sleeping, and observes nodes only through their HTTP API.
+//! Dropping it kills the processes and removes their directories. If the test is panicking, it first prints
+//! the tail of each node's log.
 
 use crate::binary;
 use crate::disk_faults::{self, FaultyDisk};
@@ -24,8 +24,8 @@ use tempfile::TempDir;
 
 /// The default timeout for waiting on a condition. It is generous enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Arguments for a test that asserts that there is no election. On a busy machine, a disk can stall for longer than the default
-/// election timeout, and the leader then rightly steps down.
+/// Arguments for a test that asserts that there is no election. On a busy machine, a disk can stall for
+/// longer than the default election timeout, and the leader then rightly steps down.
 pub const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout-ms", "5000", "--request-timeout-ms", "20000"];
 /// How often to check a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,8 +41,8 @@ pub struct Node {
     pub process: Process,
     /// The node's client address, as `host:port`.
     pub address: String,
-    // This field is declared after the node's process, so that the process is killed before its file system is
-    // unmounted.
+    // This field is declared after the node's process, so that the process is killed before its file system
+    // is unmounted.
     small_disk: Option<SmallDisk>,
 }
 
@@ -56,7 +56,8 @@ pub enum Disks {
     Normal,
     /// This machine's disk, with injectable stalls and errors for each node ([`Cluster::disk`]).
     Faulty,
-    /// Each node has its own small file system, which can be filled ([`Cluster::small_disk`]) and made to stall or fail.
+    /// Each node has its own small file system, which can be filled ([`Cluster::small_disk`]) and made to
+    /// stall or fail.
     Small,
 }
 
@@ -69,14 +70,16 @@ pub struct Cluster {
     disks: Disks,
     /// The namespaced network, or `None` if all nodes are on loopback.
     network: Option<Network>,
-    // This field is declared after the nodes, so that their processes are killed before the cluster's directory is
-    // removed.
+    // This field is declared after the nodes, so that their processes are killed before the cluster's
+    // directory is removed.
     folder: TempDir,
-    /// The admin token for requests to nodes that are added later. If `None`, a token is signed with the cluster key.
+    /// The admin token for requests to nodes that are added later. If `None`, a token is signed with the
+    /// cluster key.
     token: Option<String>,
 }
 
-/// Returns the path of the cluster key that these node arguments specify, directly or through a settings file.
+/// Returns the path of the cluster key that these node arguments specify, directly or through a settings
+/// file.
 fn key_of(arguments: &[String]) -> Option<PathBuf> {
     let after = |flag: &str| {
         let at = arguments.iter().position(|argument| argument == flag)?;
@@ -101,8 +104,8 @@ impl Cluster {
         Cluster::start_build(binary::node()?, disks, count, arguments).await
     }
 
-    /// Starts a cluster from the given `balsa-node` binary on the given kind of disk, and waits until all nodes are
-    /// ready.
+    /// Starts a cluster from the given `balsa-node` binary on the given kind of disk, and waits until all
+    /// nodes are ready.
     pub async fn start_build(
         binary: PathBuf,
         disks: Disks,
@@ -119,8 +122,8 @@ impl Cluster {
         Err(Failure(format!("ports were already in use in all of {START_ATTEMPTS} attempts to start")))
     }
 
-    /// Starts a cluster with each node in its own namespace of `network`. The network may have spare namespaces for
-    /// nodes that join later.
+    /// Starts a cluster with each node in its own namespace of `network`. The network may have spare
+    /// namespaces for nodes that join later.
     pub async fn start_in(
         network: Network,
         disks: Disks,
@@ -226,8 +229,8 @@ impl Cluster {
         self.add(&peer_address, &["--join".to_string(), url])
     }
 
-    /// Starts another node, which joins through node `by` and has a proxy in front of its peer port. The proxy breaks
-    /// snapshot streams at the byte counts in `cuts`; see [`Proxy::start`].
+    /// Starts another node, which joins through node `by` and has a proxy in front of its peer port. The
+    /// proxy breaks snapshot streams at the byte counts in `cuts`; see [`Proxy::start`].
     pub async fn join_behind_proxy(&mut self, by: usize, cuts: &[u64]) -> Outcome<(usize, Proxy)> {
         let url = format!("http://{}", self.address(by));
         let peer_address = format!("127.0.0.1:{}", ports::free()?);
@@ -236,8 +239,8 @@ impl Cluster {
         Ok((self.add(&peer_address, &place)?, proxy))
     }
 
-    /// Starts another node in member slot `slot`, which serves clients at `address` and joins through node `by`.
-    /// Returns the new node's number.
+    /// Starts another node in member slot `slot`, which serves clients at `address` and joins through node
+    /// `by`. Returns the new node's number.
     pub fn join_as(&mut self, by: usize, slot: u32, address: &str) -> Outcome<usize> {
         let url = format!("http://{}", self.address(by));
         let peer_address = free_address()?;
@@ -245,8 +248,8 @@ impl Cluster {
         self.add_at(address.to_string(), &peer_address, &place)
     }
 
-    /// Starts another node in member slot `slot`, with the same `--initial-peers` as node 0. Returns the new node's
-    /// number.
+    /// Starts another node in member slot `slot`, with the same `--initial-peers` as node 0. Returns the new
+    /// node's number.
     pub fn add_non_initial_member(&mut self, slot: u32) -> Outcome<usize> {
         let initial_members = self.argument(0, "--initial-peers")?;
         let peer_address = free_address()?;
@@ -298,7 +301,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a second process on the data directory of node `of`, with its own addresses. Returns its number.
+    /// Starts a second process on the data directory of node `of`, with its own addresses. Returns its
+    /// number.
     pub fn start_duplicate(&mut self, of: usize) -> Outcome<usize> {
         let spec = self.nodes[of].process.spec().clone();
         let address = format!("127.0.0.1:{}", ports::free()?);
@@ -390,8 +394,8 @@ impl Cluster {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].process.pid().is_some()).collect()
     }
 
-    /// Switches the harness to an admin token that is stored in the cluster. Unlike a token signed with the cluster
-    /// key, it stays valid when the nodes' clocks are wrong.
+    /// Switches the harness to an admin token that is stored in the cluster. Unlike a token signed with the
+    /// cluster key, it stays valid when the nodes' clocks are wrong.
     pub async fn use_own_token(&mut self) -> Outcome<()> {
         self.request_ok(0, Request::put("/v1/roles/admin", "{\"members\":[\"tests\"]}")).await?;
         let asked = Request { method: "POST", ..Request::put("/v1/tokens", "{\"name\":\"tests\"}") };
@@ -490,7 +494,8 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all running nodes have applied the same entries. Fails if digests differ at the same index.
+    /// Waits until all running nodes have applied the same entries. Fails if digests differ at the same
+    /// index.
     pub async fn wait_until_digests_agree(&self) -> Outcome<(u64, String)> {
         eventually("all nodes at the same applied index", WAIT_TIMEOUT, async || {
             let mut states = Vec::new();
@@ -560,8 +565,8 @@ pub async fn eventually<T>(
     eventually_at(POLL_INTERVAL, what, timeout, look).await
 }
 
-/// Polls a condition until it returns `Some` or times out, with a custom `pause` between calls. Use this instead of
-/// [`eventually`] when frequent polling would slow down the system under test.
+/// Polls a condition until it returns `Some` or times out, with a custom `pause` between calls. Use this
+/// instead of [`eventually`] when frequent polling would slow down the system under test.
 pub async fn eventually_at<T>(
     pause: Duration,
     what: &str,

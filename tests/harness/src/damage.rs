@@ -49,8 +49,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes and flushes until every node has released its first log entries, so that no log can rebuild a store. The nodes
-    /// need the settings [`SHORT_LOG`].
+    /// Writes and flushes until every node has released its first log entries, so that no log can rebuild a
+    /// store. The nodes need the settings [`SHORT_LOG`].
     pub async fn release_logs(&self) -> Outcome<()> {
         self.fill("ballast", (10 << 20) / FILL_BYTES).await?;
         eventually("the logs to be released", WAIT_TIMEOUT, async || {

@@ -47,7 +47,8 @@ pub async fn start(dev: &mut Process, base_port: u16) -> Outcome<()> {
 
 /// Waits until every node reports all members as healthy voters, and knows their versions.
 ///
-/// Readiness does not imply this: followers repeat the leader's last periodic report, which may predate a member's start.
+/// Readiness does not imply this: followers repeat the leader's last periodic report, which may predate a
+/// member's start.
 pub async fn wait_until_healthy(base_port: u16) -> Outcome<()> {
     let is_healthy = |member: &&Member| is_healthy_voter(member) && member.version.is_some();
     for port in base_port..base_port + NODES {

@@ -1,7 +1,8 @@
 //! Disk fault injection: makes a running node's disk stall or fail.
 //!
-//! The node is the same binary that ships. A preloaded library (`tests/harness/disk-faults`) intercepts its reads, writes and syncs. If
-//! that library cannot be built or loaded, the test fails, because it would prove nothing.
+//! The node is the same binary that ships. A preloaded library (`tests/harness/disk-faults`) intercepts its
+//! reads, writes and syncs. If that library cannot be built or loaded, the test fails, because it would prove
+//! nothing.
 
 use crate::binary;
 use crate::failure::{Context, Outcome};
@@ -20,8 +21,8 @@ const EIO: u32 = 5;
 const ENOSPC: u32 = 28;
 
 impl FaultyDisk {
-    /// Returns the fault injection handle for the data directory `data`. The process that uses the directory must be
-    /// started with [`environment`].
+    /// Returns the fault injection handle for the data directory `data`. The process that uses the directory
+    /// must be started with [`environment`].
     pub fn of(data: &Path) -> FaultyDisk {
         FaultyDisk { file: data.with_extension("disk") }
     }
@@ -61,8 +62,8 @@ impl FaultyDisk {
         self.tell(&format!("read_fails {EIO}\n"))
     }
 
-    /// From now on, every read of one file of the store fails with an I/O error, as on a bad sector. The file gets a second
-    /// name, so that no new file can reuse its inode.
+    /// From now on, every read of one file of the store fails with an I/O error, as on a bad sector. The file
+    /// gets a second name, so that no new file can reuse its inode.
     pub fn fail_reads_of(&self, file: &Path) -> Outcome<()> {
         let inode = std::fs::metadata(file).context(format!("find {}", file.display()))?.ino();
         std::fs::hard_link(file, self.file.with_extension(format!("inode-{inode}")))
@@ -70,15 +71,15 @@ impl FaultyDisk {
         self.tell(&format!("read_fails {EIO}\nread_fails_inode {inode}\n"))
     }
 
-    /// From now on, the old content of files is recorded before each write until it is synced, so that a power loss can be
-    /// simulated ([`FaultyDisk::records`]).
+    /// From now on, the old content of files is recorded before each write until it is synced, so that a
+    /// power loss can be simulated ([`FaultyDisk::records`]).
     pub fn keep_before(&self) -> Outcome<()> {
         self.tell("keeps_before 1\n")
     }
 
-    /// Prepares a simulated power loss for the next process that starts on an empty data directory. Old file contents
-    /// and directory entries are recorded until they are synced, and the process exits at its `call`th write,
-    /// truncation or sync.
+    /// Prepares a simulated power loss for the next process that starts on an empty data directory. Old file
+    /// contents and directory entries are recorded until they are synced, and the process exits at its
+    /// `call`th write, truncation or sync.
     pub fn keep_before_until(&self, call: u64) -> Outcome<()> {
         let names = self.records().with_extension("names");
         let _ = std::fs::remove_dir_all(&names); // Ignore errors, because the directory may not exist.
@@ -86,7 +87,8 @@ impl FaultyDisk {
         self.tell(&format!("keeps_before 1\nkeeps_names 1\nends_at_call {call}\n"))
     }
 
-    /// Makes the `call`th write, truncation or sync fail in any process started from now on. All other calls succeed.
+    /// Makes the `call`th write, truncation or sync fail in any process started from now on. All other calls
+    /// succeed.
     pub fn fail_at(&self, call: u64) -> Outcome<()> {
         self.tell(&format!("fails_at_call {call}\n"))
     }
@@ -115,7 +117,8 @@ impl FaultyDisk {
     }
 }
 
-/// Returns the environment variables that enable fault injection for a process with the data directory `data`.
+/// Returns the environment variables that enable fault injection for a process with the data directory
+/// `data`.
 pub fn environment(data: &Path) -> Outcome<Vec<(String, PathBuf)>> {
     let library = binary::disk_faults()?;
     Ok(vec![("LD_PRELOAD".into(), library), ("BALSA_TEST_DISK_FAULTS".into(), FaultyDisk::of(data).file)])

@@ -28,8 +28,8 @@ pub fn number(field: &Value) -> u64 {
     field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Sends a request to either API, and returns the connection, unread, once the response has begun. The request is HTTP/1.0, so
-/// the response is not chunked.
+/// Sends a request to either API, and returns the connection, unread, once the response has begun. The
+/// request is HTTP/1.0, so the response is not chunked.
 pub async fn stall(address: &str, method_and_path: &str, body: &str) -> Outcome<TcpStream> {
     let address = address.parse().context("parse an address")?;
     let sending = async {

@@ -1,7 +1,8 @@
 //! A thin wrapper around hyper's HTTP/1.1 connection, for tests that must control the connection.
 //!
-//! Unlike a pooled client, a [`Connection`] uses a single TCP connection, never retries, and sends paths without
-//! normalizing them. Its errors distinguish a request that was never sent from one with an unknown outcome.
+//! Unlike a pooled client, a [`Connection`] uses a single TCP connection, never retries, and sends paths
+//! without normalizing them. Its errors distinguish a request that was never sent from one with an unknown
+//! outcome.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -120,8 +121,8 @@ impl<'a> Request<'a> {
 /// The administrator's `authorization` header for each node that requires authentication, by address.
 static ADMIN_TOKENS: LazyLock<RwLock<HashMap<String, String>>> = LazyLock::new(RwLock::default);
 
-/// Authenticates all later requests to `address` with `token`. A request can override this with its own `authorization`
-/// header, or suppress it with an empty one.
+/// Authenticates all later requests to `address` with `token`. A request can override this with its own
+/// `authorization` header, or suppress it with an empty one.
 pub fn set_admin_token(address: &str, token: String) {
     let mut known = ADMIN_TOKENS.write();
     known.insert(address.to_owned(), format!("Bearer {token}"));
@@ -168,13 +169,14 @@ impl Connection {
         &self.address
     }
 
-    /// Sends a request and waits for the whole response. After a failure, the next request opens a new connection.
+    /// Sends a request and waits for the whole response. After a failure, the next request opens a new
+    /// connection.
     pub async fn send(&mut self, request: Request<'_>, timeout: Duration) -> Result<Response, RequestError> {
         self.send_with_body(request, request.body_bytes(), timeout).await
     }
 
-    /// Sends a request with the binary `body` in place of the request's own text body, and waits for the whole
-    /// response.
+    /// Sends a request with the binary `body` in place of the request's own text body, and waits for the
+    /// whole response.
     pub async fn send_with_body(
         &mut self,
         request: Request<'_>,

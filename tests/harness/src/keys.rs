@@ -60,7 +60,8 @@ impl KeyFiles {
         fs::write(self.settings(), json!({ "cluster_key": self.key() }).to_string()).context("write settings")
     }
 
-    /// Replaces the contents of the key file and regenerates the CA certificates. Returns the names of the keys.
+    /// Replaces the contents of the key file and regenerates the CA certificates. Returns the names of the
+    /// keys.
     pub fn replace(&self, file: &str) -> Outcome<Vec<String>> {
         let keys = ClusterKeys::parse(file.as_bytes()).context("parse the key")?;
         fs::write(self.ca(), ca_certificates(&keys).context("make certificates")?)
@@ -70,7 +71,8 @@ impl KeyFiles {
     }
 }
 
-/// Grants `name` read and write access to the prefixes `load/` and `stop/`, and returns a token for that name.
+/// Grants `name` read and write access to the prefixes `load/` and `stop/`, and returns a token for that
+/// name.
 pub async fn authorize_load(cluster: &Cluster, name: &str) -> Outcome<String> {
     let allow = ["load/", "stop/"].map(|prefix| json!({ "prefix": prefix, "can": ["read", "write"] }));
     let role = json!({ "allow": allow, "members": [name] }).to_string();

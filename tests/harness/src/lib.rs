@@ -1,7 +1,7 @@
 //! The harness of the system tests and the acceptance suites.
 //!
-//! [`cluster`] starts, kills and repairs real processes on the local machine, and [`k8s`] does the same on Kubernetes. This crate
-//! does not link the node, so a change there does not recompile the tests.
+//! [`cluster`] starts, kills and repairs real processes on the local machine, and [`k8s`] does the same on
+//! Kubernetes. This crate does not link the node, so a change there does not recompile the tests.
 
 use std::path::Path;
 

@@ -1,10 +1,11 @@
 //! The load generator of the acceptance tests.
 //!
-//! A [`Workload`] describes the requests and their [`Pace`]. [`run`] sends a finite workload, and [`Load`] keeps one
-//! running in the background. Each connection has one request in flight at a time. There are no retries: an unexpected
-//! response or a closed connection fails the load.
+//! A [`Workload`] describes the requests and their [`Pace`]. [`run`] sends a finite workload, and [`Load`]
+//! keeps one running in the background. Each connection has one request in flight at a time. There are no
+//! retries: an unexpected response or a closed connection fails the load.
 //!
-//! Keys are numbered, and each value is derived from its key, so reads can be verified without a record of the writes.
+//! Keys are numbered, and each value is derived from its key, so reads can be verified without a record of
+//! the writes.
 
 use crate::failure::{Context, Outcome, ensure};
 use crate::http::{Connection, Request};
@@ -56,13 +57,14 @@ impl Workload {
 pub enum Operation {
     /// Puts the key's [`value`].
     Put {
-        /// The number of the write round (one pass over the keys). The value is derived from this number and the key.
+        /// The number of the write round (one pass over the keys). The value is derived from this number and
+        /// the key.
         round: u64,
     },
     /// Puts random bytes.
     PutIncompressible {
-        /// The number of the write round (one pass over the keys). The random bytes are derived from this number and
-        /// the key.
+        /// The number of the write round (one pass over the keys). The random bytes are derived from this
+        /// number and the key.
         round: u64,
         /// The size of each value.
         bytes: usize,
@@ -100,14 +102,14 @@ pub enum Keys {
 pub enum Pace {
     /// Each connection sends its next request as soon as it has the previous response.
     ClosedLoop,
-    /// Sends requests at a fixed rate. Latency is measured from when a request was due, which avoids coordinated
-    /// omission: a stall counts for every request that it delays.
+    /// Sends requests at a fixed rate. Latency is measured from when a request was due, which avoids
+    /// coordinated omission: a stall counts for every request that it delays.
     Steady {
         /// Requests per second over all connections.
         per_second: f64,
     },
-    /// A fixed rate above the cluster's capacity. Status 503 is expected, and a request is skipped if it becomes due
-    /// while its connection is busy. Latency is measured from when a request was sent.
+    /// A fixed rate above the cluster's capacity. Status 503 is expected, and a request is skipped if it
+    /// becomes due while its connection is busy. Latency is measured from when a request was sent.
     Overload {
         /// Requests per second over all connections.
         per_second: f64,
@@ -151,8 +153,8 @@ impl Load {
         Ok(Load { workers: workers.collect(), shared, last_taken: started })
     }
 
-    /// Returns the load's request statistics since the previous call, or since the start. Fails if a request has
-    /// failed.
+    /// Returns the load's request statistics since the previous call, or since the start. Fails if a request
+    /// has failed.
     pub fn take_stats(&mut self) -> Outcome<Stats> {
         while let Some(result) = self.workers.try_join_next() {
             result.context("join a load worker")??;

@@ -15,8 +15,8 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the leader known to node `by` has exactly `count` members, all of them healthy voters that are nearly up
-    /// to date.
+    /// Waits until the leader known to node `by` has exactly `count` members, all of them healthy voters that
+    /// are nearly up to date.
     pub async fn wait_for_voters(&self, by: usize, count: usize) -> Outcome<ClusterAnswer> {
         let what = format!("{count} healthy voters, according to node {by}");
         eventually(&what, WAIT_TIMEOUT, async || {
@@ -67,7 +67,8 @@ impl Cluster {
         .await
     }
 
-    /// Returns the names of the directories in which a node has archived the data of its former member identities.
+    /// Returns the names of the directories in which a node has archived the data of its former member
+    /// identities.
     pub fn set_aside(&mut self, node: usize) -> Outcome<Vec<String>> {
         let data = &self.process(node).spec().data;
         let mut names = Vec::new();

@@ -1,9 +1,9 @@
 //! Repeatedly grows a cluster from one node to five and shrinks it again under load.
 //!
-//! Each round grows 1→3→5, wipes one member's disk, replaces another member with a new node in its slot (after which
-//! the old node returns), and shrinks 5→3→1, removing the leader along the way. From the second round on, joining nodes
-//! reuse the disks that they had when they were removed. No acknowledged write may be lost or applied twice, and no
-//! operation may fail within its deadline.
+//! Each round grows 1→3→5, wipes one member's disk, replaces another member with a new node in its slot
+//! (after which the old node returns), and shrinks 5→3→1, removing the leader along the way. From the second
+//! round on, joining nodes reuse the disks that they had when they were removed. No acknowledged write may be
+//! lost or applied twice, and no operation may fail within its deadline.
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
 use crate::disk;
@@ -41,7 +41,8 @@ impl Default for Load {
 
 /// The largest number of nodes.
 const NODES: usize = 5;
-/// The member slot of the node that loses its disk. `REPLACED` is the member slot of the node that a new node replaces.
+/// The member slot of the node that loses its disk. `REPLACED` is the member slot of the node that a new node
+/// replaces.
 const WIPED: usize = 1;
 const REPLACED: usize = 2;
 /// How long the load runs undisturbed at the beginning and at the end.
@@ -142,8 +143,8 @@ impl Walk {
         self.nodes[slot].ok_or_else(|| Failure(format!("slot {slot} has had no node yet")))
     }
 
-    /// Starts nodes in the given member slots at once. Former members start with the disks that they had when they were
-    /// removed.
+    /// Starts nodes in the given member slots at once. Former members start with the disks that they had when
+    /// they were removed.
     async fn grow(&mut self, what: &str, slots: &[usize]) -> Outcome<()> {
         self.step(what.to_string());
         let mut returned = Vec::new();
@@ -181,8 +182,8 @@ impl Walk {
         self.wait_until_gone(&old).await
     }
 
-    /// Kills a member, starts a new node in its member slot (position in the cluster), and then restarts the old
-    /// member.
+    /// Kills a member, starts a new node in its member slot (position in the cluster), and then restarts the
+    /// old member.
     async fn replace(&mut self, round: u32) -> Outcome<()> {
         let node = self.node(REPLACED)?;
         let old = self.cluster.identity(node).await?;
@@ -194,8 +195,8 @@ impl Walk {
         self.wait_until_gone(&old).await?;
         self.step(format!("round {round}, the old member of slot {REPLACED} comes back"));
         self.cluster.restart(node)?;
-        // A new node has taken the old member's place in the cluster, so the old member learns that it was removed and
-        // cannot rejoin.
+        // A new node has taken the old member's place in the cluster, so the old member learns that it was
+        // removed and cannot rejoin.
         let seen = self.cluster.wait_for_phase(node, Phase::Joining).await?;
         ensure(seen.node.as_ref() != Some(&old), || format!("the removed identity {old} is used again"))?;
         self.cluster.kill(node)?;

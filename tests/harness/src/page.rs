@@ -1,10 +1,10 @@
 //! Parses a documentation page into steps, each a command with its expected output.
 //!
-//! Every code fence must be tagged, so that no command goes untested by accident. `sh run` blocks are executed.
-//! `sh shown` blocks are skipped, for example because they need another
-//! tool or machine. A block such as `python file=app.py` is saved under that name.
-//! An `output` fence directly after a block gives its expected output, in which `…` matches any text
-//! within a line. In tables, each cell of the columns `Balsa`, `balsa` and `curl` is executed.
+//! Every code fence must be tagged, so that no command goes untested by accident. `sh run` blocks are
+//! executed. `sh shown` blocks are skipped, for example because they need another tool or machine. A block
+//! such as `python file=app.py` is saved under that name. An `output` fence directly after a block gives its
+//! expected output, in which `…` matches any text within a line. In tables, each cell of the columns `Balsa`,
+//! `balsa` and `curl` is executed.
 
 use crate::failure::{Failure, Outcome, ensure};
 
@@ -27,8 +27,8 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
     let (mut steps, mut shown) = (Vec::<Step>::new(), 0);
     let mut lines = page.lines().enumerate().peekable();
     let mut columns: Vec<usize> = Vec::new();
-    // Whether the last code block is one to run and only empty lines have followed it, so that an `output` block may
-    // come next.
+    // Whether the last code block is one to run and only empty lines have followed it, so that an `output`
+    // block may come next.
     let mut may_have_output = false;
     while let Some((at, line)) = lines.next() {
         let trimmed = line.trim_start();
@@ -99,8 +99,8 @@ fn codes(cell: &str) -> impl Iterator<Item = String> {
     cell.split('`').skip(1).step_by(2).map(|code| format!("{code}\n"))
 }
 
-/// Returns whether a command's output matches the documented output `shown`, in which `…` matches any text within a
-/// line.
+/// Returns whether a command's output matches the documented output `shown`, in which `…` matches any text
+/// within a line.
 pub fn matches(shown: &str, said: &str) -> bool {
     let (shown, said): (Vec<&str>, Vec<&str>) = (shown.lines().collect(), said.lines().collect());
     shown.len() == said.len() && shown.iter().zip(&said).all(|(shown, said)| line_matches(shown, said))

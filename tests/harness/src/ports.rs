@@ -1,7 +1,7 @@
 //! Free ports on loopback.
 //!
-//! They are below the range that the system uses for outgoing connections (from 32768). Otherwise, a client's connection
-//! could occupy the port of a stopped node, which then could not start again.
+//! They are below the range that the system uses for outgoing connections (from 32768). Otherwise, a client's
+//! connection could occupy the port of a stopped node, which then could not start again.
 
 use crate::failure::{Failure, Outcome};
 use std::net::TcpListener;
@@ -12,8 +12,8 @@ const COUNT: u32 = 22_000;
 
 /// Returns a port that was free a moment ago and that this process has not used before.
 ///
-/// Each process starts its search at a different port, so parallel test runs rarely collide. If the port turns out to
-/// be taken, call this function again.
+/// Each process starts its search at a different port, so parallel test runs rarely collide. If the port
+/// turns out to be taken, call this function again.
 pub fn free() -> Outcome<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id().wrapping_mul(7_919) % COUNT;

@@ -1,4 +1,5 @@
-//! A handle to a node process that can start, signal and kill it. The process is killed when the handle is dropped.
+//! A handle to a node process that can start, signal and kill it. The process is killed when the handle is
+//! dropped.
 
 use crate::failure::{Context, Failure, Outcome};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
@@ -25,7 +26,8 @@ pub struct ProcessSpec {
     pub data: PathBuf,
     /// The file that the node's output is appended to.
     pub log: PathBuf,
-    /// A wrapper command that the binary and its arguments are appended to. If empty, the binary runs directly.
+    /// A wrapper command that the binary and its arguments are appended to. If empty, the binary runs
+    /// directly.
     pub runner: Vec<String>,
     /// The binary's arguments.
     pub arguments: Vec<String>,
@@ -177,7 +179,8 @@ impl Drop for Process {
     }
 }
 
-/// Returns a memory figure of any process in bytes. `name` is a label in `/proc/PID/status`, such as `VmRSS:`.
+/// Returns a memory figure of any process in bytes. `name` is a label in `/proc/PID/status`, such as
+/// `VmRSS:`.
 pub fn status_bytes(pid: u32, name: &str) -> Outcome<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a process's status")?;
     let line = status.lines().find_map(|line| line.strip_prefix(name));
@@ -200,7 +203,8 @@ pub fn log_beside(data: &Path) -> PathBuf {
     data.with_extension("log")
 }
 
-/// Raises this process's limit on open files. The default on macOS, 256, is too low for tests with many clients.
+/// Raises this process's limit on open files. The default on macOS, 256, is too low for tests with many
+/// clients.
 fn raise_open_files_limit() -> Outcome<()> {
     /// macOS may reject a higher limit.
     const OPEN_MAX: u64 = 10_240;

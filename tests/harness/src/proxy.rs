@@ -1,5 +1,5 @@
-//! A fault-injecting TCP proxy in front of a node. It can cut or pause snapshot streams after a given number of bytes, drop
-//! requests, and reject TLS connections as a node without a cluster key would.
+//! A fault-injecting TCP proxy in front of a node. It can cut or pause snapshot streams after a given number
+//! of bytes, drop requests, and reject TLS connections as a node without a cluster key would.
 
 use crate::failure::{Context, Outcome};
 use parking_lot::Mutex;
@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 const FIRST_BYTE_OF_TLS: u8 = 0x16;
-/// The first bytes of the HTTP request that opens a snapshot stream, by which the proxy recognizes such a stream.
+/// The first bytes of the HTTP request that opens a snapshot stream, by which the proxy recognizes such a
+/// stream.
 const BULK: &[u8] = b"POST /peer/v1/bulk";
 const LEADER_HEADER: &[u8] = b"\r\nbalsa-leader:";
 
@@ -44,8 +45,8 @@ struct Shared {
 }
 
 impl Proxy {
-    /// Starts a proxy for `target`. Bulk (snapshot) streams to the target break each time their total of forwarded
-    /// bytes reaches one of `cuts`.
+    /// Starts a proxy for `target`. Bulk (snapshot) streams to the target break each time their total of
+    /// forwarded bytes reaches one of `cuts`.
     pub async fn start(target: String, cuts: &[u64]) -> Outcome<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.context("open a proxy")?;
         let address = listener.local_addr().context("open a proxy")?.to_string();
@@ -106,8 +107,8 @@ impl Drop for Proxy {
 }
 
 impl Shared {
-    /// Counts a connection as TLS or plaintext, based on its first byte. Returns true if the proxy must reject the
-    /// connection.
+    /// Counts a connection as TLS or plaintext, based on its first byte. Returns true if the proxy must
+    /// reject the connection.
     fn is_broken(&self, first: u8) -> bool {
         let speaks_tls = first == FIRST_BYTE_OF_TLS;
         let counter = if speaks_tls { &self.encrypted } else { &self.plain };
@@ -133,8 +134,8 @@ impl Shared {
 async fn forward(shared: Arc<Shared>, mut near: TcpStream) {
     let mut first = [0];
     if near.peek(&mut first).await.is_ok_and(|length| length > 0) && shared.is_broken(first[0]) {
-        // Read the request first, because closing with unread data would reset the connection before the response
-        // arrives.
+        // Read the request first, because closing with unread data would reset the connection before the
+        // response arrives.
         let _ = near.read(&mut [0; 4096]).await;
         let _ = near.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n").await;
         return;

@@ -1,7 +1,7 @@
 //! A real S3-compatible store for the backup tests: SeaweedFS, with one set of credentials.
 //!
-//! The storage servers listen on loopback. The S3 gateway is a separate process, which a test can stop and start quickly.
-//! [`Bucket`] accesses the store with `curl`, and thus independently of Balsa's own S3 client.
+//! The storage servers listen on loopback. The S3 gateway is a separate process, which a test can stop and
+//! start quickly. [`Bucket`] accesses the store with `curl`, and thus independently of Balsa's own S3 client.
 
 mod bucket;
 
@@ -26,8 +26,8 @@ pub const KEY_ID: &str = "BALSATESTACCESSKEYID";
 /// The secret of [`KEY_ID`]. Like a real one, it has characters that must be escaped in a URL.
 pub const SECRET: &str = "balsa/test+secret/0123456789abcdefghijkl";
 
-/// The number and size of the writes that show a bucket to be ready. A new SeaweedFS accepts its first write at once, but
-/// stalls the following ones for up to 20 s.
+/// The number and size of the writes that show a bucket to be ready. A new SeaweedFS accepts its first write
+/// at once, but stalls the following ones for up to 20 s.
 const PROBES: usize = 3;
 const PROBE_BYTES: usize = 5 << 20;
 const START_TIMEOUT: Duration = Duration::from_secs(90);
@@ -47,7 +47,8 @@ pub struct Seaweed {
 }
 
 impl Seaweed {
-    /// Starts a store that serves S3 on free ports of `host`. Runs the binary in `BALSA_WEED`, or `weed` from the `PATH`.
+    /// Starts a store that serves S3 on free ports of `host`. Runs the binary in `BALSA_WEED`, or `weed` from
+    /// the `PATH`.
     pub async fn start(host: Ipv4Addr) -> Outcome<Seaweed> {
         let directory = tempfile::Builder::new().prefix("seaweed-").tempdir_in(binary::scratch()?);
         let directory = directory.context("create a directory for SeaweedFS")?;

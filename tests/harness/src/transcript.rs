@@ -48,8 +48,8 @@ pub fn steps(text: &str) -> Outcome<Vec<Step>> {
     Ok(steps)
 }
 
-/// Formats a command's output and exit status like [`Step::expected`]. Empty lines are omitted, because they separate
-/// steps in a transcript.
+/// Formats a command's output and exit status like [`Step::expected`]. Empty lines are omitted, because they
+/// separate steps in a transcript.
 pub fn result(printed: &str, status: Option<i32>) -> String {
     let lines = printed.lines().filter(|line| !line.is_empty());
     let mut text: String = lines.map(|line| format!("{line}\n")).collect();

@@ -38,7 +38,8 @@ impl Cluster {
         Ok(clone)
     }
 
-    /// Starts copies of nodes on snapshots of their volumes, at other addresses, with settings that name only each other.
+    /// Starts copies of nodes on snapshots of their volumes, at other addresses, with settings that name only
+    /// each other.
     pub fn start_copies(&mut self, snapshots: &[(usize, TempDir)]) -> Outcome<Vec<Process>> {
         let mut copies = Vec::new();
         let mut initial_peers = Vec::new();

@@ -1,9 +1,11 @@
-//! The predefined search bounds: small ones that are explored exhaustively, and large ones that run until a time limit.
+//! The predefined search bounds: small ones that are explored exhaustively, and large ones that run until a
+//! time limit.
 
 use crate::world::{Bounds, SetupStep};
 use balsa_raft::{Change, NodeId};
 
-/// Returns the base for all other search bounds: three voters on slow disks, one election timeout and one heartbeat.
+/// Returns the base for all other search bounds: three voters on slow disks, one election timeout and one
+/// heartbeat.
 pub fn base() -> Bounds {
     Bounds {
         name: "",
@@ -44,8 +46,8 @@ pub fn small() -> Vec<Bounds> {
             crashes: 1,
             ..base()
         },
-        // The outgoing voter is the leader, and the membership change can reach the new voter's disk before the
-        // leader's own.
+        // The outgoing voter is the leader, and the membership change can reach the new voter's disk before
+        // the leader's own.
         Bounds {
             name: "joint-alone",
             description: "a node and a blank one that replaces it in a joint change, 2 timeouts, 1 crash",
@@ -94,8 +96,8 @@ pub fn small() -> Vec<Bounds> {
 
 /// Returns the bounds whose state spaces are explored only until a time or memory limit.
 pub fn large() -> Vec<Bounds> {
-    // After this joint membership change, nodes 1 and 4 are a majority of the incoming voters but not of the outgoing
-    // voters.
+    // After this joint membership change, nodes 1 and 4 are a majority of the incoming voters but not of the
+    // outgoing voters.
     let joint = vec![Change::Remove(NodeId(2)), Change::Remove(NodeId(3)), Change::AddVoter(NodeId(4))];
     vec![
         Bounds {

@@ -1,7 +1,7 @@
 //! One node of the model: the real Raft core with a simulated disk and its pending writes.
 //!
-//! A node processes an input, performs the core's local work, and returns the messages to send. Its fingerprint ignores
-//! clocks and random state, because timers in this model can expire at any time.
+//! A node processes an input, performs the core's local work, and returns the messages to send. Its
+//! fingerprint ignores clocks and random state, because timers in this model can expire at any time.
 
 use balsa_raft::{
     Change, Config, Entry, EntryKind, HardState, Index, Membership, Message, NodeId, Persist, Raft, ReadId,
@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// The minimum election timeout, in ticks. No search sends this many heartbeats, so timers expire only through
-/// [`Input::Timeout`] and [`Input::LeaderSilent`].
+/// The minimum election timeout, in ticks. No search sends this many heartbeats, so timers expire only
+/// through [`Input::Timeout`] and [`Input::LeaderSilent`].
 const ELECTION_TICKS: u32 = 64;
 
 /// An event that the model checker can apply to a node.
@@ -25,8 +25,8 @@ pub enum Input {
     Persist,
     /// The election timer expires. On a leader, this triggers a quorum check instead.
     Timeout,
-    /// The leader has been silent for long enough that this node would vote for another, but the node's own election
-    /// timer has not expired yet.
+    /// The leader has been silent for long enough that this node would vote for another, but the node's own
+    /// election timer has not expired yet.
     LeaderSilent,
     /// The connection to the node with this ID breaks.
     ConnectionLost(u64),
@@ -34,7 +34,8 @@ pub enum Input {
     Heartbeat,
     /// A client proposes a new log entry.
     Propose,
-    /// A client starts a read on the leader. The value is the number of entries committed on any node at that moment.
+    /// A client starts a read on the leader. The value is the number of entries committed on any node at that
+    /// moment.
     Read(u64),
     /// A client starts a read on a follower, which sends a ReadIndex request to its leader.
     StartFollowerRead,
@@ -127,8 +128,8 @@ impl ModelNode {
         node
     }
 
-    /// Applies an input and returns the messages that the node sends. `message` is used by [`Input::Deliver`], and
-    /// `change` by [`Input::Change`].
+    /// Applies an input and returns the messages that the node sends. `message` is used by
+    /// [`Input::Deliver`], and `change` by [`Input::Change`].
     pub fn input(&mut self, input: Input, message: Option<&Message>, change: &[Change]) -> Vec<Message> {
         let mut sent = Vec::new();
         match input {
@@ -168,8 +169,8 @@ impl ModelNode {
             }
             Input::ConnectionLost(peer) => self.raft.handle_connection_lost(NodeId(peer)),
             Input::Heartbeat => self.raft.tick(),
-            // A rejected request leaves the Raft node unchanged, so the model can ignore whether a request was
-            // accepted.
+            // A rejected request leaves the Raft node unchanged, so the model can ignore whether a request
+            // was accepted.
             Input::Propose => {
                 let _ = self.raft.propose(Bytes::from_static(b"value"));
             }
@@ -204,8 +205,8 @@ impl ModelNode {
                 return sent;
             }
             sent.extend(ready.send);
-            // A linearizable read must see every entry that was committed when it started (Raft thesis 6.4, hazard 30).
-            // The read's ID is the number of those entries.
+            // A linearizable read must see every entry that was committed when it started (Raft thesis 6.4,
+            // hazard 30). The read's ID is the number of those entries.
             for read in &ready.reads_confirmed {
                 assert!(
                     read.index.0 >= read.id.0,
@@ -235,8 +236,8 @@ impl ModelNode {
         let newest = changes.last().map(|entry| Membership::decode(&entry.data));
         let in_log = newest.unwrap_or_else(|| Ok(Membership::clone(&Restored::blank().snapshot.membership)));
         assert_eq!(in_log.as_ref(), Ok(&*status.membership), "the membership of {} and its log", status.id);
-        // A leader must not append a membership change before the previous one has committed (Raft thesis 4.3, hazard
-        // 14).
+        // A leader must not append a membership change before the previous one has committed (Raft thesis
+        // 4.3, hazard 14).
         for pair in
             changes.windows(2).filter(|pair| status.role == Role::Leader && pair[1].term == status.term)
         {
@@ -274,8 +275,8 @@ impl ModelNode {
         }
     }
 
-    /// Returns a hash of the node's state that ignores clocks and random state, so that equivalent nodes are explored
-    /// only once.
+    /// Returns a hash of the node's state that ignores clocks and random state, so that equivalent nodes are
+    /// explored only once.
     pub fn fingerprint(&self, buffer: &mut String) -> u128 {
         buffer.clear();
         let _ = write!(buffer, "{:?}{:?}{:?}", self.raft, self.disk, self.pending);
@@ -297,11 +298,13 @@ impl Disk {
     }
 }
 
-/// Normalizes the core's `Debug` output for fingerprinting. The field names below must match those in `balsa-raft`.
+/// Normalizes the core's `Debug` output for fingerprinting. The field names below must match those in
+/// `balsa-raft`.
 ///
-/// Clocks and random state are removed, and persist tokens become relative to the newest one. The election timer is
-/// reduced to whether a leader still counts as alive. Each timestamp is reduced to one of three classes: the current
-/// tick, within the election timeout, or older. The model does not depend on finer distinctions.
+/// Clocks and random state are removed, and persist tokens become relative to the newest one. The election
+/// timer is reduced to whether a leader still counts as alive. Each timestamp is reduced to one of three
+/// classes: the current tick, within the election timeout, or older. The model does not depend on finer
+/// distinctions.
 fn without_time(text: &str) -> String {
     const MOMENTS: [&str; 3] = [" moved_at: ", " since: ", " heard_at: Some("];
     const TIMES: [&str; 6] = [

@@ -1,34 +1,37 @@
-//! The safety properties that the model checker verifies at every step, including those in figure 3.2 of the Raft
-//! thesis.
+//! The safety properties that the model checker verifies at every step, including those in figure 3.2 of the
+//! Raft thesis.
 //!
 //! - *Election safety*: a term has at most one leader.
 //! - *One vote*: a node votes at most once per term, both on its disk and in its messages.
-//! - *Log matching*: if two logs have an entry with the same index and term, they are identical up to that entry.
+//! - *Log matching*: if two logs have an entry with the same index and term, they are identical up to that
+//!   entry.
 //! - *Leader completeness*: a leader has every entry that was committed in an earlier term.
 //! - *State machine safety*: no two nodes commit different entries at the same index.
 //! - *Commit never regresses* while a node is running.
-//! - *Quorum*: the votes that elect a leader, and the entries that it commits, are durable on a majority of each voter
-//!   set. During joint consensus, this rules out two disjoint quorums.
+//! - *Quorum*: the votes that elect a leader, and the entries that it commits, are durable on a majority of
+//!   each voter set. During joint consensus, this rules out two disjoint quorums.
 //! - *Durable before sent*: granted votes and acknowledged entries are on the sender's disk (thesis 3.8).
-//! - *A leader commits by entries of its own term*: the last entry that it commits is of its current term (thesis
-//!   3.6.2).
+//! - *A leader commits by entries of its own term*: the last entry that it commits is of its current term
+//!   (thesis 3.6.2).
 //!
-//! [`crate::node`] asserts the properties of a single node: its membership is the latest in its log, it makes one
-//! membership change at a time, its stable entries are on its disk, and its reads see everything committed before they
-//! started.
+//! [`crate::node`] asserts the properties of a single node: its membership is the latest in its log, it makes
+//! one membership change at a time, its stable entries are on its disk, and its reads see everything
+//! committed before they started.
 
 use crate::node::NodeView;
 use balsa_raft::{Body, HardState, Index, Membership, Message, NodeId, Role, Term};
 use std::collections::BTreeMap;
 
-/// Ghost state: the history of leaders, votes and commits that the safety properties need. The nodes cannot see it.
+/// Ghost state: the history of leaders, votes and commits that the safety properties need. The nodes cannot
+/// see it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct GhostState {
     /// The leader of each term.
     pub leaders: BTreeMap<Term, NodeId>,
     /// Each node's vote in each term.
     pub votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// The committed entries from index 1, each with the lowest term in which any node knew it to be committed.
+    /// The committed entries from index 1, each with the lowest term in which any node knew it to be
+    /// committed.
     pub committed: Vec<((Term, u64), Term)>,
 }
 
@@ -46,8 +49,8 @@ pub struct Step<'a> {
 }
 
 impl GhostState {
-    /// Records a step, and returns an error if it violates a safety property. `all` holds the state of every node after
-    /// the step, sorted by ID. `sent` holds the messages that the step sent.
+    /// Records a step, and returns an error if it violates a safety property. `all` holds the state of every
+    /// node after the step, sorted by ID. `sent` holds the messages that the step sent.
     pub fn observe(&mut self, step: Step<'_>, all: &[&NodeView], sent: &[&Message]) -> Result<(), String> {
         let Step { id, before, after, crashed } = step;
         if let Some(vote) = after.hard_state.vote {
@@ -81,8 +84,8 @@ impl GhostState {
                     ));
                 }
                 let holds = |view: &NodeView| view.durable.get(index - 1) == after.log.get(index - 1);
-                // Committing a joint membership makes the leader append the final membership in the same step, so check
-                // the quorum against the membership from before the step.
+                // Committing a joint membership makes the leader append the final membership in the same
+                // step, so check the quorum against the membership from before the step.
                 let led = before.role == Role::Leader && before.term == after.term;
                 let membership = if led { &before.membership } else { &after.membership };
                 check_quorums(membership, all, holds).map_err(|set| {
@@ -161,7 +164,8 @@ fn is_durable(message: &Message, sender: &NodeView) -> bool {
     }
 }
 
-/// Checks that a majority of each voter set satisfies `holds`. The error contains a set that has no such majority.
+/// Checks that a majority of each voter set satisfies `holds`. The error contains a set that has no such
+/// majority.
 fn check_quorums(
     membership: &Membership,
     all: &[&NodeView],
@@ -211,7 +215,8 @@ mod tests {
         }
     }
 
-    /// Checks a step of node 1 in a three-node cluster, and returns the violation, or an empty string if there is none.
+    /// Checks a step of node 1 in a three-node cluster, and returns the violation, or an empty string if
+    /// there is none.
     fn step(ghost: &mut GhostState, before: &NodeView, after: &NodeView, others: [&NodeView; 2]) -> String {
         let step = Step { id: NodeId(1), before, after, crashed: false };
         ghost.observe(step, &[after, others[0], others[1]], &[]).err().unwrap_or_default()

@@ -1,8 +1,8 @@
 //! Breadth-first search of the state space, which finds a shortest trace to a violation.
 //!
-//! To save memory, a visited state keeps only a 64-bit fingerprint and a link to its parent. Full states exist only in
-//! the queue. Among 10^8 states, the probability of a fingerprint collision is about 3 in 10,000, and a collision
-//! leaves one state unexplored.
+//! To save memory, a visited state keeps only a 64-bit fingerprint and a link to its parent. Full states
+//! exist only in the queue. Among 10^8 states, the probability of a fingerprint collision is about 3 in
+//! 10,000, and a collision leaves one state unexplored.
 
 use crate::world::{Action, Model, Violation, World};
 use std::collections::{HashSet, VecDeque};
@@ -74,8 +74,8 @@ fn fingerprint(world: &World) -> u64 {
     hasher.finish()
 }
 
-/// Explores states until all are visited, a limit is reached, or a property is violated. Calls `progress` with a status
-/// line about every ten seconds.
+/// Explores states until all are visited, a limit is reached, or a property is violated. Calls `progress`
+/// with a status line about every ten seconds.
 pub fn search(model: &mut Model, limits: Limits, mut progress: impl FnMut(&str)) -> Report {
     let began = Instant::now();
     let start = model.initial();

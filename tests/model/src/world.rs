@@ -1,13 +1,13 @@
-//! The global state of the model (a *world*) and its transitions. A world consists of the nodes, the network and the
-//! ghost state.
+//! The global state of the model (a *world*) and its transitions. A world consists of the nodes, the network
+//! and the ghost state.
 //!
-//! The network is the set of all messages sent so far, each of which can be delivered at any time, in any order,
-//! repeatedly or never. Messages are pruned only when they can have no further effect: responses from a term that the
-//! receiver has durably left, and pre-vote requests that can only be rejected.
+//! The network is the set of all messages sent so far, each of which can be delivered at any time, in any
+//! order, repeatedly or never. Messages are pruned only when they can have no further effect: responses from
+//! a term that the receiver has durably left, and pre-vote requests that can only be rejected.
 //!
-//! A node's state takes kilobytes, but there are few distinct node states. [`Tables`] therefore interns node states,
-//! messages, message sets and ghost states, and memoizes the effect of each input on a node state. A world takes 52
-//! bytes, and a step takes a few table lookups.
+//! A node's state takes kilobytes, but there are few distinct node states. [`Tables`] therefore interns node
+//! states, messages, message sets and ghost states, and memoizes the effect of each input on a node state. A
+//! world takes 52 bytes, and a step takes a few table lookups.
 
 use crate::node::{FollowerRead, Input, ModelNode, NodeView};
 use crate::properties::{GhostState, Step, check_log_matching};
@@ -22,12 +22,12 @@ type Hashed<K, V> = HashMap<K, V, BuildHasherDefault<Xxh3Default>>;
 /// The maximum number of nodes in the model.
 pub const MAX_NODES: usize = 4;
 
-/// A scripted step that sets up the initial state before the search starts. It lists node IDs, and only those nodes
-/// exchange messages during the step.
+/// A scripted step that sets up the initial state before the search starts. It lists node IDs, and only those
+/// nodes exchange messages during the step.
 #[derive(Clone, Copy, Debug)]
 pub enum SetupStep {
-    /// The first listed node times out and the others elect it. The step ends before the leader's first entry is
-    /// written to any disk.
+    /// The first listed node times out and the others elect it. The step ends before the leader's first entry
+    /// is written to any disk.
     Elect(&'static [u64]),
     /// The listed nodes exchange messages and complete disk writes until no work is left.
     Settle(&'static [u64]),
@@ -58,7 +58,8 @@ pub struct Bounds {
     pub changes: u8,
     /// The maximum number of leadership transfers.
     pub transfers: u8,
-    /// The maximum number of times that a leader checks its quorum, or a follower stops considering its leader alive.
+    /// The maximum number of times that a leader checks its quorum, or a follower stops considering its
+    /// leader alive.
     pub liveness_checks: u8,
     /// The maximum number of times that a follower loses its connection to the leader.
     pub disconnects: u8,
@@ -68,8 +69,8 @@ pub struct Bounds {
     pub reads: u8,
     /// Whether disk writes complete immediately, which shrinks the state space.
     pub fast_disks: bool,
-    /// Scripted steps that run before the search and do not count toward its limits. They set up states that would
-    /// otherwise be too deep to reach.
+    /// Scripted steps that run before the search and do not count toward its limits. They set up states that
+    /// would otherwise be too deep to reach.
     pub setup: Vec<SetupStep>,
 }
 
@@ -132,8 +133,8 @@ pub struct Tables {
     ghosts: Vec<GhostState>,
     ghost_numbers: Hashed<GhostState, u32>,
     outcomes: Hashed<(u32, Input), Result<Outcome, String>>,
-    /// Memoized results of adding messages to an inbox, keyed by the inbox, the new messages and the receiver's durable
-    /// term.
+    /// Memoized results of adding messages to an inbox, keyed by the inbox, the new messages and the
+    /// receiver's durable term.
     deliveries: Hashed<(u32, Box<[u32]>, u64), u32>,
     matching: HashSet<(u32, u32), BuildHasherDefault<Xxh3Default>>,
     buffer: String,
@@ -357,7 +358,8 @@ impl Model {
         if let Some(ghost) = changed {
             world.ghost = tables.ghost(&ghost);
         }
-        // Add the sent messages to their receivers' inboxes, and prune obsolete messages from the acting node's inbox.
+        // Add the sent messages to their receivers' inboxes, and prune obsolete messages from the acting
+        // node's inbox.
         for to in 0..nodes {
             let added: Vec<u32> = sent
                 .iter()
@@ -509,7 +511,8 @@ impl Tables {
         Ok((new != *ghost).then_some(new))
     }
 
-    /// Adds messages to a node's inbox, prunes those that can have no further effect, and returns the new inbox's ID.
+    /// Adds messages to a node's inbox, prunes those that can have no further effect, and returns the new
+    /// inbox's ID.
     fn deliver(&mut self, set: u32, added: Vec<u32>, receiver: u32) -> u32 {
         let left = self.views[receiver as usize].hard_state.term;
         let key = (set, added.into_boxed_slice(), left.0);
@@ -527,8 +530,8 @@ impl Tables {
                 Body::PreVote { .. } => message.term > left,
                 // Keep requests from earlier terms, because the receiver still responds to them.
                 Body::Vote { .. } | Body::Append { .. } | Body::Heartbeat { .. } => true,
-                // A granted pre-vote carries the candidate's next term, so it is obsolete once the candidate reaches
-                // that term.
+                // A granted pre-vote carries the candidate's next term, so it is obsolete once the candidate
+                // reaches that term.
                 Body::PreVoteReply { granted: true } => message.term > left,
                 _ => message.term >= left,
             }

@@ -1,4 +1,5 @@
-//! Tests of the search itself, and short searches of scenarios that the bounds of `model-check` reach late or not at all.
+//! Tests of the search itself, and short searches of scenarios that the bounds of `model-check` reach late or
+//! not at all.
 
 use balsa_model::bounds;
 use balsa_model::search::{End, Limits, search};
@@ -53,7 +54,8 @@ fn check(bounds: Bounds) {
     assert!(report.states > 100, "the scenario allows too few events: {report:?}");
 }
 
-/// Returns bounds that start with node 1 as the established leader of three nodes on fast disks, and allow no new events.
+/// Returns bounds that start with node 1 as the established leader of three nodes on fast disks, and allow no
+/// new events.
 fn with_leader() -> Bounds {
     let setup = vec![SetupStep::Elect(&[1, 2]), SetupStep::Settle(&[1, 2, 3])];
     Bounds { timeouts: 0, heartbeats: 0, fast_disks: true, setup, ..bounds::base() }

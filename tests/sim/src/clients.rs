@@ -1,8 +1,9 @@
 //! Simulated clients and their workload.
 //!
-//! Retries use the production client's logic: [`RetryState`] decides after each attempt, [`Endpoints`] chooses the node, and
-//! [`Session`] numbers the writes. Most clients follow the leader, while some use random nodes so that followers forward
-//! requests too. Most writes can be retried safely, and the others are never retried after an unknown outcome.
+//! Retries use the production client's logic: [`RetryState`] decides after each attempt, [`Endpoints`]
+//! chooses the node, and [`Session`] numbers the writes. Most clients follow the leader, while some use
+//! random nodes so that followers forward requests too. Most writes can be retried safely, and the others are
+//! never retried after an unknown outcome.
 
 use super::network::Slot;
 use super::{MILLI, Micros, SECOND};
@@ -85,8 +86,8 @@ pub struct Client {
     pub in_flight: Option<InFlight>,
     /// The nodes that the client may use.
     pub endpoints: Endpoints,
-    /// The number of the client's next scheduled turn to send a request. Scheduled turns with a lower number are
-    /// cancelled.
+    /// The number of the client's next scheduled turn to send a request. Scheduled turns with a lower number
+    /// are cancelled.
     pub turn: u64,
     /// Whether the client uses random nodes instead of the leader.
     uses_random_nodes: bool,
@@ -94,7 +95,8 @@ pub struct Client {
     pub think: Micros,
     random: Random,
     keys: u64,
-    /// The leases and lock fencing tokens most recently granted to this client. Some of them have expired since.
+    /// The leases and lock fencing tokens most recently granted to this client. Some of them have expired
+    /// since.
     grants: Grants,
 }
 
@@ -139,7 +141,8 @@ impl Client {
         }
     }
 
-    /// Makes the client's workload include changes of roles and prefix rules from now on, if the client has the permission.
+    /// Makes the client's workload include changes of roles and prefix rules from now on, if the client has
+    /// the permission.
     pub fn change_roles(&mut self) {
         self.changes_roles = self.name == NAMES[0] && self.style != Style::Plain;
     }
@@ -166,8 +169,8 @@ impl Client {
         }
     }
 
-    /// Creates the next operation: `wanted` if it is given, and a random one otherwise. `operation` is its number, and
-    /// `session` is the session of the client's group.
+    /// Creates the next operation: `wanted` if it is given, and a random one otherwise. `operation` is its
+    /// number, and `session` is the session of the client's group.
     pub fn next(
         &mut self,
         operation: u64,
@@ -201,8 +204,8 @@ impl Client {
 
     fn request(&mut self, operation: u64) -> Request {
         let key = Bytes::from(format!("key/{}", self.random.below(self.keys)));
-        // Without a request id, the oracle can only recognise a write in the log by its value, so such writes must be
-        // puts.
+        // Without a request id, the oracle can only recognise a write in the log by its value, so such writes
+        // must be puts.
         let plain = self.style == Style::Plain;
         if self.changes_roles && self.random.chance(60) {
             return Request::Write(self.role());
@@ -240,7 +243,8 @@ impl Client {
         }
     }
 
-    /// Returns a change of a role's permissions and members, or of a user. Most permissions are granted, so that most requests succeed.
+    /// Returns a change of a role's permissions and members, or of a user. Most permissions are granted, so
+    /// that most requests succeed.
     fn role(&mut self) -> Operation {
         if self.random.chance(200) {
             let user = self.random.chance(600).then(User::default);
@@ -358,8 +362,8 @@ impl Client {
         }
     }
 
-    /// Returns a general transaction, usually the compare-and-swap of Kubernetes: set the key if it is unchanged, or else
-    /// read it.
+    /// Returns a general transaction, usually the compare-and-swap of Kubernetes: set the key if it is
+    /// unchanged, or else read it.
     fn steps(
         &mut self,
         key: Bytes,
@@ -415,8 +419,8 @@ impl Client {
 }
 
 impl InFlight {
-    /// Returns the command for the operation's next attempt. In a session, the command carries the session's lowest
-    /// unfinished sequence number at this moment.
+    /// Returns the command for the operation's next attempt. In a session, the command carries the session's
+    /// lowest unfinished sequence number at this moment.
     pub fn command(&self, style: Style, operation: &Operation) -> Command {
         let fingerprint = Bytes::from(self.operation.to_string());
         let request = match (&self.session_ticket, style) {

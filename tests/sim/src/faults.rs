@@ -55,15 +55,18 @@ pub enum Fault {
     RemoveLeader,
     /// A node loses its disk, and a new node takes its member slot.
     Wipe(Slot),
-    /// A table of a node's store becomes unreadable. The scrub finds that after the given time, unless something else does first.
+    /// A table of a node's store becomes unreadable. The scrub finds that after the given time, unless
+    /// something else does first.
     DamageStore(Slot, Micros),
-    /// All reads of the stores of some nodes (bit mask) fail for a while. These may be a majority, or all nodes.
+    /// All reads of the stores of some nodes (bit mask) fail for a while. These may be a majority, or all
+    /// nodes.
     UnreadableStores(u64, Micros),
     /// The scrub reports that a node's log is damaged, so that the node replaces the log's files.
     DamageLog(Slot),
     /// After the given time, a node restarts with its disk as it is now.
     RollBack(Slot, Micros),
-    /// After the given time, a node restarts without what it has written to its log since now. Its mark survives.
+    /// After the given time, a node restarts without what it has written to its log since now. Its mark
+    /// survives.
     LoseTail(Slot, Micros),
 }
 

@@ -1,8 +1,9 @@
-//! Deterministic simulation of a cluster: production code (engine, log, store) on a simulated clock, network and disk.
+//! Deterministic simulation of a cluster: production code (engine, log, store) on a simulated clock, network
+//! and disk.
 //!
-//! A run uses one thread and one seed, and the same seed gives the same trace, byte for byte. By default, a run is an hour
-//! of simulated time in which clients work and faults occur, while oracles check the guarantees. At the end, all faults are
-//! healed, and the cluster must make progress.
+//! A run uses one thread and one seed, and the same seed gives the same trace, byte for byte. By default, a
+//! run is an hour of simulated time in which clients work and faults occur, while oracles check the
+//! guarantees. At the end, all faults are healed, and the cluster must make progress.
 //!
 //! ```text
 //!   clients  ──► world (clock, queue of events) ──► node: engine, log stage, apply stage
@@ -12,12 +13,13 @@
 //!               oracle: checks commits, responses, leaders and votes
 //! ```
 //!
-//! HTTP and the framing of peer messages are not simulated, and have their own tests. A simulated operator stands in for
-//! bootstrap, joining and removal (`node/src/membership`). The row store is replaced by one in memory that loses everything
-//! that was not made durable. Nodes with different feature levels run the same build. `docs/internals/simulation.md` explains the
-//! output.
+//! HTTP and the framing of peer messages are not simulated, and have their own tests. A simulated operator
+//! stands in for bootstrap, joining and removal (`node/src/membership`). The row store is replaced by one in
+//! memory that loses everything that was not made durable. Nodes with different feature levels run the same
+//! build. `docs/internals/simulation.md` explains the output.
 //!
-//! Modules in reading order: [`trace`], [`node`], [`network`], [`clients`], [`faults`], [`oracle`], [`world`].
+//! Modules in reading order: [`trace`], [`node`], [`network`], [`clients`], [`faults`], [`oracle`],
+//! [`world`].
 
 use balsa_random as random;
 

@@ -1,8 +1,8 @@
 //! The simulated network: connections, partitions, and message delivery.
 //!
-//! As in production, a message can only be sent over an open connection. Otherwise the network is less reliable than TCP: it
-//! loses, duplicates, delays and reorders single messages. Forwarded requests are never duplicated, because the transport
-//! guarantees that each frame arrives at most once.
+//! As in production, a message can only be sent over an open connection. Otherwise the network is less
+//! reliable than TCP: it loses, duplicates, delays and reorders single messages. Forwarded requests are never
+//! duplicated, because the transport guarantees that each frame arrives at most once.
 
 use super::{MILLI, Micros, SECOND};
 use crate::random::Random;
@@ -118,8 +118,8 @@ impl Network {
         !self.cut.is_empty() || !self.dying.is_empty() || !self.rising.is_empty()
     }
 
-    /// Returns the arrival times of a message: none if it is lost, and two if it is duplicated. Returns `None` if there is
-    /// no connection.
+    /// Returns the arrival times of a message: none if it is lost, and two if it is duplicated. Returns
+    /// `None` if there is no connection.
     pub fn send(&mut self, from: Slot, to: Slot, message: &PeerMessage, now: Micros) -> Option<Vec<Micros>> {
         if !self.open.contains(&(from, to)) {
             return None;
@@ -180,7 +180,8 @@ impl Network {
         broken.into_iter().map(|(from, to)| Change::Down(from, to)).collect()
     }
 
-    /// Opens and breaks connections according to the state of the links. `wanted` lists the connections that processes want.
+    /// Opens and breaks connections according to the state of the links. `wanted` lists the connections that
+    /// processes want.
     pub fn review(&mut self, wanted: &BTreeSet<(Slot, Slot)>, now: Micros) -> Vec<Change> {
         let mut changes = Vec::new();
         let unwanted: Vec<_> = self.open.iter().copied().filter(|pair| !wanted.contains(pair)).collect();

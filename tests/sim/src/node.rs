@@ -27,7 +27,8 @@ pub const TICK_MS: u64 = 20;
 /// The shortest election timeout.
 pub const ELECTION_TICKS: u32 = 15;
 
-/// The engine's ticket types in the simulator, where a number identifies the request that a response belongs to.
+/// The engine's ticket types in the simulator, where a number identifies the request that a response belongs
+/// to.
 #[derive(Debug)]
 pub struct Sim;
 
@@ -75,7 +76,8 @@ pub struct Process {
     pub reader: Reader,
     /// The watch hub, which serves the node's watchers.
     pub hub: Hub,
-    /// The peers that the engine wants connections to. Until the engine names them, the node uses its initial addresses.
+    /// The peers that the engine wants connections to. Until the engine names them, the node uses its initial
+    /// addresses.
     pub peers: Option<BTreeSet<NodeId>>,
     /// Removed nodes, which are told of their removal when they connect.
     pub rejects: BTreeSet<NodeId>,
@@ -97,7 +99,8 @@ pub struct SimNode {
     pub state: MemoryRows,
     /// The node's process, if it is running.
     pub process: Option<Process>,
-    /// The incarnation number, incremented at every start and stop. Events for an earlier incarnation are dropped.
+    /// The incarnation number, incremented at every start and stop. Events for an earlier incarnation are
+    /// dropped.
     pub incarnation: u64,
     /// The node's process is paused (as by SIGSTOP) until this time.
     pub paused_until: Micros,
@@ -107,8 +110,8 @@ pub struct SimNode {
     pub disk_delay: (Micros, Micros),
     /// Whether the disk has little or no space left.
     pub disk_is_full: bool,
-    /// The highest feature level that the node's build supports. Some seeds mix builds; a node with the older build is
-    /// later restarted with the newer one.
+    /// The highest feature level that the node's build supports. Some seeds mix builds; a node with the older
+    /// build is later restarted with the newer one.
     pub feature_level: u32,
     /// A crash of this node that is deferred until a critical moment, such as a log write or a vote.
     pub pending_crash: Option<PendingCrash>,
@@ -214,8 +217,8 @@ impl SimNode {
         }
     }
 
-    /// Replaces the disk with a blank one that has a new identity. The node bootstraps a cluster with `initial_members` if
-    /// they are given, and joins one otherwise.
+    /// Replaces the disk with a blank one that has a new identity. The node bootstraps a cluster with
+    /// `initial_members` if they are given, and joins one otherwise.
     pub fn put_disk(&mut self, id: NodeId, initial_members: Option<&[NodeId]>, settings: &Settings) {
         let first = initial_members.map(first_membership);
         let entries = first.iter().map(Raft::bootstrap_entry).collect();
@@ -390,7 +393,8 @@ pub struct Settings {
     pub quota_bytes: u64,
     /// The log size below which no old entries are dropped; see [`EngineConfig::log_margin_bytes`].
     pub log_margin_bytes: usize,
-    /// The log size up to which a leader retains entries for live followers; see [`EngineConfig::log_hold_bytes`].
+    /// The log size up to which a leader retains entries for live followers; see
+    /// [`EngineConfig::log_hold_bytes`].
     pub log_hold_bytes: usize,
     /// See [`EngineConfig::log_archive_bytes`].
     pub log_archive_bytes: u64,

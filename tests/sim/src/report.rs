@@ -4,8 +4,8 @@ use super::faults::KINDS;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is counted where
-/// it occurs.
+/// Coverage points ("situations") that a long run must reach, in addition to all kinds of faults. Each is
+/// counted where it occurs.
 pub const SITUATIONS: [&str; 81] = [
     "election won",
     "election won while joint",

@@ -1,8 +1,8 @@
 //! A simulated etcd client with several watches on one stream, served by the production [`Multiplex`].
 //!
-//! Like real etcd clients, it applies a stream's progress notification to all its watches, and resumes each watch after
-//! the last revision that it received. Client requests, work of the watch hub, new store states and steps of the stream
-//! interleave at random.
+//! Like real etcd clients, it applies a stream's progress notification to all its watches, and resumes each
+//! watch after the last revision that it received. Client requests, work of the watch hub, new store states
+//! and steps of the stream interleave at random.
 
 use super::network::Slot;
 use super::report::Report;
@@ -73,8 +73,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Requests a progress notification on an idle cluster. Returns whether all watches then report the node's
-    /// revision.
+    /// Requests a progress notification on an idle cluster. Returns whether all watches then report the
+    /// node's revision.
     pub fn catches_up(
         &mut self,
         input: &TurnInput<'_>,

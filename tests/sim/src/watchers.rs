@@ -1,4 +1,5 @@
-//! Simulated watchers. They run the production cursor on nodes that crash, and check the events that it returns.
+//! Simulated watchers. They run the production cursor on nodes that crash, and check the events that it
+//! returns.
 
 use super::network::Slot;
 use crate::random::Random;
@@ -63,8 +64,9 @@ impl Watcher {
         &mut self.random
     }
 
-    /// Starts or resumes the watch on a node whose store state is `view`. If the node has compacted changes that the
-    /// watcher has not received, the watcher restarts from the current revision, and this method returns `false`.
+    /// Starts or resumes the watch on a node whose store state is `view`. If the node has compacted changes
+    /// that the watcher has not received, the watcher restarts from the current revision, and this method
+    /// returns `false`.
     pub fn begin(&mut self, hub: &mut Hub, view: &View, slot: Slot, incarnation: u64) -> bool {
         let goes_on = self.has_begun && self.checker.complete() >= view.compacted_revision();
         if !goes_on {

@@ -1,5 +1,5 @@
-//! Short simulated runs under faults. They check that no guarantee is violated, that the same seed gives the same
-//! trace, and that the expected coverage points are reached. `tests/run simulate` runs whole hours.
+//! Short simulated runs under faults. They check that no guarantee is violated, that the same seed gives the
+//! same trace, and that the expected coverage points are reached. `tests/run simulate` runs whole hours.
 
 use balsa_sim::world::status_check::{LastingFault, Scenario, check_status};
 use balsa_sim::{Options, Report, SECOND, faults, run_hour};
@@ -87,8 +87,8 @@ fn the_same_seed_gives_the_same_trace() {
     );
 }
 
-/// Checks the cluster status report under each set of faults, with idle and with active clients, and reports all
-/// failures.
+/// Checks the cluster status report under each set of faults, with idle and with active clients, and reports
+/// all failures.
 fn check_status_with(nodes: usize, fault_sets: &[Vec<(usize, LastingFault)>]) {
     let scenarios =
         fault_sets.iter().flat_map(|faults| [false, true].map(|is_idle| (faults.clone(), is_idle)));

@@ -1,9 +1,9 @@
-//! A randomized authorization test that checks the effects of requests while the callers' roles and tokens keep
-//! changing.
+//! A randomized authorization test that checks the effects of requests while the callers' roles and tokens
+//! keep changing.
 //!
-//! The test keeps its own model of each caller's permissions. After each request, it compares the keys and locks with
-//! their previous state, and searches the response for leaked key names and values. It does not predict responses, so
-//! it does not duplicate the node's authorization rules.
+//! The test keeps its own model of each caller's permissions. After each request, it compares the keys and
+//! locks with their previous state, and searches the response for leaked key names and values. It does not
+//! predict responses, so it does not duplicate the node's authorization rules.
 
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};
 use balsa_harness::failure::{Context, Outcome};
@@ -22,8 +22,8 @@ const PREFIXES: [&str; 2] = ["a/", "b/"];
 const KEYS: [&str; 4] = ["a/key0", "a/key1", "b/key0", "b/key1"];
 const LOCKS: [&str; 2] = ["a/lock", "b/lock"];
 const PERMISSIONS: [&str; 3] = ["read", "write", "lock"];
-/// The number of random seeds. Each seed starts a new cluster, so that the test also covers the time before a cluster's
-/// feature level rises.
+/// The number of random seeds. Each seed starts a new cluster, so that the test also covers the time before a
+/// cluster's feature level rises.
 const SEEDS: u64 = 4;
 const STEPS: usize = 300;
 
@@ -257,8 +257,8 @@ impl Run {
         Ok(())
     }
 
-    /// Revokes one token of a caller that has a second token. The second token is either older or newer than the
-    /// caller's queued lock requests.
+    /// Revokes one token of a caller that has a second token. The second token is either older or newer than
+    /// the caller's queued lock requests.
     async fn rotate_token(&mut self, caller: Caller) -> Outcome<()> {
         let others = self.callers.iter().filter(|it| it.name == caller.name).count() - 1;
         for _ in others..self.random.between(1, 3) as usize {
@@ -274,7 +274,8 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the revision of the store and of each key. `at` is empty, or a parameter that selects a past revision.
+    /// Returns the revision of the store and of each key. `at` is empty, or a parameter that selects a past
+    /// revision.
     async fn list(&self, at: &str) -> Outcome<(u64, BTreeMap<String, u64>)> {
         let page: Value =
             self.cluster.request_ok(0, Request::get(&format!("/v1/kv?prefix={at}"))).await?.json()?;
@@ -342,8 +343,8 @@ impl Run {
                 ));
             }
             written_by_holders.extend(key);
-            // The node may still be checking the new lock holder's permissions, so wait for the response to the lock
-            // request before changing any permissions.
+            // The node may still be checking the new lock holder's permissions, so wait for the response to
+            // the lock request before changing any permissions.
             let response = waiting.await.context("wait for the lock")?.unwrap();
             self.leases.extend(response.json::<Value>()?["lease"].as_u64().map(|lease| (holder.name, lease)));
         }

@@ -47,7 +47,8 @@ async fn a_context_writes_only_to_its_own_cluster() -> Outcome<()> {
     Ok(())
 }
 
-/// Starts two clusters, of which the first has the context `production`, and returns a prelude for scripts in which it is current.
+/// Starts two clusters, of which the first has the context `production`, and returns a prelude for scripts in
+/// which it is current.
 async fn two_clusters() -> Outcome<(Store, Store, String)> {
     let (production, staging) = (Store::start(&[]).await?, Store::start(&[]).await?);
     let prelude = format!(

@@ -1,4 +1,5 @@
-//! Runs every command against a wrong cluster, over a slow link, with cut and dropped responses, and with empty arguments.
+//! Runs every command against a wrong cluster, over a slow link, with cut and dropped responses, and with
+//! empty arguments.
 
 use super::link::{Fault, Link};
 use super::values::Store;
@@ -21,8 +22,9 @@ enum Kind {
     Rejected,
 }
 
-/// The commands with their arguments. Each run has its own prefix `$p` with the key `$k`, which `$revision` has written, and its own
-/// `$lease`, which holds the lock `$k`. `$n` is the name of a role, of its member, and of a token.
+/// The commands with their arguments. Each run has its own prefix `$p` with the key `$k`, which `$revision`
+/// has written, and its own `$lease`, which holds the lock `$k`. `$n` is the name of a role, of its member,
+/// and of a token.
 const COMMANDS: &[(&str, &str, Kind)] = &[
     ("apply", r#""$p" file"#, Write),
     ("backup", r#""$n""#, Read),

@@ -27,7 +27,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Starts a proxy that sends its requests to each of `targets` in turn. With `spares_reads`, only writes get the fault.
+    /// Starts a proxy that sends its requests to each of `targets` in turn. With `spares_reads`, only writes
+    /// get the fault.
     pub(super) async fn start(targets: &[&str], fault: Fault, spares_reads: bool) -> Outcome<Link> {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("open a proxy")?;
         let address = listener.local_addr().context("open a proxy")?.to_string();

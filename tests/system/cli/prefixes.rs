@@ -1,4 +1,5 @@
-//! Quotas and kept history, as the commands show them. `tests/run noisy-client` adds a second team and the etcd API.
+//! Quotas and kept history, as the commands show them. `tests/run noisy-client` adds a second team and the
+//! etcd API.
 
 use super::values::Store;
 use balsa_harness::cluster::{WAIT_TIMEOUT, eventually};

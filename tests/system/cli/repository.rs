@@ -5,7 +5,8 @@ use balsa_harness::failure::Outcome;
 use balsa_harness::random::Random;
 use std::collections::BTreeMap;
 
-/// Runs a script in which `fails TEXT ARGUMENT…` expects an error with that text. Returns its output and its messages.
+/// Runs a script in which `fails TEXT ARGUMENT…` expects an error with that text. Returns its output and its
+/// messages.
 async fn scenario(script: &str) -> Outcome<(String, String)> {
     let prelude = r#"fails() { if said=$($balsa "${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then echo "$*: $said" >&2; exit 1; fi; }"#;
     Store::start(&[]).await?.sh(&format!("{prelude}\n{script}"), "").await

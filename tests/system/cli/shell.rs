@@ -7,7 +7,8 @@ const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cli/tools");
 
 /// Returns a command that starts bash with the default signal actions, and with [`TOOLS`] last on its `PATH`.
 pub(super) fn bash() -> Command {
-    // A script cannot reset the signals that the test runner ignores, as under `nohup` or in a background job.
+    // A script cannot reset the signals that the test runner ignores, as under `nohup` or in a background
+    // job.
     let mut command = Command::new("env");
     if cfg!(target_os = "linux") {
         command.arg("--default-signal=HUP,INT,QUIT");

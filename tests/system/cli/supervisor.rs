@@ -3,7 +3,8 @@
 use super::values::Store;
 use balsa_harness::failure::Outcome;
 
-/// Runs a script in which `hold SCRIPT FLAG…` starts a service under the lock `l`, and `await COMMAND` waits until the command succeeds.
+/// Runs a script in which `hold SCRIPT FLAG…` starts a service under the lock `l`, and `await COMMAND` waits
+/// until the command succeeds.
 pub(super) async fn scenario(script: &str) -> Outcome<(String, String)> {
     let prelude = r#"await() { until eval "$1" 2>/dev/null; do ((SECONDS < 90)) || { echo "never: $1" >&2; exit 1; }; sleep 0.02; done; }
         gone() { [ "$(ps -o stat= -p $(cat pid) | grep -cv Z)" = 0 ]; }

@@ -8,7 +8,8 @@ use balsa_harness::failure::Outcome;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Runs a script in which `follow ARGUMENT…` syncs the key `a` to `file`, and `await COMMAND` waits until the command succeeds.
+/// Runs a script in which `follow ARGUMENT…` syncs the key `a` to `file`, and `await COMMAND` waits until the
+/// command succeeds.
 async fn scenario(script: &str) -> Outcome<String> {
     let prelude = r#"follow() { $balsa sync a file --raw --settle 10ms "$@" >log 2>&1 & sync=$!; }
         await() { until eval "$1" 2>/dev/null; do ((SECONDS < 60)) || { cat log >&2; echo "never: $1" >&2; exit 1; }; sleep 0.02; done; }

@@ -1,7 +1,8 @@
-//! Values across APIs and tools: whichever way a value was written, and whichever tool it passed through, the HTTP API and
-//! the etcd API return the same bytes and type.
+//! Values across APIs and tools: whichever way a value was written, and whichever tool it passed through, the
+//! HTTP API and the etcd API return the same bytes and type.
 //!
-//! The property test is seeded. Set `PROPTEST_RNG_SEED`, as for all property tests, to try other keys and values.
+//! The property test is seeded. Set `PROPTEST_RNG_SEED`, as for all property tests, to try other keys and
+//! values.
 
 use super::shell;
 use balsa_client::Client;
@@ -125,7 +126,8 @@ impl Store {
         Ok(Store { cluster, client, directory: tempfile::tempdir().context("create a directory")? })
     }
 
-    /// Starts a node that has a cluster key, and so can have roles and tokens, but lets anybody do everything.
+    /// Starts a node that has a cluster key, and so can have roles and tokens, but lets anybody do
+    /// everything.
     pub(super) async fn with_key(keys: &KeyFiles) -> Outcome<Store> {
         let store = Store::start(&["--cluster-key", binary::text(&keys.key())?]).await?;
         store.sh("BALSA_TOKEN=$1 $balsa role put anonymous --allow =admin", &keys.admin_token()?).await?;

@@ -22,12 +22,14 @@ pub(crate) struct ServerState {
     pub(crate) prefixes: Option<Value>,
     /// Whether to fail every request with a 503.
     pub(crate) silent: bool,
-    /// The data of the ConfigMap that holds the bootstrap mark (the record that a cluster was already bootstrapped).
+    /// The data of the ConfigMap that holds the bootstrap mark (the record that a cluster was already
+    /// bootstrapped).
     pub(crate) mark: Option<Value>,
-    /// Whether to apply the next write of the bootstrap mark but report it as failed, as if its response were lost.
+    /// Whether to apply the next write of the bootstrap mark but report it as failed, as if its response were
+    /// lost.
     pub(crate) loses_a_response: bool,
-    /// A bootstrap mark (the record that a cluster was bootstrapped) that a competing node stores just before the next
-    /// attempt to write the mark.
+    /// A bootstrap mark (the record that a cluster was bootstrapped) that a competing node stores just before
+    /// the next attempt to write the mark.
     pub(crate) rival: Option<Value>,
     /// The data of the Secret kv-key and the ConfigMap kv-ca, by name. Each change makes a new version.
     pub(crate) objects: BTreeMap<String, Value>,

@@ -1,5 +1,6 @@
-//! Tests of real nodes against a fake Kubernetes API server. Membership must follow the StatefulSet, an API server
-//! outage must not change anything, and a node with an empty disk must never bootstrap a second cluster.
+//! Tests of real nodes against a fake Kubernetes API server. Membership must follow the StatefulSet, an API
+//! server outage must not change anything, and a node with an empty disk must never bootstrap a second
+//! cluster.
 
 mod api_server;
 mod prefixes;
@@ -20,11 +21,12 @@ async fn start(nodes: usize) -> Outcome<(ApiServer, Cluster)> {
     Ok((api, cluster))
 }
 
-/// The number of times that the nodes read the StatefulSet before the test assumes that the leader has acted on what it
-/// read.
+/// The number of times that the nodes read the StatefulSet before the test assumes that the leader has acted
+/// on what it read.
 const ENOUGH: u64 = 8;
 
-/// Waits until the nodes have read the StatefulSet `count` more times. Each polling node reads it once a second.
+/// Waits until the nodes have read the StatefulSet `count` more times. Each polling node reads it once a
+/// second.
 async fn looks(api: &ApiServer, count: u64) -> Outcome<()> {
     let before = api.state().looks;
     eventually("looks at the StatefulSet", WAIT_TIMEOUT, async || {
@@ -46,8 +48,8 @@ async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     for node in [1, 2] {
         cluster.wait_for_phase(node, Phase::Removed).await?;
     }
-    // The removed nodes keep running. While the API server is down, they must not assume that the StatefulSet includes
-    // them again.
+    // The removed nodes keep running. While the API server is down, they must not assume that the StatefulSet
+    // includes them again.
     api.state().silent = true;
     looks(&api, 3 * 3).await?;
     api.state().silent = false;
@@ -55,7 +57,8 @@ async fn members_follow_the_replicas_down_and_up_again() -> Outcome<()> {
     for (node, old) in [1, 2].into_iter().zip(&old) {
         assert_eq!(&cluster.wait_for_phase(node, Phase::Removed).await?.node.unwrap_or_default(), old);
     }
-    // Once the StatefulSet is scaled up again, the removed nodes rejoin with new identities on the same disks.
+    // Once the StatefulSet is scaled up again, the removed nodes rejoin with new identities on the same
+    // disks.
     api.state().replicas = 3;
     cluster.wait_for_voters(0, 3).await?;
     for (node, old) in [1, 2].into_iter().zip(old) {
@@ -121,7 +124,8 @@ async fn bootstrap_writes_the_mark_and_a_lost_disk_rejoins() -> Outcome<()> {
     let seen = cluster.wait_for_voters(0, 3).await?;
     assert_eq!(seen.cluster, id);
     assert!(!ids(&seen).contains(&lost));
-    // If the bootstrap mark is deleted, the next leader writes it again, even if that node has been leader before.
+    // If the bootstrap mark is deleted, the next leader writes it again, even if that node has been leader
+    // before.
     let first = cluster.wait_for_leader(&[0, 1, 2]).await?;
     for next in [(first + 1) % 3, first] {
         looks(&api, 2).await?; // Give the leader time to read the bootstrap mark.
@@ -140,7 +144,8 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
     let (api, mut cluster) = start(3).await?;
     let own = cluster.wait_for_voters(0, 3).await?.cluster.unwrap_or_default();
     let mark = json!({"cluster": "00000000000000bb", "given_up": format!("0000000000000007,{own}")});
-    // Cover both cases: two nodes learn that their cluster was abandoned while they run, and the third at startup.
+    // Cover both cases: two nodes learn that their cluster was abandoned while they run, and the third at
+    // startup.
     cluster.kill(2)?;
     api.state().mark = Some(mark.clone());
     for node in [0, 1, 2] {
@@ -151,8 +156,8 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
         let output = cluster.process(node).log_tail(3);
         assert!(!status.success() && output.contains("was abandoned in a recovery"), "node {node}: {output}");
     }
-    // Restart a majority of the abandoned cluster. Its leader must not mistake the new cluster's bootstrap mark for its
-    // own.
+    // Restart a majority of the abandoned cluster. Its leader must not mistake the new cluster's bootstrap
+    // mark for its own.
     for node in 0..3 {
         cluster.restart(node)?;
     }
@@ -160,8 +165,8 @@ async fn an_abandoned_cluster_stops_and_cannot_restart() -> Outcome<()> {
         cluster.process(node).wait_for_exit(WAIT_TIMEOUT).await?;
     }
     assert_eq!(api.state().mark, Some(mark));
-    // A node with an interrupted recovery names the command that must finish it, because another cluster may be active
-    // by now.
+    // A node with an interrupted recovery names the command that must finish it, because another cluster may
+    // be active by now.
     let record = cluster.process(0).spec().data.join("recovering.json");
     std::fs::write(&record, "{}").unwrap();
     cluster.restart(0)?;
@@ -257,8 +262,8 @@ async fn a_slot_beyond_the_initial_members_joins() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn pre_stop_transfers_leadership_and_awaits_removal_only_on_scale_down() -> Outcome<()> {
     let (api, cluster) = start(3).await?;
-    // The pre-stop hook waits 5 s for Services to drop a Pod that will return, and up to 10 s for an unresponsive API
-    // server.
+    // The pre-stop hook waits 5 s for Services to drop a Pod that will return, and up to 10 s for an
+    // unresponsive API server.
     type Change = fn(&ApiServer);
     let changes: [(Change, u64); 3] =
         [(|_| {}, 5), (|api| api.state().replicas = 0, 0), (|api| api.state().silent = true, 10)];
@@ -342,8 +347,8 @@ async fn initial_members_share_a_key_and_allow_anonymous_access_by_default() -> 
     cluster.kill(2)?;
     cluster.restart(2)?;
     cluster.wait_for_voters(2, 3).await?;
-    // A node that cannot verify a token returns a temporary error (503). Nodes that know that the token's signing key
-    // does not exist return 401.
+    // A node that cannot verify a token returns a temporary error (503). Nodes that know that the token's
+    // signing key does not exist return 401.
     let token = [("authorization", FOREIGN_TOKEN)];
     for (node, status) in [(2, 503), (0, 401)] {
         eventually("the verdict on a token", WAIT_TIMEOUT, async || {

@@ -1,5 +1,5 @@
-//! Mutual exclusion end to end: however a lock is lost, the command under `balsa lock` or `balsa elect` stops within one time
-//! to live, and `balsa` exits with 1.
+//! Mutual exclusion end to end: however a lock is lost, the command under `balsa lock` or `balsa elect` stops
+//! within one time to live, and `balsa` exits with 1.
 
 use super::{cluster, waiting_for};
 use balsa_client::Client;
@@ -15,8 +15,8 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(6);
-/// A shell command that prints its process ID and runs until it is stopped. It exits after a minute, so it does not
-/// outlive a failed test for long.
+/// A shell command that prints its process ID and runs until it is stopped. It exits after a minute, so it
+/// does not outlive a failed test for long.
 const WORKS: &str = "echo $$; exec sleep 60";
 
 /// A way to lose a lock.

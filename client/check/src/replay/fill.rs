@@ -1,22 +1,22 @@
 //! Assignment of writes with an unknown outcome to the revisions that appear in no response.
 //!
-//! The candidates are tried with backtracking. The most recently called one goes first, because an operation without a
-//! response usually takes effect soon or never. After the last revision that a response mentions, unknown writes are
-//! considered only if one of them must explain why a key was seen absent.
+//! The candidates are tried with backtracking. The most recently called one goes first, because an operation
+//! without a response usually takes effect soon or never. After the last revision that a response mentions,
+//! unknown writes are considered only if one of them must explain why a key was seen absent.
 
 use super::walk::{Contradiction, Mark, Walk};
 use crate::history::{Condition, Kind, Operation, Step};
 
-/// A sentinel in the list of writes that may have created a revision. It means that no further unknown-outcome write
-/// took effect.
+/// A sentinel in the list of writes that may have created a revision. It means that no further
+/// unknown-outcome write took effect.
 const NONE: usize = usize::MAX;
 
 /// A revision that appears in no response, and the unknown-outcome writes that may have created it.
 #[derive(Debug)]
 pub(super) struct Choice {
     mark: Mark,
-    /// The unknown-outcome writes that have not been tried yet as the creator of this revision, as a stack: the last
-    /// one is tried next.
+    /// The unknown-outcome writes that have not been tried yet as the creator of this revision, as a stack:
+    /// the last one is tried next.
     left: Vec<usize>,
 }
 
@@ -45,7 +45,8 @@ impl Walk<'_> {
         self.write(at)
     }
 
-    /// Returns whether the write deletes a key that a read found absent, or makes that key's deletion possible.
+    /// Returns whether the write deletes a key that a read found absent, or makes that key's deletion
+    /// possible.
     fn may_explain_an_absence(&self, at: usize) -> bool {
         let plan = self.plan;
         let wanted = |key: usize| self.state[key].is_some() && self.left_absent(key).next().is_some();
@@ -53,8 +54,8 @@ impl Walk<'_> {
             Step::Delete { key, .. } => wanted(plan.key(key)),
             _ => false,
         };
-        // If a remaining unknown-outcome transaction can delete a key that was seen absent, any write may make that
-        // transaction's conditions hold.
+        // If a remaining unknown-outcome transaction can delete a key that was seen absent, any write may
+        // make that transaction's conditions hold.
         if plan.unknown.iter().any(|&other| match &plan.operation(other).kind {
             Kind::Txn(txn) => !self.used.contains(&other) && txn.steps().any(deletes_wanted),
             _ => false,
@@ -63,8 +64,9 @@ impl Walk<'_> {
         }
         let key = plan.key_of[at];
         match &plan.operation(at).kind {
-            // No remaining unknown-outcome transaction deletes a key that was seen absent. A transaction can therefore
-            // help to explain the key's absence only through a put that enables a conditional delete.
+            // No remaining unknown-outcome transaction deletes a key that was seen absent. A transaction can
+            // therefore help to explain the key's absence only through a put that enables a conditional
+            // delete.
             Kind::Txn(txn) => txn.steps().any(|step| match step {
                 Step::Put { key, .. } => {
                     let key = plan.key(key);
@@ -86,9 +88,9 @@ impl Walk<'_> {
             && !self.used.contains(&at)
     }
 
-    /// Backtracks to the last revision that no response mentions and that an untried unknown-outcome write may have
-    /// created, and tries that write. Returns `None` if there is no such revision. On success, the replay continues
-    /// with the next revision.
+    /// Backtracks to the last revision that no response mentions and that an untried unknown-outcome write
+    /// may have created, and tries that write. Returns `None` if there is no such revision. On success, the
+    /// replay continues with the next revision.
     pub(super) fn backtrack(&mut self) -> Option<Result<(), Contradiction>> {
         while let Some(mut choice) = self.choices.pop() {
             self.backtracked_at = self.backtracked_at.max(self.position);
@@ -105,8 +107,8 @@ impl Walk<'_> {
         None
     }
 
-    /// Returns the unknown-outcome writes that may have created the revision being replayed, with the best candidate
-    /// last.
+    /// Returns the unknown-outcome writes that may have created the revision being replayed, with the best
+    /// candidate last.
     fn candidates(&self) -> Vec<usize> {
         let plan = self.plan;
         let due_ns = plan.due_ns[self.position];

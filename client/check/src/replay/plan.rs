@@ -1,5 +1,5 @@
-//! The replay plan: assigns each operation its position (a revision relative to the start of the history), and builds
-//! the indexes that the replay needs.
+//! The replay plan: assigns each operation its position (a revision relative to the start of the history),
+//! and builds the indexes that the replay needs.
 
 use crate::history::{Condition, History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::{Verdict, Violation};
@@ -9,13 +9,13 @@ use std::collections::HashMap;
 #[derive(Debug, Default)]
 pub(super) struct Observers {
     pub(super) operations: Vec<usize>,
-    /// The latest call time of the operations that saw this state of the key. The key's next change must come after
-    /// that time.
+    /// The latest call time of the operations that saw this state of the key. The key's next change must come
+    /// after that time.
     pub(super) max_call_ns: u64,
 }
 
-/// All operations with their positions. A *position* is a revision relative to the start of the history. Keys are interned
-/// as indexes.
+/// All operations with their positions. A *position* is a revision relative to the start of the history. Keys
+/// are interned as indexes.
 #[derive(Debug)]
 pub(super) struct Plan<'a> {
     pub(super) history: &'a History,
@@ -23,23 +23,24 @@ pub(super) struct Plan<'a> {
     pub(super) key_of: Vec<usize>,
     pub(super) keys: Vec<Text>,
     pub(super) numbers: HashMap<&'a Text, usize>,
-    /// For each position (relative revision), the write that created it, if a response says so. Position 0 is the
-    /// initial state.
+    /// For each position (relative revision), the write that created it, if a response says so. Position 0 is
+    /// the initial state.
     pub(super) writes: Vec<Option<usize>>,
-    /// For each position (relative revision), the operations whose response reports exactly that revision of the store.
+    /// For each position (relative revision), the operations whose response reports exactly that revision of
+    /// the store.
     pub(super) exact: Vec<Vec<usize>>,
-    /// The operations that observed a key's state, indexed by the key and the position (relative revision) that created
-    /// the state.
+    /// The operations that observed a key's state, indexed by the key and the position (relative revision)
+    /// that created the state.
     pub(super) observers: HashMap<(usize, usize), Observers>,
-    /// For each position (relative revision), the keys that were written at that position and whose new state some
-    /// operation observed. Only a transaction can account for several keys.
+    /// For each position (relative revision), the keys that were written at that position and whose new state
+    /// some operation observed. Only a transaction can account for several keys.
     pub(super) seen_keys: Vec<Vec<usize>>,
     /// For each key, the operations that found it absent and returned no revision, sorted by call time.
     pub(super) absent: Vec<Vec<usize>>,
     /// The writes with an unknown outcome, sorted by call time.
     pub(super) unknown: Vec<usize>,
-    /// Maps an unknown-outcome write to a position (relative revision) with an observed value that only this write can
-    /// have stored.
+    /// Maps an unknown-outcome write to a position (relative revision) with an observed value that only this
+    /// write can have stored.
     pub(super) reserved: HashMap<usize, usize>,
     /// For each key, whether a write with an unknown outcome may have changed it.
     pub(super) is_open: Vec<bool>,
@@ -53,12 +54,12 @@ pub(super) struct Plan<'a> {
     pub(super) deletions: Vec<Vec<usize>>,
     /// The positions (relative revisions) at which all keys were deleted, ascending.
     pub(super) clears: Vec<usize>,
-    /// The number of revisions in the history that no acknowledged write created, so that unknown-outcome writes must
-    /// account for them.
+    /// The number of revisions in the history that no acknowledged write created, so that unknown-outcome
+    /// writes must account for them.
     pub(super) gaps: usize,
-    /// The first position (relative revision) after all those that responses mention. It is followed by one position
-    /// for each remaining unknown-outcome write, which is used only if a deletion must explain why a key is absent at
-    /// the end.
+    /// The first position (relative revision) after all those that responses mention. It is followed by one
+    /// position for each remaining unknown-outcome write, which is used only if a deletion must explain why a
+    /// key is absent at the end.
     pub(super) end: usize,
 }
 
@@ -205,7 +206,8 @@ impl<'a> Plan<'a> {
             self.writes.resize(position as usize, None);
             self.writes.push(Some(at));
         }
-        // Revisions that were seen after the last known write must also come from writes with an unknown outcome.
+        // Revisions that were seen after the last known write must also come from writes with an unknown
+        // outcome.
         let seen = operations.iter().filter(|operation| operation.is_decided());
         let seen = seen.flat_map(|operation| [operation.revision, operation.key_revision]);
         let last = seen.flatten().max().unwrap_or(0).saturating_sub(self.history.from_revision);
@@ -289,8 +291,8 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        // Sort operations that saw the same state by call time, the order in which their timing is least likely to
-        // conflict.
+        // Sort operations that saw the same state by call time, the order in which their timing is least
+        // likely to conflict.
         for observers in self.absent.iter_mut().chain(&mut self.exact) {
             observers.sort_by_key(|&at| self.history.operations[at].call_ns);
         }
@@ -305,8 +307,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Reserves an unknown-outcome write for a revision if no other write can have stored the value that was observed
-    /// at that revision.
+    /// Reserves an unknown-outcome write for a revision if no other write can have stored the value that was
+    /// observed at that revision.
     fn reserve(&mut self) {
         let operations = &self.history.operations;
         let mut puts: HashMap<(usize, &Text), Option<usize>> = HashMap::new();
@@ -375,8 +377,8 @@ impl<'a> Plan<'a> {
         &self.history.operations[at]
     }
 
-    /// Returns whether the key may be deleted after position (relative revision) `after`, early enough for a read to
-    /// find it absent by the time `by_ns`.
+    /// Returns whether the key may be deleted after position (relative revision) `after`, early enough for a
+    /// read to find it absent by the time `by_ns`.
     pub(super) fn may_be_deleted(&self, key: usize, after: usize, by_ns: u64) -> bool {
         let next = |positions: &[usize]| {
             let at = positions.partition_point(|position| *position <= after);

@@ -1,7 +1,7 @@
 //! The replay loop: visits all positions in order, and tracks the state and the earliest possible time.
 //!
-//! The loop backtracks to choose other unknown writes ([`super::fill`]), or if it has deferred a read of an absent key for
-//! too long. Every change is therefore recorded in an undo log.
+//! The loop backtracks to choose other unknown writes ([`super::fill`]), or if it has deferred a read of an
+//! absent key for too long. Every change is therefore recorded in an undo log.
 
 use super::MAX_STEPS;
 use super::fill::Choice;
@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 pub(super) struct Contradiction {
     pub(super) why: String,
     pub(super) culprit: usize,
-    /// Whether the contradiction is final: no other assignment of unknown-outcome writes to revisions can resolve it.
+    /// Whether the contradiction is final: no other assignment of unknown-outcome writes to revisions can
+    /// resolve it.
     pub(super) certain: bool,
     /// A read that found a key absent, and that the replay deferred to a later revision for too long.
     waited: Option<usize>,
@@ -61,16 +62,17 @@ pub(super) struct Walk<'a> {
     present: u64,
     /// All changes replayed so far, each as position (relative revision), key, and new value.
     changed: Vec<(usize, usize, Option<Text>)>,
-    /// For each key, how many of the reads that found it absent ([`Plan::absent`], in order of call time) have been
-    /// placed in the replay order.
+    /// For each key, how many of the reads that found it absent ([`Plan::absent`], in order of call time)
+    /// have been placed in the replay order.
     settled: Vec<usize>,
-    /// Reads that found their key absent and were placed in the replay order ahead of their turn, so that the per-key
-    /// count `settled` does not include them.
+    /// Reads that found their key absent and were placed in the replay order ahead of their turn, so that the
+    /// per-key count `settled` does not include them.
     early: HashSet<usize>,
-    /// For each deferred read of an absent key, the latest position (relative revision) that it could have taken.
+    /// For each deferred read of an absent key, the latest position (relative revision) that it could have
+    /// taken.
     deferred_at: HashMap<usize, usize>,
-    /// Pairs of a read of an absent key and a position (relative revision) at which the replay must not defer that read
-    /// again.
+    /// Pairs of a read of an absent key and a position (relative revision) at which the replay must not defer
+    /// that read again.
     forced: HashSet<(usize, usize)>,
     /// The unknown-outcome writes that have been assigned to a revision.
     pub(super) used: HashSet<usize>,
@@ -84,8 +86,8 @@ pub(super) struct Walk<'a> {
     steps: usize,
 }
 
-/// Replays the history in revision order, backtracking where that may resolve a contradiction. Returns the changes at
-/// each revision.
+/// Replays the history in revision order, backtracking where that may resolve a contradiction. Returns the
+/// changes at each revision.
 pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> {
     let mut walk = Walk::new(plan);
     let mut furthest: Option<(usize, Contradiction, Vec<usize>, String)> = None;
@@ -172,7 +174,8 @@ impl<'a> Walk<'a> {
             self.check_reads()?;
             self.position += 1;
         }
-        // Reads that found a key absent and are not yet ordered must be consistent with the store's final state.
+        // Reads that found a key absent and are not yet ordered must be consistent with the store's final
+        // state.
         for key in 0..self.state.len() {
             let left = self.left_absent(key).find(|&at| {
                 self.state[key].is_some() || self.plan.operation(at).return_ns < Some(self.since_ns[key])
@@ -291,8 +294,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Applies a write's changes to several keys of the replayed state atomically. The time at which the write took
-    /// effect is known only after the reads of all its keys have been checked.
+    /// Applies a write's changes to several keys of the replayed state atomically. The time at which the
+    /// write took effect is known only after the reads of all its keys have been checked.
     pub(super) fn change(
         &mut self,
         at: usize,
@@ -348,15 +351,15 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Returns the operations that found the key absent and are not yet placed in the replay order, sorted by call
-    /// time.
+    /// Returns the operations that found the key absent and are not yet placed in the replay order, sorted by
+    /// call time.
     pub(super) fn left_absent(&self, key: usize) -> impl Iterator<Item = usize> {
         let absent = self.plan.absent[key][self.settled[key]..].iter().copied();
         absent.filter(|at| !self.early.contains(at))
     }
 
-    /// Places in the replay order the reads that found the key absent and cannot be deferred until its next deletion.
-    /// Runs before the key is created.
+    /// Places in the replay order the reads that found the key absent and cannot be deferred until its next
+    /// deletion. Runs before the key is created.
     fn settle_absent(&mut self, creator: usize, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
         let mut push_ns = self.now_ns;
@@ -378,7 +381,8 @@ impl<'a> Walk<'a> {
             let operation = plan.operation(at);
             let (call_ns, return_ns) = (operation.call_ns, operation.return_ns.unwrap_or(u64::MAX));
             if call_ns > plan.due_ns[self.position] && plan.may_be_deleted(key, self.position, return_ns) {
-                // This read belongs after the revision being replayed, and so do all reads that were called later.
+                // This read belongs after the revision being replayed, and so do all reads that were called
+                // later.
                 break;
             }
             if self.early.contains(&at) {
@@ -410,7 +414,8 @@ impl<'a> Walk<'a> {
         Contradiction { waited: Some(at), ..self.contradiction(at, Some(key), why) }
     }
 
-    /// Advances the replay's clock to at least `instant_ns`, and checks that the operation had not returned by then.
+    /// Advances the replay's clock to at least `instant_ns`, and checks that the operation had not returned
+    /// by then.
     pub(super) fn not_before(&mut self, at: usize, instant_ns: u64) -> Result<(), Contradiction> {
         self.now_ns = self.now_ns.max(instant_ns);
         self.in_time(at)
@@ -433,15 +438,15 @@ impl<'a> Walk<'a> {
         Err(Contradiction { certain, ..self.contradiction(at, None, why) })
     }
 
-    /// Records that an operation contradicts the replay. The contradiction is final if it concerns a key that no
-    /// unknown-outcome write can have changed.
+    /// Records that an operation contradicts the replay. The contradiction is final if it concerns a key that
+    /// no unknown-outcome write can have changed.
     pub(super) fn contradiction(&self, culprit: usize, key: Option<usize>, why: String) -> Contradiction {
         let certain = key.is_some_and(|key| !self.plan.is_open[key]);
         Contradiction { why, culprit, certain, waited: None }
     }
 
-    /// Creates the contradiction for a revision that no response mentions and no unknown-outcome write can have
-    /// created.
+    /// Creates the contradiction for a revision that no response mentions and no unknown-outcome write can
+    /// have created.
     pub(super) fn unexplained_revision(&self) -> Contradiction {
         let plan = self.plan;
         let seen = plan.seen_keys[self.position].first();
@@ -456,8 +461,8 @@ impl<'a> Walk<'a> {
         self.contradiction(culprit, None, why)
     }
 
-    /// Describes the state of the operation's key for an error message, or gives the number of keys if the operation
-    /// has no single key.
+    /// Describes the state of the operation's key for an error message, or gives the number of keys if the
+    /// operation has no single key.
     fn show(&self, at: usize) -> String {
         match self.state.get(self.plan.key_of[at]) {
             Some(Some((value, position))) => format!("{value} @{}", self.plan.revision(*position)),
@@ -476,9 +481,9 @@ impl<'a> Walk<'a> {
         changes
     }
 
-    /// Rewinds the replay to a position (relative revision), as if it had just been reached. Returns `false` if the
-    /// replay must restart instead, because an earlier choice of unknown-outcome write was abandoned for a reason that
-    /// may no longer hold.
+    /// Rewinds the replay to a position (relative revision), as if it had just been reached. Returns `false`
+    /// if the replay must restart instead, because an earlier choice of unknown-outcome write was abandoned
+    /// for a reason that may no longer hold.
     fn go_back(&mut self, position: usize) -> bool {
         if position <= self.backtracked_at {
             return false;

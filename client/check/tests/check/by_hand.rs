@@ -154,8 +154,8 @@ fn missing_revisions_are_the_work_of_unknown_writes() {
     let read_a = r#"{"client":2,"op":"get","key":"a","value":1,"call_ns":70,"return_ns":80,"outcome":"ok","key_revision":1}"#;
     holds(&[PUT, put_3, &lost("b", 15), read_b]);
     holds(&[PUT, put_3, &lost("b", 15), &lost("a", 15), read_a]);
-    // Only the write of `a` started early enough to create revision 2, but the later read of `a` does not see that
-    // write.
+    // Only the write of `a` started early enough to create revision 2, but the later read of `a` does not see
+    // that write.
     fails(&[PUT, put_3, &lost("b", 65), &lost("a", 15), read_a], "");
     fails(&[PUT, put_3, &lost("b", 61)], "revision 2");
     let clear =
@@ -164,8 +164,8 @@ fn missing_revisions_are_the_work_of_unknown_writes() {
     holds(&[PUT, put_3, &lost("a", 15), &lost("b", 15), clear]);
 }
 
-/// Tests backtracking: of two unknown-outcome writes that may have created a revision, only the one tried second fits,
-/// and only if a read that found its key absent is ordered early.
+/// Tests backtracking: of two unknown-outcome writes that may have created a revision, only the one tried
+/// second fits, and only if a read that found its key absent is ordered early.
 #[test]
 fn a_second_guess_and_an_early_place() {
     holds(&[
@@ -207,8 +207,8 @@ fn a_clear_is_one_instant() {
     fails(&[PUT, put_b, clear, still, &gone(90)], "absent");
 }
 
-/// Returns a history line for a successful transaction request. `body` holds its JSON fields: conditions, steps and
-/// result.
+/// Returns a history line for a successful transaction request. `body` holds its JSON fields: conditions,
+/// steps and result.
 fn txn(body: &str, call: u64, back: u64, revision: u64) -> String {
     format!(
         r#"{{"client":4,"op":"txn",{body},"call_ns":{call},"return_ns":{back},"outcome":"ok","revision":{revision}}}"#
@@ -261,7 +261,8 @@ fn a_transaction_without_a_response_may_have_made_a_revision() {
     holds(&[PUT, lost]);
     holds(&[PUT, lost, &read("a", 8, 50), &read("b", 9, 60)]);
     fails(&[PUT, lost, &read("a", 8, 50), &absent("b", 60)], "");
-    // The unknown-outcome transaction can have deleted `a`, because its condition no longer held after the second put.
+    // The unknown-outcome transaction can have deleted `a`, because its condition no longer held after the
+    // second put.
     holds(&[PUT, PUT_2, lost, &absent("a", 60)]);
     fails(&[PUT, lost, &absent("a", 60)], "absent");
     let put_3 = r#"{"client":1,"op":"put","key":"c","value":3,"call_ns":50,"return_ns":60,"outcome":"ok","revision":3}"#;

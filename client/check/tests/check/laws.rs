@@ -1,5 +1,5 @@
-//! Property tests of the linearizability checker: histories of real executions are accepted, impossible ones are
-//! rejected, and for tiny histories the checker agrees with trying all orders.
+//! Property tests of the linearizability checker: histories of real executions are accepted, impossible ones
+//! are rejected, and for tiny histories the checker agrees with trying all orders.
 
 use balsa_check::generate::{Options, generate};
 use balsa_check::model::{Model, StoreModel};
@@ -25,8 +25,8 @@ fn is_linearizable(verdict: &Verdict) -> bool {
     matches!(verdict, Verdict::Linearizable { .. })
 }
 
-/// Decides linearizability by brute force: tries every order of all operations with a known outcome, plus any subset of
-/// those with an unknown outcome.
+/// Decides linearizability by brute force: tries every order of all operations with a known outcome, plus any
+/// subset of those with an unknown outcome.
 fn brute_force(history: &History) -> bool {
     fn go<M: Model>(model: &mut M, left: &mut Vec<usize>, all: &[&Operation], state: &M::State) -> bool {
         if left.iter().all(|&at| all[at].outcome == Outcome::Unknown) {
@@ -103,7 +103,8 @@ proptest! {
         }
     }
 
-    /// After any mutation of a history's responses, the linearizability checks must agree with a brute-force search.
+    /// After any mutation of a history's responses, the linearizability checks must agree with a brute-force
+    /// search.
     #[test]
     fn tiny_histories_agree_with_brute_force(
         options in options(),
@@ -119,8 +120,8 @@ proptest! {
         prop_assert_eq!(is_linearizable(&verdict), expected, "{:?}", verdict);
     }
 
-    /// After one operation is moved in time, the replay may accept the history only if a brute-force search accepts it
-    /// too. If nothing was moved, the replay must accept the history.
+    /// After one operation is moved in time, the replay may accept the history only if a brute-force search
+    /// accepts it too. If nothing was moved, the replay must accept the history.
     #[test]
     fn the_replay_accepts_only_what_is_linearizable(
         options in options(),

@@ -1,5 +1,5 @@
-//! Checks the 108 test histories of the porcupine linearizability checker against their known verdicts. They are read
-//! from the directory named by `BALSA_TESTDATA`.
+//! Checks the 108 test histories of the porcupine linearizability checker against their known verdicts. They
+//! are read from the directory named by `BALSA_TESTDATA`.
 
 use balsa_check::{Verdict, check, foreign};
 use std::path::PathBuf;

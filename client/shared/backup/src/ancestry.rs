@@ -1,5 +1,5 @@
-//! The record of where a cluster's data came from. Every backup carries it, so that a restore can tell a chain of clusters from
-//! a fork.
+//! The record of where a cluster's data came from. Every backup carries it, so that a restore can tell a
+//! chain of clusters from a fork.
 
 use crate::{BackupName, Catalog, parse_cluster};
 use balsa_wire::backup::{Extensions, Origin};
@@ -47,7 +47,8 @@ impl Ancestry {
         }
     }
 
-    /// Encodes the origins for the member directory. Without origins, the directory is the same as an older build's.
+    /// Encodes the origins for the member directory. Without origins, the directory is the same as an older
+    /// build's.
     pub fn encode_origins(&self) -> Vec<u8> {
         if self.origins.is_empty() {
             Vec::new()
@@ -56,7 +57,8 @@ impl Ancestry {
         }
     }
 
-    /// Returns the ancestry of a cluster that starts from `origin`, a state of the cluster with this ancestry.
+    /// Returns the ancestry of a cluster that starts from `origin`, a state of the cluster with this
+    /// ancestry.
     pub fn child(mut self, origin: Origin) -> Ancestry {
         self.ancestors.extend(parse_cluster(&origin.cluster));
         self.origins.push(origin);
@@ -69,7 +71,8 @@ impl Ancestry {
         self.origins.iter().find(|origin| parse_cluster(&origin.cluster) == Ok(ancestor))
     }
 
-    /// Returns whether `cluster`, which has this ancestry, started after all backups of the cluster `other`, and from its data.
+    /// Returns whether `cluster`, which has this ancestry, started after all backups of the cluster `other`,
+    /// and from its data.
     pub(crate) fn continues(&self, cluster: u64, other: u64, catalog: &Catalog) -> bool {
         let origin = self.origin_in(other);
         let first_ms = catalog.of(cluster).map(|backup| backup.name.time_ms).min().unwrap_or(u64::MAX);

@@ -1,6 +1,7 @@
 //! Extraction of a backup or an etcd snapshot from gzip, zip and tar files, which may be nested.
 //!
-//! Files are recognized by their contents. The names in an archive appear only in messages, and never become paths.
+//! Files are recognized by their contents. The names in an archive appear only in messages, and never become
+//! paths.
 
 use balsa_wire::backup::is_restorable;
 use flate2::read::MultiGzDecoder;
@@ -28,7 +29,8 @@ impl Format {
     }
 }
 
-/// Reads the bytes that identify the format of a file. Never reads beyond a backup, so its sender may keep a pipe open.
+/// Reads the bytes that identify the format of a file. Never reads beyond a backup, so its sender may keep a
+/// pipe open.
 pub fn read_start(mut input: impl Read) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     for bytes in START_BYTES {
@@ -44,8 +46,8 @@ pub fn is_packed(start: &[u8]) -> bool {
     Format::of(start).is_some()
 }
 
-/// Copies the only backup or etcd snapshot in `input`, which need not be packed, to `output`. A zip file is first copied into
-/// the directory `scratch`, because its index is at its end.
+/// Copies the only backup or etcd snapshot in `input`, which need not be packed, to `output`. A zip file is
+/// first copied into the directory `scratch`, because its index is at its end.
 pub fn unpack(input: &mut dyn Read, scratch: &Path, output: &mut dyn Write) -> io::Result<()> {
     let mut search = Search { scratch, output, found: None };
     search.visit(input, "", 0)?;

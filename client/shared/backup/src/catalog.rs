@@ -21,15 +21,16 @@ pub struct Backup {
     pub bytes: u64,
     /// Whether the node that wrote the backup has read it back and checked it.
     pub is_verified: bool,
-    /// The time until which the backup is kept because many keys were deleted after it, as Unix time in milliseconds.
+    /// The time until which the backup is kept because many keys were deleted after it, as Unix time in
+    /// milliseconds.
     pub held_until_ms: Option<u64>,
 }
 
 /// The contents of a destination.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Catalog {
-    /// The scheduled backups, newest first. They are ordered by revision, which does not depend on the nodes' clocks, and
-    /// which rises when a cluster is restored.
+    /// The scheduled backups, newest first. They are ordered by revision, which does not depend on the nodes'
+    /// clocks, and which rises when a cluster is restored.
     pub backups: Vec<Backup>,
     /// The claims of backups that are in progress or were interrupted.
     pub claims: Vec<ClaimName>,

@@ -1,7 +1,8 @@
 //! The writing of one backup, under a claim.
 //!
-//! A claim is a small file that exists from before the upload has any data until the backup has been verified. It tells other
-//! nodes that a backup is in progress, keeps an unverified backup from counting, and records what to clean up after a crash.
+//! A claim is a small file that exists from before the upload has any data until the backup has been
+//! verified. It tells other nodes that a backup is in progress, keeps an unverified backup from counting, and
+//! records what to clean up after a crash.
 
 use crate::name::CONFIRMED;
 use crate::storage::{Storage, Upload};
@@ -32,8 +33,9 @@ struct Record {
     upload_id: String,
 }
 
-/// Writes a backup, and confirms it if `verify` accepts it. Otherwise deletes it, as far as the destination allows. If it is
-/// unknown whether the upload has finished, the claim stays, and a later attempt [discards](discard) it.
+/// Writes a backup, and confirms it if `verify` accepts it. Otherwise deletes it, as far as the destination
+/// allows. If it is unknown whether the upload has finished, the claim stays, and a later attempt
+/// [discards](discard) it.
 pub(crate) fn write<B: AsRef<[u8]>>(
     storage: &dyn Storage,
     new: &NewBackup<'_>,
@@ -54,7 +56,8 @@ pub(crate) fn write<B: AsRef<[u8]>>(
         Ok(Err(error)) | Err(error) => Err(error),
     };
     if let Err(error) = written {
-        // The claim goes last, so that its backup never appears verified. If it remains, a later attempt removes it.
+        // The claim goes last, so that its backup never appears verified. If it remains, a later attempt
+        // removes it.
         let _ = abort(storage, &record)
             .and_then(|()| storage.delete(&record.backup))
             .and_then(|()| storage.delete(&claim));
@@ -107,7 +110,8 @@ pub(crate) fn discard(storage: &dyn Storage, name: ClaimName) -> Result<(), Erro
     storage.delete(&name.to_string())
 }
 
-/// Aborts an upload. Stores differ in how they reject that for a completed one, so a rejection must not keep the claim forever.
+/// Aborts an upload. Stores differ in how they reject that for a completed one, so a rejection must not keep
+/// the claim forever.
 fn abort(storage: &dyn Storage, record: &Record) -> Result<(), Error> {
     match storage.abort(&record.backup, &record.upload_id) {
         Err(error) if error.kind() == ErrorKind::Unreachable => Err(error),

@@ -66,8 +66,8 @@ impl Destination {
         claim::write(&*self.storage, new, parts, |name| verify(&mut self.download(name, new.keys)?))
     }
 
-    /// Deletes [abandoned](crate::Schedule::abandoned) claims with their uploads. A complete backup stays, although it is not
-    /// verified, until there is a newer verified one.
+    /// Deletes [abandoned](crate::Schedule::abandoned) claims with their uploads. A complete backup stays,
+    /// although it is not verified, until there is a newer verified one.
     pub fn discard(&self, catalog: &Catalog, claims: &[ClaimName]) -> Result<(), Error> {
         try_all(claims, |claim| {
             if let Some(complete) = catalog.of(claim.cluster).find(|backup| claim.is_for(&backup.name)) {
@@ -84,7 +84,8 @@ impl Destination {
         })
     }
 
-    /// Applies retention to the cluster whose backup `taken` has just been verified. Calls `on_delete` for each deleted backup.
+    /// Applies retention to the cluster whose backup `taken` has just been verified. Calls `on_delete` for
+    /// each deleted backup.
     pub fn prune(
         &mut self,
         taken: BackupName,
@@ -151,7 +152,8 @@ impl Destination {
         }
     }
 
-    /// Reads the start of a backup. Damage counts only if a second read finds it too, because the transfer may be at fault.
+    /// Reads the start of a backup. Damage counts only if a second read finds it too, because the transfer
+    /// may be at fault.
     pub(crate) fn read_header(
         &self,
         name: BackupName,

@@ -21,7 +21,8 @@ pub struct Download {
 }
 
 impl Download {
-    /// Starts to read the backup in `input`, which messages call `location`. An encrypted backup needs `keys`.
+    /// Starts to read the backup in `input`, which messages call `location`. An encrypted backup needs
+    /// `keys`.
     pub fn new(location: Location, input: Box<dyn Read>, keys: Option<&Keys>) -> Result<Download, Error> {
         let (mut start, mut input) = peek(input).map_err(|error| read_error(&location, &error))?;
         let is_encrypted = is_encrypted(&start);

@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// An error from using a backup destination. The message is one sentence for the operator, and contains no credentials.
+/// An error from using a backup destination. The message is one sentence for the operator, and contains no
+/// credentials.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
@@ -72,7 +73,8 @@ impl ErrorKind {
 }
 
 impl Error {
-    /// Creates an error. Control characters are replaced, because the message may quote a server or a file name.
+    /// Creates an error. Control characters are replaced, because the message may quote a server or a file
+    /// name.
     pub fn new(kind: ErrorKind, message: impl AsRef<str>) -> Error {
         Error { kind, message: message.as_ref().replace(char::is_control, " ") }
     }

@@ -1,7 +1,7 @@
 //! Scheduled backups in an S3-compatible store or a directory: naming, encryption, scheduling and retention.
 //!
-//! The listing of a [`Destination`] is the only catalog, and the only means by which nodes coordinate. A node takes a
-//! backup in these steps:
+//! The listing of a [`Destination`] is the only catalog, and the only means by which nodes coordinate. A node
+//! takes a backup in these steps:
 //!
 //! ```text
 //! claim     write .balsa-TIME-CLUSTER-NODE.pending, so that other nodes wait

@@ -20,7 +20,8 @@ pub enum Location {
 }
 
 impl Location {
-    /// Returns whether `text` is meant as a URL rather than a path, even if it is mistyped or its scheme is unsupported.
+    /// Returns whether `text` is meant as a URL rather than a path, even if it is mistyped or its scheme is
+    /// unsupported.
     pub fn is_url(text: &str) -> bool {
         let is_scheme =
             |scheme: &str| !scheme.is_empty() && scheme.chars().all(|c| c.is_ascii_alphanumeric());
@@ -45,7 +46,8 @@ impl Location {
         }
     }
 
-    /// Splits the location into its parent and its last component. Returns `None` if it can only name a directory.
+    /// Splits the location into its parent and its last component. Returns `None` if it can only name a
+    /// directory.
     pub(crate) fn split(&self) -> Option<(Location, String)> {
         match self {
             Location::S3 { bucket, key } => {
@@ -68,7 +70,8 @@ pub(crate) fn prefix(key: &str) -> String {
 impl FromStr for Location {
     type Err = Error;
 
-    /// Parses `s3://BUCKET/PREFIX`, `file:///PATH` or a path. The error does not quote the text, which may hold a secret.
+    /// Parses `s3://BUCKET/PREFIX`, `file:///PATH` or a path. The error does not quote the text, which may
+    /// hold a secret.
     fn from_str(text: &str) -> Result<Location, Error> {
         if !Location::is_url(text) {
             return Ok(Location::Local(text.into()));

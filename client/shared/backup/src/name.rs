@@ -10,10 +10,12 @@ pub(crate) const CONFIRMED: &str = ".verified";
 const PLAIN: &str = ".backup";
 const ENCRYPTED: &str = ".backup.age";
 
-/// The name of a scheduled backup: `balsa-TIME-CLUSTER-REVISION.backup`, followed by `.age` if it is encrypted.
+/// The name of a scheduled backup: `balsa-TIME-CLUSTER-REVISION.backup`, followed by `.age` if it is
+/// encrypted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct BackupName {
-    /// The time at which the backup was started, as Unix time in milliseconds. The backup has all writes before it.
+    /// The time at which the backup was started, as Unix time in milliseconds. The backup has all writes
+    /// before it.
     pub time_ms: u64,
     /// The ID of the cluster.
     pub cluster: u64,
@@ -23,7 +25,8 @@ pub struct BackupName {
     pub is_encrypted: bool,
 }
 
-/// The name of a claim: `.balsa-TIME-CLUSTER-NODE.pending`. It belongs to the backup with the same time and cluster.
+/// The name of a claim: `.balsa-TIME-CLUSTER-NODE.pending`. It belongs to the backup with the same time and
+/// cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClaimName {
     /// The time at which the backup was started, as Unix time in milliseconds.
@@ -34,7 +37,8 @@ pub struct ClaimName {
     pub node: u64,
 }
 
-/// The name of an empty file that keeps the backup with the same time and cluster: `.balsa-TIME-CLUSTER-UNTIL.keep`.
+/// The name of an empty file that keeps the backup with the same time and cluster:
+/// `.balsa-TIME-CLUSTER-UNTIL.keep`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Hold {
     pub(crate) time_ms: u64,

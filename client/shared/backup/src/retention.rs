@@ -1,7 +1,7 @@
 //! The retention policy, a pure function of one cluster's verified backups.
 //!
-//! Only periods that have a backup are counted, so neither an outage nor a wrong clock expires many backups at once.
-//! Periods are in UTC, and weeks start on Monday.
+//! Only periods that have a backup are counted, so neither an outage nor a wrong clock expires many backups
+//! at once. Periods are in UTC, and weeks start on Monday.
 
 use crate::name::Hold;
 use crate::{Backup, BackupName};
@@ -15,7 +15,8 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const SINCE_MONDAY_MS: u64 = 3 * DAY_MS;
 /// The maximum number of backups whose numbers of keys are compared. Each costs a request after a restart.
 const RECENT_MAX: usize = 200;
-/// If the number of keys falls again and again, only this many of the newest holds count, and as many of the fullest.
+/// If the number of keys falls again and again, only this many of the newest holds count, and as many of the
+/// fullest.
 const HOLDS_MAX: usize = 24;
 
 /// The backups to keep, written as in `last=3,hourly=24,daily=7,weekly=5,drop_days=7`, which is the default.
@@ -25,7 +26,8 @@ pub struct Retention {
     hourly: u32,
     daily: u32,
     weekly: u32,
-    /// The number of days for which to keep the backups before and after the number of keys fell by more than half.
+    /// The number of days for which to keep the backups before and after the number of keys fell by more than
+    /// half.
     drop_days: u32,
 }
 
@@ -73,7 +75,8 @@ impl FromStr for Retention {
 }
 
 impl Retention {
-    /// Returns the backups among which to look for a drop: those of the last `drop_days`, and at least the last two.
+    /// Returns the backups among which to look for a drop: those of the last `drop_days`, and at least the
+    /// last two.
     pub(crate) fn recent<'a>(&self, backups: &'a [Backup], taken: BackupName) -> &'a [Backup] {
         let young = backups
             .iter()
@@ -82,7 +85,8 @@ impl Retention {
         if self.drop_days == 0 { &[] } else { &backups[..young.clamp(2, RECENT_MAX).min(backups.len())] }
     }
 
-    /// Decides about `backups`, newest first, after `taken` has been verified. `keys` returns the number of keys in a recent backup.
+    /// Decides about `backups`, newest first, after `taken` has been verified. `keys` returns the number of
+    /// keys in a recent backup.
     pub(crate) fn plan(
         &self,
         backups: &[Backup],
@@ -132,7 +136,8 @@ impl Retention {
                 });
             }
         }
-        // A slow deletion spans many backups, so the fullest one stays, and so does the fullest one since the last drop.
+        // A slow deletion spans many backups, so the fullest one stays, and so does the fullest one since the
+        // last drop.
         let since_drop = counted.iter().take_while(|(backup, _)| backup.held_until_ms.is_none()).count();
         for range in [&counted[..], &counted[..since_drop]] {
             kept.extend(range.iter().rev().max_by_key(|(_, keys)| *keys).map(|(backup, _)| backup.name));
@@ -191,7 +196,8 @@ mod tests {
         );
     }
 
-    /// Takes a backup every six hours, each with the next number of keys. Returns the numbers of the backups that remain.
+    /// Takes a backup every six hours, each with the next number of keys. Returns the numbers of the backups
+    /// that remain.
     fn remaining(policy: &str, counts: &[Option<u64>]) -> Vec<u64> {
         const INTERVAL_MS: u64 = 6 * 3_600_000;
         let retention: Retention = format!("last=1,hourly=0,daily=0,weekly=0,{policy}").parse().unwrap();

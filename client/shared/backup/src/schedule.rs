@@ -28,7 +28,8 @@ impl Schedule {
         })
     }
 
-    /// Returns the time at which the next backup is due. `is_active` tells whether the node with an ID is a responsive member.
+    /// Returns the time at which the next backup is due. `is_active` tells whether the node with an ID is a
+    /// responsive member.
     pub fn due_ms(&self, catalog: &Catalog, now_ms: u64, is_active: impl Fn(u64) -> bool) -> u64 {
         let in_progress = catalog.claims.iter().filter(|claim| {
             claim.cluster == self.cluster
@@ -44,8 +45,8 @@ impl Schedule {
             .map_or(0, |time_ms| time_ms + self.interval_ms)
     }
 
-    /// Returns this cluster's claims that no node works on any more. `is_member` tells whether the node with an ID is a
-    /// member. The caller must not have a backup in progress.
+    /// Returns this cluster's claims that no node works on any more. `is_member` tells whether the node with
+    /// an ID is a member. The caller must not have a backup in progress.
     pub fn abandoned(
         &self,
         catalog: &Catalog,
@@ -64,7 +65,8 @@ impl Schedule {
             .collect()
     }
 
-    /// Returns false for a time far in the future. One backup from a node with a wrong clock must not postpone all others.
+    /// Returns false for a time far in the future. One backup from a node with a wrong clock must not
+    /// postpone all others.
     fn is_plausible(&self, time_ms: u64, now_ms: u64) -> bool {
         time_ms <= now_ms + self.interval_ms
     }

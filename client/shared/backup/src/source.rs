@@ -12,11 +12,13 @@ use balsa_wire::time::Moment;
 pub struct ReadOptions<'a> {
     /// The keys for encrypted backups.
     pub keys: Option<&'a Keys>,
-    /// Whether to reject a backup that is not encrypted. Anyone who can write to the destination could have forged it.
+    /// Whether to reject a backup that is not encrypted. Anyone who can write to the destination could have
+    /// forged it.
     pub require_encryption: bool,
     /// Ignores the backups that were started after this time, as Unix time in milliseconds.
     pub at_ms: Option<u64>,
-    /// Chooses the first backup after this moment instead of the newest, because its history is most likely to cover it.
+    /// Chooses the first backup after this moment instead of the newest, because its history is most likely
+    /// to cover it.
     pub covering: Option<Moment>,
     /// The cluster whose backups to use. It is needed if the destination holds a fork.
     pub cluster: Option<u64>,
@@ -69,7 +71,8 @@ impl Source {
         self.file.is_none() && self.catalog().is_err_and(|error| error.kind() == ErrorKind::Empty)
     }
 
-    /// Starts to read the newest backup for a check, which unlike a restore accepts a fork that is in the past.
+    /// Starts to read the newest backup for a check, which unlike a restore accepts a fork that is in the
+    /// past.
     pub fn newest(&self, options: ReadOptions<'_>) -> Result<Download, Error> {
         if let Some(file) = &self.file {
             return self.download_file(file, options);
@@ -83,11 +86,11 @@ impl Source {
         self.download(&clusters[0].to_string(), options)
     }
 
-    /// Calls `read` with the newest backup, and with older ones for as long as the backup turns out to be damaged.
-    /// `on_skip` receives the error of each backup that is passed over.
+    /// Calls `read` with the newest backup, and with older ones for as long as the backup turns out to be
+    /// damaged. `on_skip` receives the error of each backup that is passed over.
     ///
-    /// Any other failure, such as a wrong key or a broken connection, is returned. Falling back to an older backup would
-    /// then lose data that can still be restored.
+    /// Any other failure, such as a wrong key or a broken connection, is returned. Falling back to an older
+    /// backup would then lose data that can still be restored.
     pub fn read_newest_good<T, E: From<Error>>(
         &self,
         options: ReadOptions<'_>,
@@ -221,13 +224,14 @@ impl Source {
         Err(Error::new(ErrorKind::NotFound, message))
     }
 
-    /// Lists the backups, and fails if there are none. The error is [`ErrorKind::Empty`] only if nothing suggests that
-    /// there is a backup elsewhere, because a caller may then start an empty cluster.
+    /// Lists the backups, and fails if there are none. The error is [`ErrorKind::Empty`] only if nothing
+    /// suggests that there is a backup elsewhere, because a caller may then start an empty cluster.
     fn catalog(&self) -> Result<Catalog, Error> {
         let location = self.destination.location();
         let names_a_file = location.split().is_some_and(|(_, name)| looks_like_backup(&name));
         let catalog = match (self.destination.catalog(), location) {
-            // The nodes create the directory with their first backup. Without its parent, a volume may not be mounted.
+            // The nodes create the directory with their first backup. Without its parent, a volume may not be
+            // mounted.
             (Err(error), Location::Local(path))
                 if error.kind() == ErrorKind::NotFound && has_parent(path) =>
             {

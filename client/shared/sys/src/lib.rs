@@ -1,8 +1,10 @@
-//! Platform-specific system calls for thread scheduling, direct I/O, clocks, signals, host names and process limits.
+//! Platform-specific system calls for thread scheduling, direct I/O, clocks, signals, host names and process
+//! limits.
 //!
-//! `linux.rs` uses Linux system calls, and `portable.rs` is a fallback for other Unix systems that affects only
-//! performance. Durability never depends on this crate: it relies on std's `sync_all` and `sync_data`, which use
-//! `F_FULLFSYNC` on macOS. The `portable` feature selects the fallback on Linux too, so that it can be tested there.
+//! `linux.rs` uses Linux system calls, and `portable.rs` is a fallback for other Unix systems that affects
+//! only performance. Durability never depends on this crate: it relies on std's `sync_all` and `sync_data`,
+//! which use `F_FULLFSYNC` on macOS. The `portable` feature selects the fallback on Linux too, so that it can
+//! be tested there.
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 #[path = "linux.rs"]
@@ -25,7 +27,8 @@ use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-/// Returns the free memory of this thread and of mimalloc's arenas to the kernel. By itself, mimalloc does that only while it is busy.
+/// Returns the free memory of this thread and of mimalloc's arenas to the kernel. By itself, mimalloc does
+/// that only while it is busy.
 #[cfg(feature = "mimalloc")]
 #[allow(unsafe_code, reason = "the allocator's crate has no safe wrapper")]
 pub fn release_memory() {
@@ -46,11 +49,11 @@ thread_local! {
     static TRACKING: Cell<Tracking> = const { Cell::new(Tracking::Off) };
 }
 
-/// Runs `work`, and returns its result with a closure that reports whether the thread has blocked since `work` called
-/// [`may_block`]. Preemption does not count as blocking.
+/// Runs `work`, and returns its result with a closure that reports whether the thread has blocked since
+/// `work` called [`may_block`]. Preemption does not count as blocking.
 ///
-/// Querying the kernel costs about as much as serving a read from memory, so no system call is made unless `work` calls
-/// [`may_block`].
+/// Querying the kernel costs about as much as serving a read from memory, so no system call is made unless
+/// `work` calls [`may_block`].
 pub fn detect_blocking<T>(work: impl FnOnce() -> T) -> (T, impl FnOnce() -> bool) {
     TRACKING.set(Tracking::Armed);
     let done = work();
@@ -83,7 +86,8 @@ pub fn raise_open_files_limit() -> Option<u64> {
     limit.current
 }
 
-/// Makes a child process get SIGTERM when the thread that starts it ends, even by SIGKILL. Only Linux can do that.
+/// Makes a child process get SIGTERM when the thread that starts it ends, even by SIGKILL. Only Linux can do
+/// that.
 #[allow(unsafe_code, reason = "code between fork and exec has no safe wrapper")]
 pub fn tie_to_parent(command: &mut std::process::Command) {
     use std::os::unix::process::CommandExt as _;
@@ -121,8 +125,8 @@ pub fn ignores_hangups() -> bool {
 #[allow(unsafe_code, reason = "sigaction(2) has no safe wrapper")]
 pub fn ignores(signal: Signal) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: when given no new signal action, `sigaction` only fills in `action`, for which all zeros is a valid
-    // value.
+    // SAFETY: when given no new signal action, `sigaction` only fills in `action`, for which all zeros is a
+    // valid value.
     let action = unsafe {
         libc::sigaction(signal.as_raw(), std::ptr::null(), action.as_mut_ptr());
         action.assume_init()
@@ -130,8 +134,8 @@ pub fn ignores(signal: Signal) -> bool {
     action.sa_sigaction == libc::SIG_IGN
 }
 
-/// Terminates this process as if it had no handler for `signal`. A shell stops its script on Ctrl-C only if the running
-/// command was killed by the signal.
+/// Terminates this process as if it had no handler for `signal`. A shell stops its script on Ctrl-C only if
+/// the running command was killed by the signal.
 #[allow(unsafe_code, reason = "signal(2) has no safe wrapper")]
 pub fn die_of(signal: Signal) -> ! {
     // SAFETY: the default action runs no code in this process.

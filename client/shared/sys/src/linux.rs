@@ -12,13 +12,14 @@ pub(crate) const BOOT_CLOCK: ClockId = ClockId::Boottime;
 /// Linux needs no cap on the requested open-files limit, because its hard limit is always finite.
 pub(crate) const OPEN_FILES_MAX: Option<u64> = None;
 
-/// The niceness of a background thread, out of 19. When it competes with a busy thread, a background thread still gets
-/// a quarter of a CPU. It must not get much less, because writes eventually wait for a background flush.
+/// The niceness of a background thread, out of 19. When it competes with a busy thread, a background thread
+/// still gets a quarter of a CPU. It must not get much less, because writes eventually wait for a background
+/// flush.
 const NICENESS: i32 = 5;
 
-/// The time slice of a background thread, in ns. Since Linux 6.12, a waking thread preempts the running thread at once
-/// if its own slice is shorter; the default is about 3 ms. Without the long background slice, a message waits for the
-/// next scheduler tick, up to 4 ms, at each step of a write.
+/// The time slice of a background thread, in ns. Since Linux 6.12, a waking thread preempts the running
+/// thread at once if its own slice is shorter; the default is about 3 ms. Without the long background slice,
+/// a message waits for the next scheduler tick, up to 4 ms, at each step of a write.
 const SLICE_NS: u64 = 20_000_000;
 
 /// Lowers the priority of the calling thread, and of the threads that it spawns afterwards. Best effort.
@@ -35,7 +36,8 @@ pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Opens a second handle to `file` whose writes bypass the page cache. Returns `None` if that is not supported.
+/// Opens a second handle to `file` whose writes bypass the page cache. Returns `None` if that is not
+/// supported.
 pub fn reopen_direct(file: &File) -> Option<File> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     OpenOptions::new()
@@ -99,7 +101,8 @@ mod sys {
 
     pub(super) fn voluntary_switches() -> u64 {
         let mut usage = MaybeUninit::<rusage>::zeroed();
-        // SAFETY: `rusage` contains only integers, so it is valid both when zeroed and after the kernel fills it in.
+        // SAFETY: `rusage` contains only integers, so it is valid both when zeroed and after the kernel fills
+        // it in.
         let usage = unsafe {
             getrusage(RUSAGE_THREAD, usage.as_mut_ptr());
             usage.assume_init()

@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 /// Keeps a static binary from loading the modules that `/etc/nsswitch.conf` names. Call it first in `main`.
 ///
-/// Those modules need the host's own C library, and crash the process. `files` and `dns` are part of glibc since 2.34.
+/// Those modules need the host's own C library, and crash the process. `files` and `dns` are part of glibc
+/// since 2.34.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "__nss_configure_lookup has no safe wrapper")]
 pub fn ignore_name_service_modules() {
@@ -28,8 +29,8 @@ pub fn ignore_name_service_modules() {
 #[cfg(not(all(target_env = "gnu", target_feature = "crt-static")))]
 pub fn ignore_name_service_modules() {}
 
-/// Resolves `host`, and blocks meanwhile. If the C library does not know a [local name](is_local_name), which it may only know
-/// through a module, that is the loopback address.
+/// Resolves `host`, and blocks meanwhile. If the C library does not know a [local name](is_local_name), which
+/// it may only know through a module, that is the loopback address.
 pub fn lookup_host(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     match (host, port).to_socket_addrs() {
         Ok(found) => Ok(found.collect()),

@@ -6,7 +6,8 @@ use std::io;
 
 /// On macOS, the monotonic clock keeps running while the machine sleeps (clock_gettime(3)).
 pub(crate) const BOOT_CLOCK: ClockId = ClockId::Monotonic;
-/// The soft limit on open files to request if there is no hard limit. macOS may reject more than its `OPEN_MAX`.
+/// The soft limit on open files to request if there is no hard limit. macOS may reject more than its
+/// `OPEN_MAX`.
 pub(crate) const OPEN_FILES_MAX: Option<u64> = Some(10_240);
 
 /// Does nothing: background threads keep the normal priority.

@@ -6,15 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 static FROM_KERNEL: [(i32, AtomicBool); 2] =
     [(libc::SIGINT, AtomicBool::new(false)), (libc::SIGQUIT, AtomicBool::new(false))];
 
-/// Sends any signal, including a real-time one, to a process, or to a group if `target` is negative. A target that has exited is
-/// not an error.
+/// Sends any signal, including a real-time one, to a process, or to a group if `target` is negative. A target
+/// that has exited is not an error.
 #[allow(unsafe_code, reason = "the safe wrappers of kill(2) accept only named signals")]
 pub fn send_signal(target: i32, signal: i32) {
     // SAFETY: the call takes no pointers.
     unsafe { libc::kill(target, signal) };
 }
 
-/// Starts to record the origin of SIGINT and SIGQUIT, which no longer end the process. Call it before adding other listeners.
+/// Starts to record the origin of SIGINT and SIGQUIT, which no longer end the process. Call it before adding
+/// other listeners.
 #[allow(unsafe_code, reason = "only a signal handler can see the sender")]
 pub fn note_terminal_signals() {
     for (signal, is_from_kernel) in &FROM_KERNEL {

@@ -25,7 +25,8 @@ service account, written as kubernetes:NAMESPACE/ACCOUNT, where * is a wildcard.
         /// Grant these permissions (read, write, lock, admin) on the keys with this prefix; may be repeated
         #[arg(long, value_name = "PREFIX=RIGHT,...", value_parser = rule)]
         allow: Vec<Rule>,
-        /// Give the role to this member; may be repeated. Replaces all current members; `role add-member` keeps them
+        /// Give the role to this member; may be repeated. Replaces all current members; `role add-member`
+        /// keeps them
         #[arg(long, value_name = "NAME")]
         member: Vec<String>,
     },

@@ -7,10 +7,11 @@ use std::path::PathBuf;
 /// Arguments of `balsa backup`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct BackupArgs {
-    /// Backup file to write, or to read with --verify; `-` for standard output or input. With --list or --verify, also the
-    /// destination of scheduled backups: s3://BUCKET/PREFIX/ or a directory
+    /// Backup file to write, or to read with --verify; `-` for standard output or input. With --list or
+    /// --verify, also the destination of scheduled backups: s3://BUCKET/PREFIX/ or a directory
     pub file: PathBuf,
-    /// Verify an existing backup and print a summary, instead of taking a backup. Of a destination, verify the newest backup
+    /// Verify an existing backup and print a summary, instead of taking a backup. Of a destination, verify
+    /// the newest backup
     #[arg(long)]
     pub verify: bool,
     /// List the scheduled backups in a destination, newest first
@@ -29,7 +30,8 @@ pub struct BackupArgs {
     #[arg(long, requires = "delete_cluster")]
     pub yes: bool,
     /// File with the keys that decrypt a scheduled backup for --verify [default: $BALSA_BACKUP_KEY]
-    // clap does not read the variable, because the flag is an error when taking a backup, but the variable is not.
+    // clap does not read the variable, because the flag is an error when taking a backup, but the variable is
+    // not.
     #[arg(long, value_name = "FILE")]
     pub backup_key: Option<OsString>,
     /// Print only warnings and errors

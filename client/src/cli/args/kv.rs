@@ -52,7 +52,8 @@ pub struct PutArgs {
     /// Store the value as text/plain, so that etcd clients read it without quotes
     #[arg(long, conflicts_with_all = ["content_type", "text"])]
     pub plain: bool,
-    /// Store the value as a JSON string even if it is valid JSON; removes one trailing newline from standard input
+    /// Store the value as a JSON string even if it is valid JSON; removes one trailing newline from standard
+    /// input
     #[arg(long, visible_alias = "string", conflicts_with = "content_type")]
     pub text: bool,
     /// Print the previous value
@@ -70,7 +71,8 @@ pub struct PutArgs {
     /// The precondition of the write
     #[command(flatten)]
     pub condition: ConditionArgs,
-    /// Write only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which `balsa lock` sets
+    /// Write only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which
+    /// `balsa lock` sets
     #[arg(long, value_name = "LOCK", conflicts_with_all = ["ttl", "keep_ttl"])]
     pub fence: Option<String>,
 }
@@ -90,7 +92,8 @@ pub struct DeleteArgs {
     /// Print the previous value
     #[arg(long)]
     pub prev: bool,
-    /// Delete only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which `balsa lock` sets
+    /// Delete only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which
+    /// `balsa lock` sets
     #[arg(long, value_name = "LOCK")]
     pub fence: Option<String>,
 }

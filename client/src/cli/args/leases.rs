@@ -36,7 +36,8 @@ pub enum LeaseCommand {
 /// The arguments that `balsa lock` and `balsa elect` share.
 #[derive(Clone, Copy, Debug, ClapArgs)]
 pub struct HolderArgs {
-    /// How long the command may take to stop after SIGTERM, SIGINT or SIGQUIT before it is killed, or `forever`
+    /// How long the command may take to stop after SIGTERM, SIGINT or SIGQUIT before it is killed, or
+    /// `forever`
     #[arg(long, default_value = "30s", value_parser = lock_wait, value_name = "TIME")]
     pub kill_after: Duration,
     /// Exit with this code instead of 1 if another client has the lock; 0 also prints nothing

@@ -102,7 +102,8 @@ pub struct Args {
 }
 
 impl Args {
-    /// Returns whether the command is CPU-intensive, and should run at low priority in case a node shares the machine.
+    /// Returns whether the command is CPU-intensive, and should run at low priority in case a node shares the
+    /// machine.
     pub fn is_heavy(&self) -> bool {
         matches!(self.command, Command::Backup(_) | Command::Check { .. })
     }
@@ -114,8 +115,8 @@ impl Args {
 }
 
 impl Command {
-    /// Returns whether the command must not run if the endpoints belong to different clusters. `balsa status` is
-    /// exempt, because it reports such a mismatch itself.
+    /// Returns whether the command must not run if the endpoints belong to different clusters. `balsa status`
+    /// is exempt, because it reports such a mismatch itself.
     pub(super) fn needs_one_cluster(&self) -> bool {
         match self {
             Command::Backup(args) => args.takes_backup(),
@@ -159,8 +160,8 @@ impl Command {
         ) || matches!(self, Command::FailoverTest(args) if !args.processes)
     }
 
-    /// Returns whether the command is a single write that the HTTP status code alone confirms. Any other command fails if the
-    /// body of a response is lost.
+    /// Returns whether the command is a single write that the HTTP status code alone confirms. Any other
+    /// command fails if the body of a response is lost.
     pub(super) fn needs_no_response(&self) -> bool {
         match self {
             Command::Put(args) => !args.prev,
@@ -177,7 +178,8 @@ impl Command {
         }
     }
 
-    /// Returns whether the command normally finishes at once, so that a delay is worth a notice on the terminal.
+    /// Returns whether the command normally finishes at once, so that a delay is worth a notice on the
+    /// terminal.
     pub(super) fn is_interactive(&self) -> bool {
         matches!(
             self,
@@ -224,7 +226,8 @@ Examples:
   color=$(balsa get -r app/color --default red)  red if the key does not exist, but not if the read fails"
     )]
     Get(GetArgs),
-    /// List keys like a directory, with `/` as the separator: folders with their key counts, and keys with their values
+    /// List keys like a directory, with `/` as the separator: folders with their key counts, and keys with
+    /// their values
     #[command(alias = "list")]
     Ls(LsArgs),
     /// Edit a value in your editor; it is saved only if the key has not changed in the meantime
@@ -335,11 +338,13 @@ Examples:
 If a node fails, the watch resumes on another node without missing a change. It ends with exit code 1 if the revisions
 it needs were compacted. A line `progress N` means that every change up to revision N has been printed.")]
     Watch(WatchArgs),
-    /// Discard the history before a revision; older revisions can no longer be read, and watches must start after it
+    /// Discard the history before a revision; older revisions can no longer be read, and watches must start
+    /// after it
     Compact {
         /// The oldest revision or time to keep readable
         revision: TypedMoment,
-        /// Besides the history of all other keys, discard the history that this prefix keeps, for example to purge a secret
+        /// Besides the history of all other keys, discard the history that this prefix keeps, for example to
+        /// purge a secret
         #[arg(long)]
         prefix: Option<String>,
     },
@@ -487,7 +492,8 @@ fields, separated by tabs: time, age in seconds, bytes, revision, cluster, `encr
 Exit code 1 means that the backup is incomplete; with --verify, that it is damaged, truncated, not a backup or encrypted
 with another key, or that the destination has no backup or cannot be read.")]
     Backup(BackupArgs),
-    /// Create a new single-node cluster from a backup or an etcd snapshot, in an empty data directory on this machine
+    /// Create a new single-node cluster from a backup or an etcd snapshot, in an empty data directory on this
+    /// machine
     #[command(
         after_help = "\
 Runs `balsa-node restore`; `balsa restore --help` lists its flags. The `balsa-node` binary must be in the same directory
@@ -503,7 +509,8 @@ and --backup-key FILE decrypts an encrypted one.",
         disable_help_flag = true
     )]
     Restore {
-        /// The backup file or destination, `--data DIR`, `--yes`, and any other arguments of `balsa-node restore`
+        /// The backup file or destination, `--data DIR`, `--yes`, and any other arguments of
+        /// `balsa-node restore`
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         arguments: Vec<OsString>,
     },
@@ -563,7 +570,8 @@ Examples:
     Status(StatusArgs),
     /// Raise the cluster's feature level. Afterwards, it cannot roll back to a version that lacks this level
     FeatureLevel {
-        /// The new level. 5 records the time and author of each change; 6 makes large applies, imports and undos atomic
+        /// The new level. 5 records the time and author of each change; 6 makes large applies, imports and
+        /// undos atomic
         level: u32,
     },
     /// Show or change the members of the cluster

@@ -1,4 +1,5 @@
-//! The checks of prefix arguments. Every argument that has the name `prefix` gets them, whichever command it belongs to.
+//! The checks of prefix arguments. Every argument that has the name `prefix` gets them, whichever command it
+//! belongs to.
 
 use super::tree::Hazard;
 use balsa_wire::access::Rule;

@@ -1,5 +1,5 @@
-//! Command line parsing on top of clap: accepts values that begin with a dash, treats an empty `BALSA_ENDPOINTS` as unset, checks
-//! prefixes, and resolves the connection.
+//! Command line parsing on top of clap: accepts values that begin with a dash, treats an empty
+//! `BALSA_ENDPOINTS` as unset, checks prefixes, and resolves the connection.
 
 use super::Args;
 use super::groups::with_groups;
@@ -75,14 +75,16 @@ fn has_endpoints(matches: &ArgMatches) -> bool {
     }
 }
 
-/// Masks secrets in a clap error. Such an error quotes the offending argument, which may be a token or a cluster key.
+/// Masks secrets in a clap error. Such an error quotes the offending argument, which may be a token or a
+/// cluster key.
 fn without_secrets(error: Error) -> Error {
     let text = error.to_string();
     let shown = balsa_wire::secrets::masked(&text);
     if shown == text { error } else { Error::raw(error.kind(), shown.trim_start_matches("error: ")) }
 }
 
-/// Lays out a help text, removes destructive commands from an error's suggestions, and corrects its usage line.
+/// Lays out a help text, removes destructive commands from an error's suggestions, and corrects its usage
+/// line.
 fn improve_error(mut error: Error, line: &[OsString]) -> Error {
     // Parsing again spares all other runs the work of the layout.
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
@@ -108,8 +110,8 @@ fn improve_error(mut error: Error, line: &[OsString]) -> Error {
     error
 }
 
-/// Parses the command line. An argument that begins with a dash is tried as an option first, and as a value only if
-/// that fails.
+/// Parses the command line. An argument that begins with a dash is tried as an option first, and as a value
+/// only if that fails.
 fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
     Args::command().try_get_matches_from(line).or_else(|mut error| {
         if error.kind() == ErrorKind::MissingRequiredArgument && lacks(&error, "<VALUE>") {
@@ -119,8 +121,8 @@ fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
         let lacks_value =
             matches!(error.get(ContextKind::InvalidValue), Some(ContextValue::String(value)) if value.is_empty());
         let may_be_value = match error.kind() {
-            // An unknown argument such as `-5` may be a value, but one that resembles an option, such as `--if-absnt`,
-            // is a typo.
+            // An unknown argument such as `-5` may be a value, but one that resembles an option, such as
+            // `--if-absnt`, is a typo.
             ErrorKind::UnknownArgument => error.get(ContextKind::SuggestedArg).is_none(),
             // clap reads the values `-old` and `-headless` as `-o ld` and `-h`, and rejects `--value -5`.
             ErrorKind::InvalidValue | ErrorKind::DisplayHelp => true,

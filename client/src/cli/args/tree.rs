@@ -30,7 +30,8 @@ pub struct LsArgs {
 /// Arguments of `balsa history`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct HistoryArgs {
-    /// Key to show the history of. Without a key, each line summarizes one revision of all keys, or of --prefix
+    /// Key to show the history of. Without a key, each line summarizes one revision of all keys, or of
+    /// --prefix
     pub key: Option<String>,
     /// Summarize the revisions that changed keys with this prefix
     #[arg(long, conflicts_with = "key")]
@@ -60,7 +61,8 @@ pub struct DiffArgs {
     /// Read A as it was at this revision or time, such as 14:02 (UTC) or "1h ago"
     #[arg(long, visible_alias = "at", value_name = "WHEN")]
     pub revision: Option<Moment>,
-    /// Compare the keys with the prefix A with this file or directory; `-` for standard input. Repeat it for overlays
+    /// Compare the keys with the prefix A with this file or directory; `-` for standard input. Repeat it for
+    /// overlays
     #[arg(long, value_name = "FILE", conflicts_with_all = ["b", "revision", "against"])]
     pub file: Vec<PathBuf>,
     /// The interpretation of the file
@@ -83,10 +85,12 @@ pub struct UndoArgs {
     /// Apply --to or --revision to all keys with this prefix
     #[arg(long, requires = "target")]
     pub prefix: Option<String>,
-    /// Restore the key or prefix to this revision or time, such as 14:02 (UTC) or "1h ago". Later writes are reverted too
+    /// Restore the key or prefix to this revision or time, such as 14:02 (UTC) or "1h ago". Later writes are
+    /// reverted too
     #[arg(long, value_name = "WHEN", group = "target")]
     pub to: Option<TypedMoment>,
-    /// Revert only these revisions, such as 7 or 2-4,7. Keys that have changed since are listed and left alone
+    /// Revert only these revisions, such as 7 or 2-4,7. Keys that have changed since are listed and left
+    /// alone
     #[arg(long, value_name = "N", group = "target", num_args = 1..)]
     pub revision: Vec<Revisions>,
     /// With --revision, write nothing and exit with 1 if a key would be left alone
@@ -140,8 +144,8 @@ pub struct ExportArgs {
     /// Export the keys as they were at this revision or time, such as 14:02 (UTC) or "1h ago"
     #[arg(long, visible_alias = "at", value_name = "WHEN")]
     pub revision: Option<Moment>,
-    /// Read a backup instead of the cluster: a file, a destination of scheduled backups, or the data that a member has set
-    /// aside. Needs the binary balsa-node, and space for the backup in TMPDIR
+    /// Read a backup instead of the cluster: a file, a destination of scheduled backups, or the data that a
+    /// member has set aside. Needs the binary balsa-node, and space for the backup in TMPDIR
     #[arg(long, value_name = "BACKUP")]
     pub from: Option<PathBuf>,
     /// File with the keys that decrypt the backup [default: $BALSA_BACKUP_KEY]
@@ -197,17 +201,19 @@ pub enum Hazard {
 pub struct ApplyArgs {
     /// Prefix to prepend to each key in the file, such as shop/
     pub prefix: String,
-    /// File in any format of `balsa import`, or a directory; `-` for standard input. Further ones are merged over it
+    /// File in any format of `balsa import`, or a directory; `-` for standard input. Further ones are merged
+    /// over it
     #[arg(required = true)]
     pub file: Vec<PathBuf>,
-    /// Write only if the stored keys are unchanged since this revision, which `balsa diff --file` prints; edits
-    /// of the file are not detected
+    /// Write only if the stored keys are unchanged since this revision, which `balsa diff --file` prints;
+    /// edits of the file are not detected
     #[arg(long, value_name = "N")]
     pub if_revision: Option<u64>,
     /// The interpretation of the file
     #[command(flatten)]
     pub source: SourceArgs,
-    /// Only show the differences, and fail where the real run would; `balsa diff --file` needs no write permission
+    /// Only show the differences, and fail where the real run would; `balsa diff --file` needs no write
+    /// permission
     #[arg(long)]
     pub dry_run: bool,
     /// Show only the keys that differ, as for a CI log
@@ -270,19 +276,23 @@ pub struct SyncArgs {
     /// Wait until the keys have been unchanged for this long, but at most ten times as long
     #[arg(long, value_name = "TIME", default_value = "500ms", value_parser = duration)]
     pub settle: Duration,
-    /// Write the file and run the command once, then exit; exit code 1 if there are no keys or the command fails
+    /// Write the file and run the command once, then exit; exit code 1 if there are no keys or the command
+    /// fails
     #[arg(long)]
     pub once: bool,
     /// Shell command that must accept a new file or directory, which is "$1", before it replaces the old one
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
-    /// Shell command that checks the new files at their final path, such as 'nginx -t'; a failure restores the old ones
+    /// Shell command that checks the new files at their final path, such as 'nginx -t'; a failure restores
+    /// the old ones
     #[arg(long, value_name = "COMMAND", value_parser = script)]
     pub check_in_place: Option<String>,
-    /// Stop any command or the request after this time, and retry [default: 30s for a request; otherwise only warn]
+    /// Stop any command or the request after this time, and retry
+    /// [default: 30s for a request; otherwise only warn]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub command_timeout: Option<Duration>,
-    /// After a change, signal the processes with this name, such as nginx; in a Pod, this needs shareProcessNamespace
+    /// After a change, signal the processes with this name, such as nginx; in a Pod, this needs
+    /// shareProcessNamespace
     #[arg(long, value_name = "NAME", group = "signalled", conflicts_with = "command", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub reload_process: Option<String>,
     /// After a change, signal the process in this PID file

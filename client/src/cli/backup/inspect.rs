@@ -1,4 +1,5 @@
-//! `balsa backup --list`, `--verify` and `--delete-cluster`, which work on existing backups without contacting a node.
+//! `balsa backup --list`, `--verify` and `--delete-cluster`, which work on existing backups without
+//! contacting a node.
 
 use crate::VerifyError;
 use crate::backup::verify_from;
@@ -165,7 +166,8 @@ fn verify(location: &Location, args: &BackupArgs, output: &Output) -> Result<(),
         {
             Verified { summary: verify_file(path, args)?, url: None }
         }
-        // Unlike a restore, this never falls back to an older backup: the user wants to know whether the newest is good.
+        // Unlike a restore, this never falls back to an older backup: the user wants to know whether the
+        // newest is good.
         _ => {
             let keys = keys(args)?;
             let options = ReadOptions {

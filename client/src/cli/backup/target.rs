@@ -36,7 +36,8 @@ pub(in crate::cli) fn is_mixed_with_stderr(args: &BackupArgs) -> bool {
 }
 
 impl Target {
-    /// Opens `path`, or standard output for `-`. From now on, a signal that stops the process deletes the temporary file.
+    /// Opens `path`, or standard output for `-`. From now on, a signal that stops the process deletes the
+    /// temporary file.
     pub(super) fn open(path: &Path, output: &Output) -> Result<Target, CliError> {
         let (name, sink) = if is_stdout(path) {
             ("standard output".to_owned(), stdout().map(Sink::Stdout))
@@ -103,11 +104,13 @@ fn failed(name: &str, error: &io::Error) -> CliError {
     })
 }
 
-/// Deletes `partial` and reports the interruption before a signal terminates the process. Signals that the parent has set
-/// to be ignored stay ignored. The listeners are separate tasks, because the backup may be blocked in a write.
+/// Deletes `partial` and reports the interruption before a signal terminates the process. Signals that the
+/// parent has set to be ignored stay ignored. The listeners are separate tasks, because the backup may be
+/// blocked in a write.
 fn handle_signals(partial: Option<&Path>, output: &Output) -> io::Result<()> {
     let listen = |signal: Signal| unix::signal(SignalKind::from_raw(signal.as_raw()));
-    // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing the process.
+    // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing the
+    // process.
     drop(listen(Signal::XFSZ)?);
     for (signal, name) in STOP_SIGNALS.into_iter().filter(|(signal, _)| !balsa_sys::ignores(*signal)) {
         let (mut listener, partial, output) = (listen(signal)?, partial.map(Path::to_owned), output.clone());

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-/// The variables with which a writer of keys could run code, or redirect the command's connections. A final `*`
-/// stands for any text.
+/// The variables with which a writer of keys could run code, or redirect the command's connections. A final
+/// `*` stands for any text.
 const PROTECTED: [&str; 9] = [
     "PATH HOME SHELL TMPDIR XDG_* EDITOR VISUAL PAGER BROWSER BALSA_*",
     "LD_* DYLD_* GCONV_PATH GLIBC_TUNABLES LOCPATH NLSPATH HOSTALIASES OPENSSL_*",
@@ -30,7 +30,8 @@ const PROTECTED: [&str; 9] = [
 
 /// Linux's limit on one variable, with its name, `=` and final NUL.
 const VARIABLE_BYTES_MAX: usize = 128 << 10;
-/// The limit on all variables. It is below the systems' limits, so that a restart does not fail after the stop.
+/// The limit on all variables. It is below the systems' limits, so that a restart does not fail after the
+/// stop.
 const TOTAL_BYTES_MAX: usize = 768 << 10;
 
 const EMPTY: &str = "there is no key with this prefix";
@@ -70,7 +71,8 @@ impl Environment {
         Ok(environment)
     }
 
-    /// Fails if a prefix has lost all its keys. The defaults of an earlier prefix would then take their place.
+    /// Fails if a prefix has lost all its keys. The defaults of an earlier prefix would then take their
+    /// place.
     pub(super) fn check_none_emptied(&self, before: &Environment) -> Result<(), CliError> {
         let was_empty = |prefix: &String| before.warnings.get(EMPTY).is_some_and(|all| all.contains(prefix));
         match self.warnings.get(EMPTY).into_iter().flatten().find(|prefix| !was_empty(prefix)) {

@@ -71,7 +71,8 @@ pub(super) fn format(text: &str, file: &Path, warnings: &mut Warnings) -> anyhow
     )
 }
 
-/// Chooses a format for text that is valid in both. TOML is written as `name = 1`, and an env file as `NAME=1`.
+/// Chooses a format for text that is valid in both. TOML is written as `name = 1`, and an env file as
+/// `NAME=1`.
 fn toml_or_env(as_toml: &[Item], as_env: &[Item], prefers_toml: bool, warnings: &mut Warnings) -> FileFormat {
     if !as_env.iter().any(|item| item.key.contains(char::is_lowercase)) {
         return FileFormat::Env;

@@ -1,4 +1,5 @@
-//! A parsed JSON value that keeps the order of its fields and the digits of its numbers, unlike `serde_json::Value`.
+//! A parsed JSON value that keeps the order of its fields and the digits of its numbers, unlike
+//! `serde_json::Value`.
 
 use super::object::Fields;
 use super::{DEPTH_MAX, value_json};

@@ -1,7 +1,7 @@
 //! The `env` file format: `KEY=VALUE` lines. Every value becomes a string.
 //!
-//! The output is safe to source in a POSIX shell. The input may have comments, `export` and quotes; variables are not
-//! expanded. Syntax that shells, dotenv libraries and Docker read in different ways is rejected.
+//! The output is safe to source in a POSIX shell. The input may have comments, `export` and quotes; variables
+//! are not expanded. Syntax that shells, dotenv libraries and Docker read in different ways is rejected.
 
 use super::{UNEXPANDED, Warnings, value_json};
 use crate::cli::value::{json_item, string};
@@ -24,7 +24,8 @@ pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     items.iter().map(line).collect()
 }
 
-/// Returns an item's value as it appears in an env file: the contents of a string, or any other value as JSON.
+/// Returns an item's value as it appears in an env file: the contents of a string, or any other value as
+/// JSON.
 pub(super) fn text_of(item: &Item) -> String {
     item.json::<String>().unwrap_or_else(|_| value_json(item))
 }
@@ -94,8 +95,8 @@ pub(super) fn is_ambiguous(value: &str) -> bool {
         || [r"\\", "${", "\r"].iter().any(|part| value.contains(part))
 }
 
-/// Quotes a value for a shell, and for other readers too if one spelling suits them all. Docker's `--env-file` keeps any quotes.
-/// Line breaks stay literal, because a shell does not interpret `\n`.
+/// Quotes a value for a shell, and for other readers too if one spelling suits them all. Docker's
+/// `--env-file` keeps any quotes. Line breaks stay literal, because a shell does not interpret `\n`.
 fn quoted(value: &str) -> String {
     let has_tilde_prefix = value.starts_with('~') || value.contains(":~");
     if value.chars().all(|c| c.is_alphanumeric() || "_-./:@%+,=?*!^~[]{}".contains(c)) && !has_tilde_prefix {
@@ -150,8 +151,8 @@ fn without_comment(line: &str) -> &str {
     comment.map_or(line, |(at, _)| &line[..at]).trim()
 }
 
-/// Validates an unquoted value of an env file. Backslashes are literal, as in Windows paths, unless they were clearly
-/// meant as escapes.
+/// Validates an unquoted value of an env file. Backslashes are literal, as in Windows paths, unless they were
+/// clearly meant as escapes.
 fn bare(value: &str) -> Result<&str, &'static str> {
     let is_escape = |after: &str| match after.as_bytes() {
         [b'u', digits @ ..] => digits.get(..4).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)),

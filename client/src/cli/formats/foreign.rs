@@ -1,5 +1,5 @@
-//! Files of other programs. Exports of Consul and etcd are loaded. Other well-known formats are rejected by name, because
-//! reading them as a JSON object would succeed with the wrong keys or values.
+//! Files of other programs. Exports of Consul and etcd are loaded. Other well-known formats are rejected by
+//! name, because reading them as a JSON object would succeed with the wrong keys or values.
 
 use super::{PLAIN_TEXT, Warnings};
 use crate::cli::value::{json_item, string};
@@ -109,8 +109,8 @@ fn etcd(text: &str) -> anyhow::Result<Vec<Item>> {
     range.kvs.into_iter().map(load).collect()
 }
 
-/// Builds an imported item from a base64 value, with an empty content type and in the form in which a node would report
-/// it.
+/// Builds an imported item from a base64 value, with an empty content type and in the form in which a node
+/// would report it.
 fn bytes_item(key: String, encoded: Option<String>) -> anyhow::Result<Item> {
     let bytes = base64::decode(encoded.as_deref().unwrap_or_default());
     let bytes = bytes.with_context(|| format!("the value of `{key}` is not valid base64"))?;
@@ -124,7 +124,8 @@ fn has_fields(object: &RawValue, names: &[&str]) -> bool {
     fields.is_ok_and(|fields| names.iter().all(|name| fields.contains_key(*name)))
 }
 
-/// Identifies a known foreign JSON format that wraps its keys and values in an envelope, and returns the format's name.
+/// Identifies a known foreign JSON format that wraps its keys and values in an envelope, and returns the
+/// format's name.
 fn json_format(fields: &Fields<'_>) -> Option<&'static str> {
     let has = |names: &[&str]| names.iter().all(|name| fields.contains_key(*name));
     let lists = |field: &str, names: &[&str]| {

@@ -1,6 +1,7 @@
 //! The `items` file format: one [`Item`] per line (JSON Lines). It is lossless.
 //!
-//! A line cannot hold the line breaks of a JSON value, so such a value is repeated as a string in `value_text`.
+//! A line cannot hold the line breaks of a JSON value, so such a value is repeated as a string in
+//! `value_text`.
 
 use crate::cli::output::{json, on_one_line};
 use crate::cli::value::json_item;
@@ -33,8 +34,8 @@ pub(super) fn write(items: &[Item]) -> String {
     items.iter().map(line).collect()
 }
 
-/// Detects the `items` file format: the first line is a JSON object with a `key`, and has a revision or is followed by
-/// further lines.
+/// Detects the `items` file format: the first line is a JSON object with a `key`, and has a revision or is
+/// followed by further lines.
 pub(super) fn is_detected(text: &str) -> bool {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let first = lines.next().and_then(|line| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(line).ok());
@@ -58,8 +59,8 @@ fn item(line: &str) -> anyhow::Result<Item> {
     if let Some(name) = fields.keys().find(|name| !METADATA.contains(&name.as_str())) {
         bail!("the field `{name}` cannot be imported");
     }
-    // An exported line's `value_text` (the JSON value with its original line breaks) applies only if it matches the
-    // field `value`. If the two differ, the user has edited `value`, which wins.
+    // An exported line's `value_text` (the JSON value with its original line breaks) applies only if it
+    // matches the field `value`. If the two differ, the user has edited `value`, which wins.
     if let Some(exact) = value_text
         && value.as_ref().is_some_and(|value| value.get() == on_one_line(exact.clone()))
     {

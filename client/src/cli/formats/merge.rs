@@ -1,5 +1,5 @@
-//! Overlays, which are merged as Helm merges values: mappings field by field, while any other value replaces the earlier one, and
-//! `null` removes it.
+//! Overlays, which are merged as Helm merges values: mappings field by field, while any other value replaces
+//! the earlier one, and `null` removes it.
 
 use super::{DEPTH_MAX, Parsed, is_nested, object};
 use crate::cli::value::json_item;

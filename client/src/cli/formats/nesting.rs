@@ -1,5 +1,5 @@
-//! Conversion between keys such as `db/host` and a file's own hierarchy: nested objects, dots in properties, or
-//! underscores in variables.
+//! Conversion between keys such as `db/host` and a file's own hierarchy: nested objects, dots in properties,
+//! or underscores in variables.
 
 use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, Warnings, object, value_json, variable_name};
 use crate::cli::args::FileFormat;

@@ -1,4 +1,5 @@
-//! The `json` file format: one pretty-printed object that maps keys to values. Content types and whitespace are lost.
+//! The `json` file format: one pretty-printed object that maps keys to values. Content types and whitespace
+//! are lost.
 
 use super::{DEPTH_MAX, DUPLICATE, Warnings, child_path, value_json};
 use crate::cli::output::json;
@@ -22,8 +23,8 @@ pub(super) fn join(items: &[Item]) -> String {
     format!("{{{}}}", fields.join(","))
 }
 
-/// Parses a JSON object that maps keys to values. A value that spans lines is minified, because its indentation belongs
-/// to the file.
+/// Parses a JSON object that maps keys to values. A value that spans lines is minified, because its
+/// indentation belongs to the file.
 pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
     const INVALID: &str = "this is not a JSON object";
     let mut items = Vec::new();

@@ -1,4 +1,5 @@
-//! The `properties` file format of Java. Every value becomes a string. The output is ASCII, which every Java version reads.
+//! The `properties` file format of Java. Every value becomes a string. The output is ASCII, which every Java
+//! version reads.
 
 use super::Warnings;
 use super::env::text_of;

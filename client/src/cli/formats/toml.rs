@@ -15,7 +15,8 @@ pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     Ok(toml::to_string(&fields.collect::<anyhow::Result<Table>>()?)?)
 }
 
-/// Returns a value as TOML. Two values have the same text if they differ only in ways that TOML cannot express.
+/// Returns a value as TOML. Two values have the same text if they differ only in ways that TOML cannot
+/// express.
 pub(super) fn text_of(item: &Item) -> anyhow::Result<String> {
     write(&[Item { key: String::new(), ..item.clone() }])
 }

@@ -1,6 +1,7 @@
 //! The `yaml` file format: one mapping in YAML 1.2, with anchors and merge keys.
 //!
-//! Scalars keep their meaning as typed: `no` and `01234` are strings, and numbers keep their digits, as in `1.10`.
+//! Scalars keep their meaning as typed: `no` and `01234` are strings, and numbers keep their digits, as in
+//! `1.10`.
 
 use super::document::Document;
 use super::{DEPTH_MAX, EXPANDED_BYTES_MAX};
@@ -122,8 +123,8 @@ pub(super) fn options() -> Options {
     options
 }
 
-/// A second pass over a parsed value, which returns it as JSON with the original digits of its numbers. Serde offers the text
-/// of a scalar only to a caller that already knows that it is one.
+/// A second pass over a parsed value, which returns it as JSON with the original digits of its numbers. Serde
+/// offers the text of a scalar only to a caller that already knows that it is one.
 struct Exact<'a>(&'a Value);
 
 impl<'de> DeserializeSeed<'de> for Exact<'_> {

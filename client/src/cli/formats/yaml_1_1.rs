@@ -1,4 +1,5 @@
-//! Finding the scalars that YAML 1.1 reads in another way than YAML 1.2. Helm, Spring, Ansible and PyYAML use 1.1.
+//! Finding the scalars that YAML 1.1 reads in another way than YAML 1.2. Helm, Spring, Ansible and PyYAML use
+//! 1.1.
 
 use super::document::Document;
 use super::{PATH_BYTES_MAX, Warnings, child_path, yaml};
@@ -46,7 +47,8 @@ pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
     }
 }
 
-/// Returns whether a value has a number that YAML 1.1 reads as a string, because its exponent lacks a dot or a sign.
+/// Returns whether a value has a number that YAML 1.1 reads as a string, because its exponent lacks a dot or
+/// a sign.
 pub(super) fn has_bare_exponent(value: &Document) -> bool {
     match value {
         Document::Object(fields) => fields.iter().any(|(_, value)| has_bare_exponent(value)),

@@ -1,7 +1,7 @@
 //! The leased key of `balsa register`.
 //!
-//! An instance replaces only the registration that it found at its start, and deletes its key only by revoking
-//! its lease. So it harms neither its successor's key nor an ordinary one.
+//! An instance replaces only the registration that it found at its start, and deletes its key only by
+//! revoking its lease. So it harms neither its successor's key nor an ordinary one.
 //!
 //! Unlike a lock's lease, this one is renewed until the cluster says that it is gone. Leases do not age while
 //! the whole cluster is down, so the key survives such an outage without a gap.

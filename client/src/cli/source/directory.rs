@@ -17,7 +17,8 @@ use walkdir::{DirEntry, WalkDir};
 const BYTES_MAX: u64 = 256 << 20;
 const ENTRIES_MAX: usize = 200_000;
 
-/// Reads all files below `root`. Every entry that `balsa sync` would not restore as it is gets a warning or an error.
+/// Reads all files below `root`. Every entry that `balsa sync` would not restore as it is gets a warning or
+/// an error.
 pub(super) fn read(
     root: &Path,
     excluded: &Exclusions,

@@ -25,7 +25,8 @@ pub(super) fn find(text: &str) -> Option<(Hazard, String)> {
 
 /// Returns whether turning the keys `now` into the encrypted keys `wanted` would lose an unencrypted value.
 pub(in crate::cli) fn replaces_plaintext(now: &Items, wanted: &Items) -> bool {
-    // SOPS leaves its own metadata and empty values unencrypted. Those come and go in a file that is stored encrypted.
+    // SOPS leaves its own metadata and empty values unencrypted. Those come and go in a file that is stored
+    // encrypted.
     let is_metadata =
         |item: &Item| item.key.split('/').any(|part| part == "sops" || part.starts_with("sops_"));
     let is_empty = |item: &Item| matches!(&file_bytes(item)[..], b"" | b"null" | b"{}" | b"[]");

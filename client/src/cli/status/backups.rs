@@ -1,7 +1,7 @@
 //! The scheduled backups in `balsa status`.
 //!
-//! Each node reports only the errors of its own attempts, and a directory may be local to each node, so the status
-//! combines the reports of all nodes.
+//! Each node reports only the errors of its own attempts, and a directory may be local to each node, so the
+//! status combines the reports of all nodes.
 
 use crate::client::NodeStatus;
 use balsa_wire::backup_status::BackupStatus;

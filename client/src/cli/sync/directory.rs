@@ -143,7 +143,8 @@ impl Directory {
         Ok(self.retire(&previous)?)
     }
 
-    /// Makes a version current on trial. It is rolled back, also after a crash, unless [`Self::accept`] follows.
+    /// Makes a version current on trial. It is rolled back, also after a crash, unless [`Self::accept`]
+    /// follows.
     pub(super) fn begin_trial(&mut self, staged: Staged) -> anyhow::Result<()> {
         replace(&self.root, PREVIOUS, |next| symlink(self.current.link_target(), next))?;
         self.swap(staged)?;

@@ -19,7 +19,8 @@ use tempfile::TempPath;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The running time of the first warning about a slow command. The next ones follow each time that it has doubled.
+/// The running time of the first warning about a slow command. The next ones follow each time that it has
+/// doubled.
 const SLOW: Duration = Duration::from_secs(10);
 /// How long a command may take to exit after a signal before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -50,7 +51,8 @@ impl<'a> Hooks<'a> {
     pub(super) async fn render(&mut self, script: &str, json: &[u8]) -> Result<Vec<u8>, CliError> {
         let failed = |error| CliError::Failed(format!("cannot use a temporary file for --render: {error}"));
 
-        // Unlike pipes, files let the command ignore its input, or leave a process that holds its output open.
+        // Unlike pipes, files let the command ignore its input, or leave a process that holds its output
+        // open.
         let mut input = self.anonymous_file().map_err(failed)?;
         input.write_all(json).and_then(|()| input.rewind()).map_err(failed)?;
         let mut output = self.anonymous_file().map_err(failed)?;
@@ -76,7 +78,8 @@ impl<'a> Hooks<'a> {
         tempfile::tempfile().or_else(|_| tempfile::tempfile_in(self.args.file.with_file_name(".")))
     }
 
-    /// Runs the check on a private copy of the new file. The copy is next to the file, so that relative includes work.
+    /// Runs the check on a private copy of the new file. The copy is next to the file, so that relative
+    /// includes work.
     pub(super) async fn check(&mut self, contents: &[u8]) -> Result<(), CliError> {
         if self.args.check.is_none() {
             return Ok(());
@@ -132,7 +135,8 @@ impl<'a> Hooks<'a> {
         self.run(&program.to_string_lossy(), command).await
     }
 
-    /// Sends the reload signal. A program that is not running needs none later, because it reads the file when it starts.
+    /// Sends the reload signal. A program that is not running needs none later, because it reads the file
+    /// when it starts.
     fn signal(&self, pids: &[Pid], description: &str) -> Result<(), CliError> {
         if !reload::signal(pids, self.args.reload_signal.unwrap_or(Signal::HUP))? {
             let why = format!("no running process {description}, so none was signalled");
@@ -183,7 +187,8 @@ impl<'a> Hooks<'a> {
             }
             slow *= 2;
         };
-        // A successful command may have started a daemon, but each retry of a failed one would leave more processes behind.
+        // A successful command may have started a daemon, but each retry of a failed one would leave more
+        // processes behind.
         if failure.is_some() {
             running.terminate();
             running.finish(&mut signals, sleep(GRACE)).await?;

@@ -19,7 +19,8 @@ pub(super) struct Rendered {
     pub(super) warnings: Warnings,
 }
 
-/// Returns the file for a snapshot, or the input of `--render`. Returns `None` if keys are required and missing.
+/// Returns the file for a snapshot, or the input of `--render`. Returns `None` if keys are required and
+/// missing.
 pub(super) async fn render(
     client: &Client,
     args: &SyncArgs,

@@ -48,8 +48,8 @@ impl ProcessCommands {
 
 /// Returns the steps to diagnose and restore the first of the unreachable members in `silent`.
 ///
-/// `responding` is a healthy voter through which a replacement node can join. It is `None` without a healthy majority,
-/// because replacing a disk could then lose data.
+/// `responding` is a healthy voter through which a replacement node can join. It is `None` without a healthy
+/// majority, because replacing a disk could then lose data.
 pub(super) fn steps_for_unreachable(
     silent: &[&Member],
     platform: Platform<'_>,
@@ -67,7 +67,8 @@ pub(super) fn steps_for_unreachable(
                     "Check whether the Pod is running:",
                     format!("kubectl -n {namespace} get pod {pod} -o wide"),
                 ),
-                // Unlike `kubectl logs`, this also works for a Pod that has never started, or whose host is lost.
+                // Unlike `kubectl logs`, this also works for a Pod that has never started, or whose host is
+                // lost.
                 step(
                     "If it is running, it cannot reach the other nodes. If not, its state and events say why:",
                     format!("kubectl -n {namespace} describe pod {pod}"),
@@ -130,8 +131,8 @@ fn serve_command(member: &Member) -> String {
     )
 }
 
-/// Returns the command-line flags that make a node reachable at `address`. `prefix` selects the client port or the peer
-/// port.
+/// Returns the command-line flags that make a node reachable at `address`. `prefix` selects the client port
+/// or the peer port.
 fn address_flags(prefix: &str, address: &str) -> String {
     match host_and_port(address) {
         Some((host, port)) if address.parse::<SocketAddr>().is_err() => {
@@ -181,8 +182,8 @@ pub(super) fn step_for_damaged_file(member: &Member, platform: Platform<'_>) -> 
     }
 }
 
-/// Returns the steps that restore a backup without deleting any existing data. On machines, the new cluster takes over the
-/// addresses of `member`.
+/// Returns the steps that restore a backup without deleting any existing data. On machines, the new cluster
+/// takes over the addresses of `member`.
 pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
     let condition = "Only if no member recovers, restore the newest backup, which loses all later writes.";
     match place {
@@ -219,8 +220,8 @@ pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
     }
 }
 
-/// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly full, and is
-/// empty if only the storage quota is reached.
+/// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly
+/// full, and is empty if only the storage quota is reached.
 pub(super) fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
     let step = |text: &str, run: &str| Step { text: text.to_owned(), run: run.to_owned() };
     let mut steps = steps_to_enlarge(low, place);

@@ -4,8 +4,8 @@ use super::*;
 use crate::backup_status::{BackupStatus, NewestBackup};
 use crate::cluster::{Role, StoreState};
 
-/// Builds a node's view of a cluster. `members` has one character per member: `+` healthy, `?` unreachable, `!` low on
-/// disk, `<` lagging.
+/// Builds a node's view of a cluster. `members` has one character per member: `+` healthy, `?` unreachable,
+/// `!` low on disk, `<` lagging.
 fn seen(members: &str, leader: bool) -> ClusterAnswer {
     let member = |(slot, mark): (usize, char)| Member {
         id: slot.to_string(),
@@ -262,7 +262,8 @@ fn no_restore_is_advised_while_a_log_or_a_learner_has_all_data() {
     assert!(with_damage(&cluster, 2).sentence.contains("slot 2 can be reached"));
 }
 
-/// Assesses a cluster whose members are on `hosts` and in `zones`, with one letter for each, or `-` if it is unknown.
+/// Assesses a cluster whose members are on `hosts` and in `zones`, with one letter for each, or `-` if it is
+/// unknown.
 fn assess_topology(
     members: &str,
     hosts: &str,
@@ -344,8 +345,8 @@ fn a_higher_feature_level_is_advised_once_all_members_support_it() {
     }
 }
 
-/// Assesses clusters of 1, 2, 3 and 5 members with every number of faulty members. Run it with `--nocapture` to
-/// proofread the messages.
+/// Assesses clusters of 1, 2, 3 and 5 members with every number of faulty members. Run it with `--nocapture`
+/// to proofread the messages.
 #[test]
 fn every_message_is_a_sentence() {
     use Fault::*;

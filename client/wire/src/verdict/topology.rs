@@ -1,7 +1,7 @@
 //! Failure domains: whether the loss of one host or zone would cost the quorum.
 //!
-//! That is a warning if spreading the members can help, which takes at least three hosts or zones. Otherwise, as on a laptop or
-//! in a region with two zones, it is a note.
+//! That is a warning if spreading the members can help, which takes at least three hosts or zones. Otherwise,
+//! as on a laptop or in a region with two zones, it is a note.
 
 use super::{Finding, Place, Step, Tone, Verdict, conclude, plugin_command, slots};
 use crate::cluster::{ClusterAnswer, Health, Member, quorum_size};
@@ -57,7 +57,8 @@ impl Topology {
         seen.voters().filter_map(|member| self.name(member, domain)).collect::<BTreeSet<_>>().len()
     }
 
-    /// Returns the host or zone that is a single point of failure, if the cluster otherwise tolerates a failed member.
+    /// Returns the host or zone that is a single point of failure, if the cluster otherwise tolerates a
+    /// failed member.
     pub fn critical<'a>(&'a self, seen: &'a ClusterAnswer, domain: Domain) -> Option<CriticalDomain<'a>> {
         let healthy = seen.voters().filter(|member| member.health == Health::Healthy);
         let spare = healthy.clone().count().saturating_sub(quorum_size(seen.voters().count()));
@@ -82,8 +83,8 @@ impl Topology {
         *verdict = conclude(verdict.clone(), findings);
     }
 
-    /// Returns a finding for a critical host and zone, and qualifies the fault tolerance that `quorum` claims.
-    /// `unused` has an entry for each further host and zone that a member could move to.
+    /// Returns a finding for a critical host and zone, and qualifies the fault tolerance that `quorum`
+    /// claims. `unused` has an entry for each further host and zone that a member could move to.
     pub fn findings(
         &self,
         seen: &ClusterAnswer,
@@ -119,7 +120,8 @@ impl Topology {
         findings
     }
 
-    /// Returns whether the voters could be placed so that the quorum survives the loss of any one host or zone.
+    /// Returns whether the voters could be placed so that the quorum survives the loss of any one host or
+    /// zone.
     fn can_spread(&self, seen: &ClusterAnswer, domain: Domain, unused: &[Domain], place: &Place) -> bool {
         let used = self.count(seen, domain);
         // Outside Kubernetes, there is no list of hosts, and an operator who uses several can add another.

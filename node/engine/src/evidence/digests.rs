@@ -1,8 +1,8 @@
 //! Recent state digests, at indexes that members choose alike without coordination.
 //!
-//! A member keeps its digest at the last multiple of each power of two. After index 13, these are the indexes 8, 12 and 13.
-//! Two members that are `n` entries apart therefore usually share an index that is about `n` entries old, and idle members
-//! share their last one.
+//! A member keeps its digest at the last multiple of each power of two. After index 13, these are the indexes
+//! 8, 12 and 13. Two members that are `n` entries apart therefore usually share an index that is about `n`
+//! entries old, and idle members share their last one.
 
 use balsa_raft::Index;
 

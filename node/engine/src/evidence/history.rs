@@ -1,6 +1,7 @@
 //! The commit history: a summary of the committed log that survives compaction.
 //!
-//! Terms never decrease along a log, so the ranges of two members fit into one sequence unless the log has forked:
+//! Terms never decrease along a log, so the ranges of two members fit into one sequence unless the log has
+//! forked:
 //! ```text
 //! member A   term 2: 1..=60                     index 41 cannot be in both terms
 //! member B   term 2: 1..=40   term 3: 41..=90

@@ -1,10 +1,10 @@
 //! The mark: a file outside the log that records how far the log was synced and committed.
 //!
-//! A mark holds only facts that stay true on an honest disk, whatever happens to the log later. It can therefore be written
-//! late or not at all, and a missing or torn mark proves nothing.
+//! A mark holds only facts that stay true on an honest disk, whatever happens to the log later. It can
+//! therefore be written late or not at all, and a missing or torn mark proves nothing.
 //!
-//! The file has two blocks, which are written in turn so that a torn write leaves the previous mark. Each block is a CRC-32C
-//! of the rest, a length-delimited [`Block`], and zeros.
+//! The file has two blocks, which are written in turn so that a torn write leaves the previous mark. Each
+//! block is a CRC-32C of the rest, a length-delimited [`Block`], and zeros.
 
 use super::CommitHistory;
 use balsa_log::files::{BLOCK_BYTES, DiskFile};
@@ -24,7 +24,8 @@ pub struct Mark {
     term: u64,
     #[prost(bool, tag = "2")]
     has_voted: bool,
-    /// The index of the last entry, if that entry is of `term`. Only the leader of a later term can truncate it.
+    /// The index of the last entry, if that entry is of `term`. Only the leader of a later term can truncate
+    /// it.
     #[prost(uint64, optional, tag = "3")]
     synced: Option<u64>,
     /// The entries that the node knew to be committed.

@@ -1,7 +1,8 @@
 //! Divergence: members with different committed logs or state digests.
 //!
-//! Every difference becomes a notice. Members with forked logs exchange nothing but reports, so that neither overwrites
-//! the other. A node leaves the cluster only if a majority of the voters contradicts it, and agrees with each other.
+//! Every difference becomes a notice. Members with forked logs exchange nothing but reports, so that neither
+//! overwrites the other. A node leaves the cluster only if a majority of the voters contradicts it, and
+//! agrees with each other.
 
 use super::Peer;
 use crate::Engine;
@@ -23,12 +24,14 @@ impl Peer {
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Returns whether a peer's data differs from this node's, so that its snapshot must not replace this node's store.
+    /// Returns whether a peer's data differs from this node's, so that its snapshot must not replace this
+    /// node's store.
     pub(crate) fn differs_from(&self, id: NodeId) -> bool {
         self.integrity.peers.get(&id).is_some_and(Peer::differs)
     }
 
-    /// Returns whether a message must be dropped, because its sender has committed other entries than this node.
+    /// Returns whether a message must be dropped, because its sender has committed other entries than this
+    /// node.
     pub(crate) fn is_from_fork(&mut self, from: NodeId, message: &PeerMessage) -> bool {
         let Some(peer) = self.integrity.peers.get_mut(&from) else { return false };
         if let PeerMessage::Raft(message) = message {
@@ -38,7 +41,8 @@ impl<T: Tickets> Engine<T> {
         peer.has_forked() && !matches!(message, PeerMessage::Introduce { .. })
     }
 
-    /// Compares this node's history and digests with those of the selected peers, and acts on all known differences.
+    /// Compares this node's history and digests with those of the selected peers, and acts on all known
+    /// differences.
     pub(super) fn compare_with_peers(&mut self, is_selected: impl Fn(NodeId) -> bool) {
         if self.is_removed() {
             return;
@@ -96,8 +100,8 @@ impl<T: Tickets> Engine<T> {
             })
     }
 
-    /// Returns whether a group is a majority of all nodes that it or this node takes for voters. The two sides of a fork may
-    /// have different memberships, and must not both give way.
+    /// Returns whether a group is a majority of all nodes that it or this node takes for voters. The two
+    /// sides of a fork may have different memberships, and must not both give way.
     fn is_majority<'a>(&self, group: impl Iterator<Item = (NodeId, &'a StateReport)>) -> bool {
         let group: Vec<_> = group.collect();
         let mut voters = self.raft.possible_voters();

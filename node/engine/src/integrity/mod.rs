@@ -1,7 +1,7 @@
 //! Integrity checks: the engine's use of the [evidence](crate::evidence).
 //!
-//! This module writes the mark and exchanges reports. [`roll_call`] keeps a node that may have forgotten something from doing
-//! harm, and [`divergence`] handles members that contradict each other.
+//! This module writes the mark and exchanges reports. [`roll_call`] keeps a node that may have forgotten
+//! something from doing harm, and [`divergence`] handles members that contradict each other.
 
 mod divergence;
 mod roll_call;
@@ -70,7 +70,8 @@ struct Peer {
 impl<T: Tickets> Engine<T> {
     /// Compares the log with its mark, and begins the roll call.
     pub(super) fn start_integrity(&mut self, mark: Option<Mark>) {
-        // Without a mark, the whole log may have been committed. A store that has applied nothing knows nothing.
+        // Without a mark, the whole log may have been committed. A store that has applied nothing knows
+        // nothing.
         let known = mark.as_ref().map_or(self.raft.last_index(), |mark| mark.history.last().index);
         self.integrity.replay_to = known.max(Index(1));
         let mark = mark.unwrap_or_default();
@@ -116,7 +117,8 @@ impl<T: Tickets> Engine<T> {
         self.integrity.is_mark_due = true;
     }
 
-    /// Has a changed mark written as soon as it is true. All of Raft's state must have been handed to the log.
+    /// Has a changed mark written as soon as it is true. All of Raft's state must have been handed to the
+    /// log.
     pub(super) fn advance_mark(&mut self) {
         let integrity = &mut self.integrity;
         if integrity.is_mark_due && integrity.pending_mark.is_none() {
@@ -197,7 +199,8 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Returns whether the store may lack keys that this node has had for long, so that not even a stale read may use it.
+    /// Returns whether the store may lack keys that this node has had for long, so that not even a stale read
+    /// may use it.
     pub(super) fn is_store_outdated(&self) -> bool {
         self.integrity.lost_in.is_some() || self.applied < self.integrity.replay_to && !self.is_caught_up()
     }
@@ -251,7 +254,8 @@ impl<T: Tickets> Engine<T> {
         recent.filter_map(|(id, peer)| Some((*id, peer.report.as_ref()?)))
     }
 
-    /// Drops the evidence of nodes that are not members. During a roll call, this node's membership may be too old to tell.
+    /// Drops the evidence of nodes that are not members. During a roll call, this node's membership may be
+    /// too old to tell.
     fn forget_former_peers(&mut self) {
         let is_sure = matches!(self.integrity.roll_call, RollCall::Done);
         self.integrity.peers.retain(|id, peer| {

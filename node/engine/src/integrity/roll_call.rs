@@ -1,10 +1,12 @@
-//! The roll call: a node that may have forgotten votes or entries learns from the other voters what it may have promised.
+//! The roll call: a node that may have forgotten votes or entries learns from the other voters what it may
+//! have promised.
 //!
 //! ```text
 //!  start, or evidence of a loss ──▶ Waiting ── all voters have reported ──▶ Guarding ── healed ──▶ Done
 //! ```
-//! While *waiting*, the node takes no part in Raft. It then abstains in the highest reported term, which covers every forgotten
-//! vote. While *guarding*, it votes only for a log as up-to-date as the best reported one, which covers every forgotten entry.
+//! While *waiting*, the node takes no part in Raft. It then abstains in the highest reported term, which
+//! covers every forgotten vote. While *guarding*, it votes only for a log as up-to-date as the best reported
+//! one, which covers every forgotten entry.
 //!
 //! Without evidence of a loss, both states time out, so that a majority of honest members can always start.
 
@@ -14,8 +16,8 @@ use crate::evidence::{NoticeKind, StateReport};
 use balsa_raft::{EntryId, Index, NodeId, Term};
 use std::collections::BTreeSet;
 
-/// The time that the voter with the best log gets for its election, beyond the wait for voters, as a multiple of
-/// [`alive_ms`](crate::EngineConfig::alive_ms).
+/// The time that the voter with the best log gets for its election, beyond the wait for voters, as a multiple
+/// of [`alive_ms`](crate::EngineConfig::alive_ms).
 const ELECTION_ALIVE_PERIODS: u64 = 3;
 /// How long status mentions a loss that has healed, in ms.
 const HEALED_NOTICE_MS: u64 = 3_600_000;
@@ -136,20 +138,21 @@ impl<T: Tickets> Engine<T> {
         self.raft.set_vote_floor(self.vote_floor());
         self.raft.resume(term);
 
-        // A later term from a peer's report may have an election under way, whose winner a campaign would depose. So
-        // `first_term` stays, and this node waits for its timer.
+        // A later term from a peer's report may have an election under way, whose winner a campaign would
+        // depose. So `first_term` stays, and this node waits for its timer.
         self.maybe_start_first_election();
     }
 
-    /// Returns whether this node has committed an entry of a term after its loss, and with it every earlier committed entry.
+    /// Returns whether this node has committed an entry of a term after its loss, and with it every earlier
+    /// committed entry.
     fn has_healed(&self) -> bool {
         let committed = self.integrity.history.last();
         self.integrity.lost_in.is_some_and(|term| committed.term > term)
             && committed.index <= self.raft.commit_index()
     }
 
-    /// Returns the entry that a candidate's log must reach. A committed entry is required at all times, which costs nothing,
-    /// because a candidate without it cannot win among honest members.
+    /// Returns the entry that a candidate's log must reach. A committed entry is required at all times, which
+    /// costs nothing, because a candidate without it cannot win among honest members.
     fn vote_floor(&self) -> EntryId {
         let committed = self.consistent_reports().map(|(_, report)| report.history.last());
         let committed = committed.fold(self.integrity.history.last(), EntryId::max);
@@ -163,7 +166,8 @@ impl<T: Tickets> Engine<T> {
     /// Returns the end of the most up-to-date log among the other voters.
     fn best_log(&self) -> EntryId {
         let voters = self.voters();
-        // An older build does not report its log. If the others can elect a leader without this node, they must.
+        // An older build does not report its log. If the others can elect a leader without this node, they
+        // must.
         let is_older = |id| self.integrity.peers.get(id).is_some_and(|peer| peer.report.is_none());
         if self.integrity.lost_in.is_some() && voters.len() > 2 && voters.iter().any(is_older) {
             return UNREACHABLE;
@@ -172,7 +176,8 @@ impl<T: Tickets> Engine<T> {
         of_voters.map(|(_, report)| report.last_entry()).max().unwrap_or_default()
     }
 
-    /// Returns the voters according to the most up-to-date log, because this node's own membership may be old.
+    /// Returns the voters according to the most up-to-date log, because this node's own membership may be
+    /// old.
     fn voters(&self) -> BTreeSet<NodeId> {
         let rank = |report: &StateReport| (report.last_entry(), report.history.last());
         match self.consistent_reports().map(|(_, report)| report).max_by_key(|report| rank(report)) {

@@ -5,7 +5,8 @@
 //!
 //! Compacted space returns only after a flush and a merge of the store's files. While writes continue, the
 //! policy therefore keeps a *reserve* free, whose size follows their [demand]. If they outrun the reserve, it
-//! [throttle]s the heavy writers. The history of running [undos] is spared until writers have waited too long.
+//! [throttle]s the heavy writers. The history of running [undos] is spared until writers have waited too
+//! long.
 //!
 //! The policy is a pure state machine over measurements, the store's hints, writes and the time. It only
 //! chooses proposals, so members need not agree on it.
@@ -331,7 +332,8 @@ impl SpacePolicy {
         used_bytes + reserve_bytes + step_bytes - limit_bytes
     }
 
-    /// Returns the middle of the history if writes are still rejected, unless it is known to be too small to help.
+    /// Returns the middle of the history if writes are still rejected, unless it is known to be too small to
+    /// help.
     fn last_resort(&self, now_ms: u64) -> Option<u64> {
         let HistorySize { compacted, revision, .. } = self.history;
         let is_due = self.last_resort_ms.is_some_and(|due_ms| now_ms >= due_ms);

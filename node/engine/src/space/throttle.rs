@@ -62,8 +62,8 @@ impl Throttle {
         true
     }
 
-    /// Returns whether the shortage must end at any cost: light writers will soon have to wait too, or a heavy
-    /// one has waited for long.
+    /// Returns whether the shortage must end at any cost: light writers will soon have to wait too, or a
+    /// heavy one has waited for long.
     pub(super) fn is_overdue(&self, now_ms: u64) -> bool {
         self.written_bytes > self.allowance_bytes * ALLOWANCES / 2 || self.has_lasted_too_long(now_ms)
     }

@@ -3,7 +3,8 @@
 use super::*;
 use crate::event::{ArchiveJob, ArchiveRead};
 
-/// Returns a leader that has accepted five times its memory limit during a snapshot, and the entries that it has archived.
+/// Returns a leader that has accepted five times its memory limit during a snapshot, and the entries that it
+/// has archived.
 fn after_long_snapshot() -> (Leading, Vec<Entry>) {
     let mut leading = Leading::new();
     leading.engine.config.log_archive_bytes = 30_000;

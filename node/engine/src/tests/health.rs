@@ -11,8 +11,8 @@ fn state(node: &Node, id: NodeId) -> (Option<bool>, Option<Impairment>) {
     (member.active, member.impairment)
 }
 
-/// A member on an older build does not report its own faults, such as a failing disk, so the leader must detect them by
-/// itself.
+/// A member on an older build does not report its own faults, such as a failing disk, so the leader must
+/// detect them by itself.
 #[test]
 fn a_member_that_only_responds_to_heartbeats_does_not_count_towards_a_quorum() {
     let mut node = Node::leading(3);

@@ -1,4 +1,5 @@
-//! Feature levels: when the leader raises the cluster's level, and how it handles writes that need a higher one.
+//! Feature levels: when the leader raises the cluster's level, and how it handles writes that need a higher
+//! one.
 
 use super::membership::{Node, add, remove};
 use super::*;
@@ -31,7 +32,8 @@ fn level(node: &Node) -> u32 {
     node.engine.status().feature_level
 }
 
-/// Returns the details of a feature level rejection: the needed level, the current level and the blocking members.
+/// Returns the details of a feature level rejection: the needed level, the current level and the blocking
+/// members.
 fn rejection(node: &Node) -> (u32, u32, &str) {
     match &node.writes[..] {
         [Err(WriteError::FeatureLevel { needed, level, held_by })] => (*needed, *level, held_by),
@@ -129,8 +131,8 @@ fn disconnected_member_blocks_the_level() {
     assert_eq!(level(&node), 1);
 }
 
-/// A reconnected member may have restarted with an older build, or may be the same process, which does not report its
-/// build again.
+/// A reconnected member may have restarted with an older build, or may be the same process, which does not
+/// report its build again.
 #[test]
 fn reconnected_member_counts_only_after_its_first_message() {
     for (runs_now, expected) in [(Some(1), 1), (None, 2)] {

@@ -7,8 +7,8 @@ use crate::request::{AdminError, AdminReply, AdminRequest, Unavailable};
 use crate::status::{Phase, Role};
 use std::collections::{BTreeSet, VecDeque};
 
-/// A test harness that drives one node's engine and records the actions (effects) that the engine requests, such as
-/// sending messages.
+/// A test harness that drives one node's engine and records the actions (effects) that the engine requests,
+/// such as sending messages.
 pub(super) struct Node {
     pub(super) engine: Engine<Numbers>,
     pub(super) now_ms: u64,
@@ -19,8 +19,8 @@ pub(super) struct Node {
     peers: Vec<(NodeId, String)>,
     rejected: Vec<NodeId>,
     removed: Vec<bool>,
-    /// Log entries that the test has not yet reported to the engine as applied. If `None`, entries are reported as
-    /// applied immediately.
+    /// Log entries that the test has not yet reported to the engine as applied. If `None`, entries are
+    /// reported as applied immediately.
     pub(super) unapplied: Option<Vec<(Index, LeaderHints)>>,
 }
 
@@ -86,7 +86,8 @@ impl Node {
         node
     }
 
-    /// Returns the leader of a cluster with the voters 1 to `count`, which have all just acknowledged its whole log.
+    /// Returns the leader of a cluster with the voters 1 to `count`, which have all just acknowledged its
+    /// whole log.
     pub(super) fn leading(count: u64) -> Node {
         Node::start(count).takes_over(count)
     }
@@ -255,8 +256,8 @@ fn new_leader_defers_changes_until_it_knows_member_progress() {
     assert!(node.responses[&1].is_ok(), "{:?}", node.responses);
     assert_eq!(node.voters(), [1, 2, 3, 4].into());
 
-    // A new leader defers a membership change until it knows each member's progress, but stops waiting for a member
-    // that has been silent for long enough.
+    // A new leader defers a membership change until it knows each member's progress, but stops waiting for a
+    // member that has been silent for long enough.
     let mut node = elected(3);
     node.ask(1, remove(2));
     node.pass(2_000, &[2]);
@@ -342,7 +343,8 @@ fn a_follower_whose_request_meets_another_change_asks_again() {
     assert!(node.responses.is_empty() && asked(&mut node).is_none(), "not in a tight loop");
     node.now_ms += 100;
     node.give(Event::Tick);
-    // After a broken connection, the membership change's outcome is unknown, so the idempotent request is sent again.
+    // After a broken connection, the membership change's outcome is unknown, so the idempotent request is
+    // sent again.
     assert!(asked(&mut node).is_some());
     node.give(Event::Disconnected(LEADER));
     node.give(Event::Connected(LEADER));
@@ -534,7 +536,8 @@ fn a_leader_that_is_to_be_removed_hands_over_and_the_next_one_removes_it() {
     let status = node.engine.status();
     assert_eq!((status.phase, status.leader), (Phase::Removed, None));
 
-    // The removed node fails new requests, keeps its connections for responses in flight, and then disconnects.
+    // The removed node fails new requests, keeps its connections for responses in flight, and then
+    // disconnects.
     node.give(Event::Write {
         ticket: 7,
         command: Bytes::from_static(&[0; 9]),
@@ -632,7 +635,8 @@ fn followers_report_member_progress_and_builds() {
     assert_eq!(seen(&node), [(None, None); 3], "it is old");
 }
 
-/// A node reports its software version once per connection, possibly before the log entry that makes it a member.
+/// A node reports its software version once per connection, possibly before the log entry that makes it a
+/// member.
 #[test]
 fn build_reported_before_joining_is_kept() {
     let mut node = Node::leading(3);

@@ -1,5 +1,5 @@
-//! The leader's maintenance proposals (expiry, compaction and feature levels): one of each at a time, proposed again if
-//! lost.
+//! The leader's maintenance proposals (expiry, compaction and feature levels): one of each at a time,
+//! proposed again if lost.
 
 use super::levels::introduces;
 use super::membership::Node;
@@ -9,8 +9,8 @@ fn raised() -> LeaderHints {
     LeaderHints { feature_level: 2, ..LeaderHints::default() }
 }
 
-/// Returns the leader of three voters, whose store has reported `hints`: the state summary that tells a leader when to
-/// propose an expiry or a compaction.
+/// Returns the leader of three voters, whose store has reported `hints`: the state summary that tells a
+/// leader when to propose an expiry or a compaction.
 fn leading(hints: LeaderHints) -> Node {
     let mut node = Node::leading(3);
     node.hints = hints.clone();
@@ -62,8 +62,8 @@ fn history_is_compacted_by_one_proposal_at_a_time() {
     assert_eq!(last(&node), first + 1, "there is still more than is wanted");
 }
 
-/// A lost maintenance proposal must be repeated. Otherwise, an idle cluster would wait for the proposal's entry
-/// forever.
+/// A lost maintenance proposal must be repeated. Otherwise, an idle cluster would wait for the proposal's
+/// entry forever.
 #[test]
 fn proposal_lost_in_a_term_change_is_repeated() {
     for hints in [LeaderHints { due_ms: Some(0), ..raised() }, LeaderHints::default()] {

@@ -1,5 +1,5 @@
-//! The engine's durability and ordering guarantees: acknowledgements wait for the disk, reads wait for the applied
-//! index, the log retains unflushed entries, and writes without a request ID are never retried.
+//! The engine's durability and ordering guarantees: acknowledgements wait for the disk, reads wait for the
+//! applied index, the log retains unflushed entries, and writes without a request ID are never retried.
 
 use super::membership::Node;
 use super::*;
@@ -168,8 +168,8 @@ fn a_log_whose_files_have_outgrown_its_margin_is_released() {
     }
 }
 
-/// If the log kept its usual margin of old entries on a nearly full disk, small entries alone could use up the
-/// remaining space.
+/// If the log kept its usual margin of old entries on a nearly full disk, small entries alone could use up
+/// the remaining space.
 #[test]
 fn a_log_on_a_low_disk_is_released_at_once() {
     let config = EngineConfig { log_margin_bytes: 1_000, disk_headroom_bytes: 1_000, ..config() };
@@ -182,8 +182,8 @@ fn a_log_on_a_low_disk_is_released_at_once() {
     }
 }
 
-/// Log entries that an installed snapshot covers are not applied individually, so the outcomes of their writes are
-/// unknown.
+/// Log entries that an installed snapshot covers are not applied individually, so the outcomes of their
+/// writes are unknown.
 #[test]
 fn entries_covered_by_a_snapshot_are_skipped_with_unknown_outcome() {
     let put = command::Put { key: "key".into(), ..command::Put::default() };
@@ -276,8 +276,8 @@ fn durable_log_writes_survive_a_power_failure() {
     assert_eq!(recovered.entries.last(), Some(&entry(2)));
 }
 
-/// If the store has no disk space to flush, applied entries would accumulate in memory, so writing new log entries must
-/// wait. A Raft vote does not touch the store, so it is still written.
+/// If the store has no disk space to flush, applied entries would accumulate in memory, so writing new log
+/// entries must wait. A Raft vote does not touch the store, so it is still written.
 #[test]
 fn full_store_blocks_entries_but_not_votes() {
     let disk = SimDisk::new();
@@ -299,8 +299,8 @@ fn full_store_blocks_entries_but_not_votes() {
     assert_eq!((progress.durable, progress.full), (Some(PersistToken(2)), false));
 }
 
-/// Free disk space is not checked on every log write, but often enough to protect the space that must stay free (the
-/// headroom).
+/// Free disk space is not checked on every log write, but often enough to protect the space that must stay
+/// free (the headroom).
 #[test]
 fn entries_wait_soon_after_the_disk_has_no_headroom_any_more() {
     const HEADROOM: u64 = 32 << 20;
@@ -324,7 +324,8 @@ fn store_on(engine: MemoryRows) -> Store {
     Store::open(Arc::new(engine), StoreConfig::default()).unwrap()
 }
 
-/// Puts a fully received but not yet installed (staged) snapshot at log index `index` into the `receiver` store.
+/// Puts a fully received but not yet installed (staged) snapshot at log index `index` into the `receiver`
+/// store.
 fn staged(receiver: &Store, index: u64) -> (SnapshotMeta, StagedSnapshot) {
     let mut sender = store_on(MemoryRows::new());
     let clear = command::Operation::Clear(command::Clear {});
@@ -357,8 +358,8 @@ fn snapshot_is_installed_only_after_its_position_is_recorded() {
     assert_eq!(stage.store().applied_index(), 0);
 }
 
-/// The record of the previous snapshot's log position must survive a failed installation, because the log reset for
-/// that snapshot may still be pending.
+/// The record of the previous snapshot's log position must survive a failed installation, because the log
+/// reset for that snapshot may still be pending.
 #[test]
 fn failed_installation_keeps_the_previous_snapshot_record() {
     let (disk, engine) = (SimDisk::new(), MemoryRows::new());

@@ -109,8 +109,8 @@ fn lost_or_rejected_read_index_request_is_retried() {
     assert_eq!(finish(&mut engine).1, [(2, Ok(()))]);
 }
 
-/// A follower's ReadIndex request acknowledges the leader's term, so with three voters, that follower and the leader
-/// already form a quorum.
+/// A follower's ReadIndex request acknowledges the leader's term, so with three voters, that follower and the
+/// leader already form a quorum.
 #[test]
 fn a_leader_of_three_responds_to_a_follower_without_asking_others() {
     let mut node = Node::leading(3);
@@ -154,8 +154,8 @@ fn installed_snapshot_releases_reads_and_updates_hints() {
     assert_eq!((engine.level(), engine.leader_hints().due_ms), (2, Some(7)));
 }
 
-/// A quorum's confirmation of leadership bounds the staleness of local reads only once the store has applied the
-/// confirmed index.
+/// A quorum's confirmation of leadership bounds the staleness of local reads only once the store has applied
+/// the confirmed index.
 #[test]
 fn leader_with_a_lagging_store_is_not_fresh() {
     let mut node = Node::leading(3);
@@ -233,7 +233,8 @@ fn an_idle_leader_confirms_its_leadership_with_its_periodic_heartbeats() {
 #[test]
 fn reelected_leader_becomes_fresh_again() {
     let mut node = Node::leading(3);
-    // These ticks make the leader start confirming its leadership with a quorum. A new leader interrupts that check.
+    // These ticks make the leader start confirming its leadership with a quorum. A new leader interrupts that
+    // check.
     node.give(Event::Tick);
     node.give(Event::Tick);
     let next = node.engine.raft().term().next();

@@ -36,7 +36,8 @@ fn resumed(applied: Index) -> Event<Numbers> {
     Event::StoreResumed { applied, durable: Index::ZERO, time_ms: 0 }
 }
 
-/// Returns the times within `ms` at which a damaged leader rechecks its store, and whether it may rebuild the store then.
+/// Returns the times within `ms` at which a damaged leader rechecks its store, and whether it may rebuild the
+/// store then.
 fn rechecks(leading: &mut Leading, ms: u64) -> Vec<(u64, bool)> {
     let (start_ms, mut found) = (leading.now_ms, Vec::new());
     leading.give(Event::StoreDamaged { applied: leading.engine.raft().applied_index() });

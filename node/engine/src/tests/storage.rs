@@ -143,7 +143,8 @@ fn full_cluster_accepts_only_writes_that_free_space() {
     });
     assert!(told, "{:?}", node.sent);
 
-    // This delete needs disk space: its response includes the possibly large previous value, and is stored for retries.
+    // This delete needs disk space: its response includes the possibly large previous value, and is stored
+    // for retries.
     let id = IdempotencyKey { key: "retry".into(), fingerprint: Bytes::new() };
     let txn = Operation::Delete(Delete { key: "key".into(), want_previous: true, ..Delete::default() });
     writes(

@@ -13,8 +13,8 @@ fn writes(node: &mut Node) {
     node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms: 1_000_000 });
 }
 
-/// Returns a Raft append message with committed no-op entries in `term`, for the indexes after `prev` up to and
-/// including `to`.
+/// Returns a Raft append message with committed no-op entries in `term`, for the indexes after `prev` up to
+/// and including `to`.
 pub(super) fn commits(prev: (Index, Term), to: Index, term: Term) -> Body {
     let entries = (prev.0.0 + 1..=to.0).map(|index| Entry {
         index: Index(index),
@@ -25,7 +25,8 @@ pub(super) fn commits(prev: (Index, Term), to: Index, term: Term) -> Body {
     Body::Append { prev_index: prev.0, prev_term: prev.1, entries: entries.collect(), commit: to }
 }
 
-/// Returns the node's responses to one forwarded write: the one that the peer `OTHER` sent with the request ID `of`.
+/// Returns the node's responses to one forwarded write: the one that the peer `OTHER` sent with the request
+/// ID `of`.
 fn replied(node: &Node, of: u64) -> Vec<&ForwardResult> {
     let mut results = Vec::new();
     for (to, message) in &node.sent {

@@ -1,7 +1,7 @@
 //! Direct I/O: reads and writes that bypass the page cache (`O_DIRECT` in open(2)).
 //!
-//! A buffered write dirties a cache page, which the following sync must flush through the kernel's write-back path. On
-//! an NVMe or virtio disk, that accounts for about a third of the latency of a small synced write.
+//! A buffered write dirties a cache page, which the following sync must flush through the kernel's write-back
+//! path. On an NVMe or virtio disk, that accounts for about a third of the latency of a small synced write.
 
 use super::BLOCK_BYTES;
 use parking_lot::Mutex;
@@ -21,19 +21,21 @@ pub(super) struct Direct {
     file: File,
     /// A bounce buffer for direct I/O, with enough extra space to align one write within it.
     memory: Mutex<Vec<u8>>,
-    /// Whether the file system has rejected a block-aligned direct write. If so, all later writes are buffered.
+    /// Whether the file system has rejected a block-aligned direct write. If so, all later writes are
+    /// buffered.
     unsupported: AtomicBool,
 }
 
 impl Direct {
-    /// Reopens `file` for direct I/O. Returns `None` if the platform or the file system does not support direct I/O.
+    /// Reopens `file` for direct I/O. Returns `None` if the platform or the file system does not support
+    /// direct I/O.
     pub(super) fn reopen(file: &File) -> Option<Direct> {
         let file = balsa_sys::reopen_direct(file)?;
         Some(Direct { file, memory: Mutex::default(), unsupported: AtomicBool::new(false) })
     }
 
-    /// Fills `bytes` from `offset` with direct I/O. Returns `false` if that is not possible, in which case the caller must
-    /// repeat the whole read through the page cache.
+    /// Fills `bytes` from `offset` with direct I/O. Returns `false` if that is not possible, in which case
+    /// the caller must repeat the whole read through the page cache.
     pub(super) fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
         let mut memory = vec![0; PIECE_BYTES + MEMORY_ALIGN_BYTES];
         let start = memory.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
@@ -48,14 +50,14 @@ impl Direct {
         Ok(true)
     }
 
-    /// Writes all of `bytes` at `offset` with direct I/O. Returns `false` if that is not possible, in which case the
-    /// caller must repeat the whole write through the page cache.
+    /// Writes all of `bytes` at `offset` with direct I/O. Returns `false` if that is not possible, in which
+    /// case the caller must repeat the whole write through the page cache.
     pub(super) fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<bool> {
         self.write_pieces(bytes, offset, |piece, at| self.file.write_all_at(piece, at))
     }
 
-    /// Splits `bytes` into pieces, copies each piece to memory that is aligned for direct I/O, and passes the copy to
-    /// `write`.
+    /// Splits `bytes` into pieces, copies each piece to memory that is aligned for direct I/O, and passes the
+    /// copy to `write`.
     fn write_pieces(
         &self,
         bytes: &[u8],
@@ -79,8 +81,8 @@ impl Direct {
             aligned.copy_from_slice(piece);
             match write(aligned, at) {
                 Ok(()) => {}
-                // `EINVAL` means that the file system needs a larger alignment for direct I/O. Any piece of a split
-                // write can be the first to be rejected.
+                // `EINVAL` means that the file system needs a larger alignment for direct I/O. Any piece of a
+                // split write can be the first to be rejected.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
                     self.unsupported.store(true, Ordering::Relaxed);
                     return Ok(false);

@@ -74,7 +74,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates a directory and any missing parents. Calls `sync` on the parent of each new directory to make it durable.
+/// Creates a directory and any missing parents. Calls `sync` on the parent of each new directory to make it
+/// durable.
 fn create_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let mut missing: Vec<PathBuf> = Vec::new();
     for ancestor in dir.ancestors().filter(|a| !a.as_os_str().is_empty()) {
@@ -125,9 +126,9 @@ impl DiskFile for RealFile {
     }
 
     fn allocate_zeroed(&self, len_bytes: u64) -> io::Result<()> {
-        // Preallocate the whole file first, so that its blocks are contiguous and a full disk is detected immediately.
-        // Then write zeros: the first write to a block that is only preallocated updates metadata, which costs a
-        // journal commit.
+        // Preallocate the whole file first, so that its blocks are contiguous and a full disk is detected
+        // immediately. Then write zeros: the first write to a block that is only preallocated updates
+        // metadata, which costs a journal commit.
         balsa_sys::preallocate(&self.file, len_bytes)?;
         let zeros = vec![0; len_bytes.min(1 << 20) as usize];
         let mut offset = 0;

@@ -1,18 +1,19 @@
 //! A deterministic in-memory disk that injects the failures which POSIX and real hardware permit.
 //!
-//! File contents become durable with `sync_data`, and directory entries with `sync_dir`. The simulated failures are:
+//! File contents become durable with `sync_data`, and directory entries with `sync_dir`. The simulated
+//! failures are:
 //! - **Process crash** ([`SimDisk::crash`]): unsynced writes survive in the page cache.
-//! - **Power loss** ([`SimDisk::power_loss`]): each unsynced 4,096-byte block, directory change and file length is
-//!   independently kept or lost.
-//! - **Torn write**: after a power loss, each 512-byte sector of an unsynced block can be old, new or garbage, even a
-//!   sector that was durable and not written to. The one exception, which recovery relies on, is a whole block that was
-//!   rewritten with identical contents.
-//! - **Failed sync**: the data that the sync covered is lost at the next power loss, even if later syncs succeed
-//!   ("fsyncgate").
+//! - **Power loss** ([`SimDisk::power_loss`]): each unsynced 4,096-byte block, directory change and file
+//!   length is independently kept or lost.
+//! - **Torn write**: after a power loss, each 512-byte sector of an unsynced block can be old, new or
+//!   garbage, even a sector that was durable and not written to. The one exception, which recovery relies on,
+//!   is a whole block that was rewritten with identical contents.
+//! - **Failed sync**: the data that the sync covered is lost at the next power loss, even if later syncs
+//!   succeed ("fsyncgate").
 //!
-//! Unreadable blocks are not simulated. The log never opens with one, because the read error may be transient and the
-//! block may hold acknowledged data. Misdirected writes and the loss of synced data are not simulated either; use
-//! [`SimDisk::edit`] for those. The disk has no clock, and callers supply all randomness.
+//! Unreadable blocks are not simulated. The log never opens with one, because the read error may be transient
+//! and the block may hold acknowledged data. Misdirected writes and the loss of synced data are not simulated
+//! either; use [`SimDisk::edit`] for those. The disk has no clock, and callers supply all randomness.
 
 mod faults;
 mod image;
@@ -42,7 +43,8 @@ struct State {
     names: Names,
     files: BTreeMap<u64, SimInode>,
     next_inode: u64,
-    /// The number of simulated crashes so far. A file handle that was opened before the latest crash is invalid.
+    /// The number of simulated crashes so far. A file handle that was opened before the latest crash is
+    /// invalid.
     generation: u64,
     /// The limit on the total size of all files, in bytes.
     capacity: Option<u64>,
@@ -73,8 +75,8 @@ impl SimDisk {
         Arc::new(self.clone())
     }
 
-    /// Returns an independent copy of the disk, including its unsynced state. The copy has no injected faults, and its
-    /// counters start at 0. Blocks are shared copy-on-write.
+    /// Returns an independent copy of the disk, including its unsynced state. The copy has no injected
+    /// faults, and its counters start at 0. Blocks are shared copy-on-write.
     pub fn fork(&self) -> SimDisk {
         let state = self.lock();
         let mut files = state.files.clone();
@@ -90,13 +92,14 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Sets or removes the simulated disk's limit on the total size of all files, in bytes. Existing files are kept
-    /// even if they exceed the limit.
+    /// Sets or removes the simulated disk's limit on the total size of all files, in bytes. Existing files
+    /// are kept even if they exceed the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
 
-    /// Simulates a process crash. All written data survives in the page cache, but open file handles become invalid.
+    /// Simulates a process crash. All written data survives in the page cache, but open file handles become
+    /// invalid.
     pub fn crash(&self) {
         let mut state = self.lock();
         state.generation += 1;
@@ -104,11 +107,11 @@ impl SimDisk {
         state.sweep();
     }
 
-    /// Simulates a power loss. Open file handles become invalid, and `random` decides which unsynced blocks and
-    /// directory changes survive.
+    /// Simulates a power loss. Open file handles become invalid, and `random` decides which unsynced blocks
+    /// and directory changes survive.
     ///
-    /// A block is torn only if the two highest bits of its random number are 01. A constant 0 loses all unsynced
-    /// changes, and a constant 1 keeps every block that was written once.
+    /// A block is torn only if the two highest bits of its random number are 01. A constant 0 loses all
+    /// unsynced changes, and a constant 1 keeps every block that was written once.
     pub fn power_loss(&self, random: &mut impl FnMut() -> u64) {
         let mut state = self.lock();
         state.generation += 1;
@@ -120,8 +123,8 @@ impl SimDisk {
         state.sweep();
     }
 
-    /// Simulates a process that stops at the `nth` disk operation from now, where 1 is the next. That operation and all
-    /// later ones fail, until [`SimDisk::crash`] or [`SimDisk::power_loss`] is called.
+    /// Simulates a process that stops at the `nth` disk operation from now, where 1 is the next. That
+    /// operation and all later ones fail, until [`SimDisk::crash`] or [`SimDisk::power_loss`] is called.
     pub fn halt_at(&self, nth: u64) {
         let mut state = self.lock();
         let at = state.faults.counters.total + nth;
@@ -135,8 +138,8 @@ impl SimDisk {
         state.faults.fail_at = Some(at);
     }
 
-    /// Installs a hook that runs before every disk operation and chooses a fault to inject. The hook must not use this
-    /// disk.
+    /// Installs a hook that runs before every disk operation and chooses a fault to inject. The hook must not
+    /// use this disk.
     pub fn set_hook(&self, hook: impl FnMut(&Op<'_>) -> Fault + Send + 'static) {
         self.lock().faults.hook = Some(Box::new(hook));
     }
@@ -178,8 +181,8 @@ impl SimDisk {
         }
     }
 
-    /// Durably flips bit `bit` (0 to 7) of the byte at `offset`. Does nothing if the offset is past the end of the
-    /// file.
+    /// Durably flips bit `bit` (0 to 7) of the byte at `offset`. Does nothing if the offset is past the end
+    /// of the file.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) {
         let mut state = self.lock();
         if let Some(inode) = state.names.file(path)
@@ -227,7 +230,8 @@ impl State {
         self.files.values().map(|file| file.image.charged_bytes()).sum()
     }
 
-    /// Frees the inodes that have no open handle and no name, including names that a power loss could restore.
+    /// Frees the inodes that have no open handle and no name, including names that a power loss could
+    /// restore.
     fn sweep(&mut self) {
         let reachable = self.names.reachable();
         self.files.retain(|inode, file| file.handles > 0 || reachable.contains(inode));

@@ -1,5 +1,5 @@
-//! Tests of I/O errors and full disks. The log must either reject all further writes or report that nothing changed,
-//! and a restart must recover every acknowledged write (hazards 38, 43).
+//! Tests of I/O errors and full disks. The log must either reject all further writes or report that nothing
+//! changed, and a restart must recover every acknowledged write (hazards 38, 43).
 
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, config, folder, open, path, prepare, print_cases, run, script,
@@ -28,8 +28,8 @@ fn restart(disk: &SimDisk, mut model: Model, created: bool, seed: Option<u64>, c
     model.recovered(&recovered, context);
     model.step(&mut log, Step::Append(2, 50)).unwrap();
     model.step(&mut log, Step::Mark).unwrap();
-    // Recovery can read the data of a failed sync from the page cache and report it as durable. Check that the
-    // recovered data survives a power loss.
+    // Recovery can read the data of a failed sync from the page cache and report it as durable. Check that
+    // the recovered data survives a power loss.
     drop(log);
     disk.power_loss(&mut || 0);
     let (_, recovered) = open(disk).unwrap_or_else(|error| panic!("{context}: once more: {error}"));
@@ -148,7 +148,8 @@ fn a_full_disk_rejects_only_entries() {
     disk.set_capacity(Some(5 * SEGMENT_BYTES));
     fill(&disk, &mut model, &mut log);
     for round in 0..6 {
-        // Writing votes and durability markers still succeeds on a full disk, using the reserve segment if necessary.
+        // Writing votes and durability markers still succeeds on a full disk, using the reserve segment if
+        // necessary.
         for _ in 0..3 {
             model.step(&mut log, Step::Vote).unwrap();
             model.step(&mut log, Step::Mark).unwrap();
@@ -174,7 +175,8 @@ fn a_full_disk_rejects_only_entries() {
     model.recovered(&recovered, "after the disk was full");
 }
 
-/// The log's reserve segment must survive a power loss, because a full disk would have no space to recreate it.
+/// The log's reserve segment must survive a power loss, because a full disk would have no space to recreate
+/// it.
 #[test]
 fn the_reserve_is_durable_once_the_log_is_open() {
     let disk = SimDisk::new();
@@ -190,8 +192,8 @@ fn the_reserve_is_durable_once_the_log_is_open() {
     assert_eq!(disk.contents(&spare).map(|bytes| bytes.len()), Some(SEGMENT_BYTES as usize));
 }
 
-/// Opening the log on a full disk keeps the segment reserved for a full disk, and the configured number of spare
-/// segment files.
+/// Opening the log on a full disk keeps the segment reserved for a full disk, and the configured number of
+/// spare segment files.
 #[test]
 fn a_start_on_a_full_disk_keeps_the_reserve() {
     let disk = SimDisk::new();
@@ -213,8 +215,8 @@ fn a_start_on_a_full_disk_keeps_the_reserve() {
     }
 }
 
-/// After Raft votes have used up the segment reserved for a full disk, the log accepts entries only once it has created
-/// a new reserve.
+/// After Raft votes have used up the segment reserved for a full disk, the log accepts entries only once it
+/// has created a new reserve.
 #[test]
 fn the_reserve_is_recreated_before_entries_are_accepted() {
     let disk = SimDisk::new();
@@ -229,7 +231,8 @@ fn the_reserve_is_recreated_before_entries_are_accepted() {
     assert!(has_spare());
 }
 
-/// Opening the log writes a durability marker if one fits, even if there is no space to recreate the reserve segment.
+/// Opening the log writes a durability marker if one fits, even if there is no space to recreate the reserve
+/// segment.
 #[test]
 fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     let disk = SimDisk::new();
@@ -248,7 +251,8 @@ fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     assert_eq!(disk.counters(), before, "it is marked");
 }
 
-/// Opening the log needs no free disk space, not even for the marker that records the recovered data as durable.
+/// Opening the log needs no free disk space, not even for the marker that records the recovered data as
+/// durable.
 #[test]
 fn a_log_that_is_full_to_the_last_byte_opens() {
     let disk = SimDisk::new();
@@ -339,7 +343,8 @@ fn an_oversized_payload_is_rejected_without_effect() {
     restart(&disk, model, true, Some(1), "too large");
 }
 
-/// Reopening the log with new settings fails if a segment could not hold the membership plus the largest entry.
+/// Reopening the log with new settings fails if a segment could not hold the membership plus the largest
+/// entry.
 #[test]
 fn a_segment_too_small_for_the_membership_is_rejected() {
     let disk = SimDisk::new();

@@ -1,5 +1,5 @@
-//! Golden tests of the on-disk format, as written by this build and by the first release (commit aa0670a). Each must be
-//! able to open the other's log. An incompatible change needs a new format version.
+//! Golden tests of the on-disk format, as written by this build and by the first release (commit aa0670a).
+//! Each must be able to open the other's log. An incompatible change needs a new format version.
 
 use crate::support::{IDENTITY, View, folder, path};
 use balsa_log::files::BLOCK_BYTES;
@@ -16,7 +16,8 @@ fn config(segment_bytes: u64) -> LogConfig {
     LogConfig { segment_bytes, max_record_bytes: 1024, recycle_segments: 1, salt: 42 }
 }
 
-/// Formats bytes as a hex dump with 32 bytes per line. Lines of zeros are omitted, and `*` stands for repeated lines.
+/// Formats bytes as a hex dump with 32 bytes per line. Lines of zeros are omitted, and `*` stands for
+/// repeated lines.
 fn dump(bytes: &[u8]) -> String {
     let mut out = String::new();
     let mut before: &[u8] = &[];
@@ -110,8 +111,8 @@ fn batches(segment: &[u8]) -> Vec<(usize, &[u8])> {
     found
 }
 
-/// This build writes the same log records as the first release, followed only by empty marker records as padding, which
-/// that release ignores.
+/// This build writes the same log records as the first release, followed only by empty marker records as
+/// padding, which that release ignores.
 #[test]
 fn the_first_release_reads_what_this_build_writes() {
     const MARKER: u8 = 6;
@@ -125,7 +126,8 @@ fn the_first_release_reads_what_this_build_writes() {
     }
 }
 
-/// Returns a log in the first release's format with `written` complete batches, optionally followed by a torn one.
+/// Returns a log in the first release's format with `written` complete batches, optionally followed by a torn
+/// one.
 fn released_log(written: usize, torn: bool) -> SimDisk {
     let mut segment = undump(RELEASED, 16_384);
     let begins: Vec<usize> = batches(&segment).iter().map(|(at, _)| *at).collect();
@@ -146,8 +148,9 @@ fn open(disk: &SimDisk) -> Result<(Log, Recovered), String> {
     Log::open(folder(disk), config(16_384), IDENTITY).map_err(|error| error.to_string())
 }
 
-/// This build recovers and continues a log from the first release, wherever that log ends. A power loss at any disk
-/// operation loses none of the old data, because this build never writes to a block that holds old data.
+/// This build recovers and continues a log from the first release, wherever that log ends. A power loss at
+/// any disk operation loses none of the old data, because this build never writes to a block that holds old
+/// data.
 #[test]
 fn a_log_of_the_first_release_is_continued() {
     let own = small_log();

@@ -1,4 +1,5 @@
-//! Model-based tests: compares the log with a naive in-memory model over random writes, restarts and power losses.
+//! Model-based tests: compares the log with a naive in-memory model over random writes, restarts and power
+//! losses.
 
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, prepare, run, script,
@@ -52,7 +53,8 @@ proptest! {
                     prop_assert_eq!(log.start(), &model.now().start);
                     prop_assert_eq!(log.first_index(), model.now().start.index.next());
                     prop_assert_eq!(log.hard_state(), model.now().hard_state);
-                    // The log's reported size does not include a segment file that is still being created in advance.
+                    // The log's reported size does not include a segment file that is still being created in
+                    // advance.
                     let apart = disk.used_bytes() - log.disk_bytes();
                     prop_assert!(apart == 0 || asked && apart == config().segment_bytes, "{} bytes", apart);
                     continue;
@@ -99,8 +101,9 @@ fn damaged(disk: &SimDisk, file: usize, place: u64, kind: u8) -> (SimDisk, Strin
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
-    /// After a single corruption, the log either recovers everything that a later batch recorded as durable, or refuses
-    /// to open. Corruption of the last sync's data can look like a torn tail until another batch is written.
+    /// After a single corruption, the log either recovers everything that a later batch recorded as durable,
+    /// or refuses to open. Corruption of the last sync's data can look like a torn tail until another batch
+    /// is written.
     #[test]
     fn corruption_never_silently_loses_synced_data(
         actions in prop::collection::vec(action(), 1..60),
@@ -127,8 +130,8 @@ proptest! {
             match open(&disk) {
                 Ok((_, recovered)) => {
                     let mut model = model.clone();
-                    // Zeroing the rest of the segment file also erases the later batch headers that would reveal the
-                    // data loss.
+                    // Zeroing the rest of the segment file also erases the later batch headers that would
+                    // reveal the data loss.
                     model.acknowledged = if kind == 2 { 0 } else { model.vouched };
                     model.recovered(&recovered, &context);
                 }
@@ -295,8 +298,8 @@ fn entries(first: u64, count: u64, bytes: usize) -> Vec<Entry> {
     (first..first + count).map(entry).collect()
 }
 
-/// Reserving space before an append always prepares enough segments, at any fill level, even if each new segment's
-/// first (base) record contains a membership from the same write.
+/// Reserving space before an append always prepares enough segments, at any fill level, even if each new
+/// segment's first (base) record contains a membership from the same write.
 #[test]
 fn space_is_reserved_for_records_of_every_size() {
     let config = LogConfig { segment_bytes: 32 << 10, ..config() };

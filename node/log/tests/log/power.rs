@@ -1,5 +1,5 @@
-//! Crash consistency tests: injects a power loss or a process crash at every disk operation. Acknowledged data must
-//! survive, and the recovered log must equal one of its earlier states (hazards 2, 23, 24, 41, 42).
+//! Crash consistency tests: injects a power loss or a process crash at every disk operation. Acknowledged
+//! data must survive, and the recovered log must equal one of its earlier states (hazards 2, 23, 24, 41, 42).
 
 use crate::support::{
     IDENTITY, Model, Step, View, config, folder, open, path, print_cases, run, script, thoroughness,
@@ -9,8 +9,8 @@ use balsa_log::{Log, LogConfig, SimDisk};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-/// Runs the workload until the process stops at the `nth` disk operation. Returns `None` if the workload has fewer
-/// operations.
+/// Runs the workload until the process stops at the `nth` disk operation. Returns `None` if the workload has
+/// fewer operations.
 fn run_until(nth: u64) -> Option<(SimDisk, Model, bool)> {
     let disk = SimDisk::new();
     disk.halt_at(nth);
@@ -99,9 +99,9 @@ fn power_loss_at_every_call_of_a_recovery() {
     assert!(recoveries > 1000, "{recoveries} recoveries");
 }
 
-/// The log is reopened with a longer, shorter or unchanged segment length, and spare segments of the old and new
-/// lengths exist. Only spares of the configured length may be recycled, because recovery treats a segment whose length
-/// differs from its header as corrupt.
+/// The log is reopened with a longer, shorter or unchanged segment length, and spare segments of the old and
+/// new lengths exist. Only spares of the configured length may be recycled, because recovery treats a segment
+/// whose length differs from its header as corrupt.
 #[test]
 fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
     use Step::*;
@@ -117,7 +117,8 @@ fn the_process_dies_at_every_call_after_segments_became_longer_or_shorter() {
         Append(9, 4_000),
         Mark,
     ];
-    // Reopens the log with segments of `length` bytes and runs the workload. Fails if any disk operation fails.
+    // Reopens the log with segments of `length` bytes and runs the workload. Fails if any disk operation
+    // fails.
     let go_on = |disk: &SimDisk, length: usize, model: &mut Model, context: &str| {
         let config = LogConfig { segment_bytes: length as u64, recycle_segments: 2, ..config() };
         let opened = Log::open(folder(disk), config, IDENTITY);

@@ -1,5 +1,6 @@
-//! Corruption tests: flips bytes, zeroes sectors, and truncates, swaps, copies and deletes the files of a closed log.
-//! The log must either recover every acknowledged write or refuse to open with an explanation (hazards 28, 39, 40, 48).
+//! Corruption tests: flips bytes, zeroes sectors, and truncates, swaps, copies and deletes the files of a
+//! closed log. The log must either recover every acknowledged write or refuse to open with an explanation
+//! (hazards 28, 39, 40, 48).
 
 use crate::support::{
     IDENTITY, Model, SEGMENT_BYTES, Step, View, config, folder, open, path, print_cases, run, script,
@@ -45,8 +46,8 @@ fn live(disk: &SimDisk) -> Vec<PathBuf> {
     disk.paths().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect()
 }
 
-/// Returns `true` if the log opens without data loss, and `false` if it refuses with a useful error. Panics on any
-/// other outcome.
+/// Returns `true` if the log opens without data loss, and `false` if it refuses with a useful error. Panics
+/// on any other outcome.
 fn whole_or_rejected(disk: &SimDisk, model: &Model, context: &str) -> bool {
     let changes = |disk: &SimDisk| (disk.counters().writes, disk.paths());
     let before = changes(disk);
@@ -76,7 +77,8 @@ fn every_byte_flipped() {
         let end = content_end(&base, file) + 512;
         let bytes = base.contents(file).unwrap();
         let beyond = (end..bytes.len() as u64).step_by(61);
-        // When flipping one bit per byte, test only every eighth byte in a run of equal bytes, such as padding.
+        // When flipping one bit per byte, test only every eighth byte in a run of equal bytes, such as
+        // padding.
         let stands_out = |at: &u64| {
             let around = bytes.get(at.saturating_sub(1) as usize..*at as usize + 2).unwrap_or_default();
             (at * bits).is_multiple_of(8) || around.iter().any(|byte| *byte != around[0])
@@ -204,7 +206,8 @@ fn damage_after_an_unclean_start() {
     assert!(!whole_or_rejected(&disk, &model, "damage below the marker of a start"));
 }
 
-/// A log whose first batch is corrupt refuses to open, because replay must start from the base record in that batch.
+/// A log whose first batch is corrupt refuses to open, because replay must start from the base record in that
+/// batch.
 #[test]
 fn damage_to_the_only_batch() {
     let disk = SimDisk::new();
@@ -240,9 +243,9 @@ fn damage_below_a_torn_batch() {
 
 /// A batch that was discarded with a torn tail must not reappear (hazard 24).
 ///
-/// Four batches, alternately one and two blocks long, are in flight when the power fails. Each block is lost, kept, or
-/// torn after its first sector. Recovery then writes a marker and one more batch, which can end exactly where an old
-/// batch with the next sequence number starts.
+/// Four batches, alternately one and two blocks long, are in flight when the power fails. Each block is lost,
+/// kept, or torn after its first sector. Recovery then writes a marker and one more batch, which can end
+/// exactly where an old batch with the next sequence number starts.
 #[test]
 fn a_batch_after_a_torn_one_does_not_reappear() {
     let base = SimDisk::new();
@@ -276,8 +279,8 @@ fn a_batch_after_a_torn_one_does_not_reappear() {
     assert!(cut > 10, "{cut} torn tails");
 }
 
-/// A valid batch with the wrong sequence number belongs to a discarded tail. Recovery must not replay it, even if its
-/// entry would fit (hazard 24).
+/// A valid batch with the wrong sequence number belongs to a discarded tail. Recovery must not replay it,
+/// even if its entry would fit (hazard 24).
 #[test]
 fn an_out_of_sequence_batch_is_not_replayed() {
     let base = SimDisk::new();
@@ -293,8 +296,8 @@ fn an_out_of_sequence_batch_is_not_replayed() {
         }
         (disk, model)
     };
-    // The test builds two logs, `past` and `now`. The third batch of `past` has the same offset and entry index as the
-    // second batch of `now`, but a different sequence number.
+    // The test builds two logs, `past` and `now`. The third batch of `past` has the same offset and entry
+    // index as the second batch of `now`, but a different sequence number.
     let (past, _) = go_on(&[(1, 100), (1, 100), (1, 100)]);
     let (now, model) = go_on(&[(2, 2_100), (1, 50)]);
     let file = live(&now)[0].clone();
@@ -365,8 +368,8 @@ fn unrelated_files_are_ignored() {
     assert!(!names.iter().any(|name| name.contains("aa.new") || name.contains("ab.spare")), "{names:?}");
 }
 
-/// If the log does not end with a durability marker, corruption can lose data past the last position recorded as
-/// durable, but nothing earlier, and the loss is reported.
+/// If the log does not end with a durability marker, corruption can lose data past the last position recorded
+/// as durable, but nothing earlier, and the loss is reported.
 #[test]
 fn a_tail_without_a_marker() {
     let disk = SimDisk::new();
@@ -385,8 +388,8 @@ fn a_tail_without_a_marker() {
     assert_eq!(View::of(&recovered), before.states[before.acknowledged]);
 }
 
-/// Only corruption of the last batch can be mistaken for a torn tail, and only until another batch or a marker is
-/// written.
+/// Only corruption of the last batch can be mistaken for a torn tail, and only until another batch or a
+/// marker is written.
 #[test]
 fn only_corruption_of_the_last_batch_looks_like_a_torn_tail() {
     let disk = SimDisk::new();

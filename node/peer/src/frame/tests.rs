@@ -172,8 +172,8 @@ proptest! {
         let mut bytes = encode(LaneKind::Message, &[Bytes::from(payload)]).to_vec();
         let bit = bit.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
-        // If the flipped bit increases the frame's length, the decoder waits for bytes that never come. Any other
-        // flipped bit causes an error.
+        // If the flipped bit increases the frame's length, the decoder waits for bytes that never come. Any
+        // other flipped bit causes an error.
         let decoded = decode_in_pieces(Bytes::from(bytes), &[7], MAX);
         prop_assert!(decoded.is_err() || decoded == Ok(vec![]));
     }

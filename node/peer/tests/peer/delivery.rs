@@ -1,4 +1,5 @@
-//! Delivery tests: frames arrive in order and in batches, and the message and bulk streams do not block each other.
+//! Delivery tests: frames arrive in order and in batches, and the message and bulk streams do not block each
+//! other.
 
 use crate::support::{Event, Node, numbered, until, within};
 use balsa_peer::call_control;
@@ -84,8 +85,8 @@ async fn both_directions_and_both_lanes_at_once() {
 async fn bulk_under_way_does_not_hold_up_messages() {
     let (sender, mut receiver) = pair().await;
     let big = Bytes::from(vec![9; 1 << 20]);
-    // Send bulk frames continuously, first while the receiver's inbox accepts them, and then while that inbox is
-    // blocked.
+    // Send bulk frames continuously, first while the receiver's inbox accepts them, and then while that inbox
+    // is blocked.
     let hub = Arc::new(sender.hub);
     let (pumping, to) = (hub.clone(), receiver.id);
     let pump = tokio::spawn(async move { while pumping.send_bulk(to, big.clone()).await.is_ok() {} });

@@ -207,8 +207,8 @@ async fn idle_streams_live_on_by_keepalives() {
     let mut two = Node::start_with(2, impatient, Resolver::system()).await;
     one.know(&[&two]);
     assert_eq!(one.event().await, Event::Connected(two.id));
-    // Block the receiver's inbox for longer than the dead peer timeout. Neither the sender nor the receiver may close
-    // the stream.
+    // Block the receiver's inbox for longer than the dead peer timeout. Neither the sender nor the receiver
+    // may close the stream.
     two.message_gate.send_replace(false);
     assert!(one.hub.send(two.id, vec![Bytes::from_static(b"slow")]));
     let since = Instant::now();
@@ -254,8 +254,8 @@ async fn disconnection_is_reported_before_reconnection() {
         one.know(&[&two]);
         assert_eq!(one.event().await, Event::Connected(two.id));
         one.connected_to(two.id).await;
-        // The test inbox (the consumer of peer events) handles the message stream's disconnection slowly. The bulk data
-        // stream, which reports no disconnections, reconnects meanwhile.
+        // The test inbox (the consumer of peer events) handles the message stream's disconnection slowly. The
+        // bulk data stream, which reports no disconnections, reconnects meanwhile.
         one.goodbye_gate.send_replace(false);
         one.know(&[]);
         one.know(&[&two]);

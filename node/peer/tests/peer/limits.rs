@@ -1,4 +1,5 @@
-//! Resource limits and malformed input: queues, frames and connections stay bounded, and bad streams are closed.
+//! Resource limits and malformed input: queues, frames and connections stay bounded, and bad streams are
+//! closed.
 
 use crate::support::{Event, Node, RawStream, config, frame, hello, numbered, until, within};
 use balsa_peer::{PeerConfig, Resolver};

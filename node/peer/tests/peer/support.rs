@@ -87,7 +87,8 @@ pub(crate) fn config() -> PeerConfig {
         backoff_max_ms: 20,
         rejected_backoff_ms: 20,
         keepalive_interval_ms: 50,
-        // The dead peer and connect timeouts are generous enough for a busy machine. Tests of timeouts override them.
+        // The dead peer and connect timeouts are generous enough for a busy machine. Tests of timeouts
+        // override them.
         dead_peer_timeout_ms: 10_000,
         connect_timeout_ms: 10_000,
         ..PeerConfig::default()
@@ -284,8 +285,8 @@ impl RawStream {
         while !response.ends_with(b"\r\n\r\n") {
             match within(socket.read_u8()).await {
                 Ok(byte) => response.push(byte),
-                // The connection closed without a response, for example because the stream was superseded. The recorded
-                // HTTP status stays 0.
+                // The connection closed without a response, for example because the stream was superseded.
+                // The recorded HTTP status stays 0.
                 Err(_) => break,
             }
         }

@@ -39,8 +39,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The reference model. It keeps every entry that was not truncated and never compacts. It also tracks the entries of
-/// each write in flight, and the disk contents that completed writes have produced.
+/// The reference model. It keeps every entry that was not truncated and never compacts. It also tracks the
+/// entries of each write in flight, and the disk contents that completed writes have produced.
 #[derive(Default)]
 struct Model {
     entries: Vec<Entry>,
@@ -186,13 +186,13 @@ impl Pair {
         self.log.install_snapshot(&meta);
         self.pipeline.truncate(Index::ZERO);
         (model.compacted, model.commit, model.applied, model.handed_out) = (index, index, index, index);
-        // The installed snapshot is already durable, but the write that clears the log on disk and restarts it after
-        // the snapshot is still pending.
+        // The installed snapshot is already durable, but the write that clears the log on disk and restarts
+        // it after the snapshot is still pending.
         model.disk = model.entries[..index].to_vec();
         assert_eq!(self.log.take_unsent(), []);
         let token = self.pipeline.begin(None, false, 0);
-        // The log reset for a snapshot replaces the whole log, so the earlier writes in flight no longer have any
-        // effect.
+        // The log reset for a snapshot replaces the whole log, so the earlier writes in flight no longer have
+        // any effect.
         model.writes.iter_mut().for_each(|(_, snapshot, entries)| {
             *snapshot = None;
             entries.clear();
@@ -291,8 +291,8 @@ fn a_snapshot_never_replaces_committed_entries() {
     log.install_snapshot(&SnapshotMeta { index: Index(2), term: Term(1), membership: Arc::default() });
 }
 
-/// Entries that a snapshot replaces are never reported as applied, so they must stop counting toward the limit on
-/// unapplied bytes.
+/// Entries that a snapshot replaces are never reported as applied, so they must stop counting toward the
+/// limit on unapplied bytes.
 #[test]
 fn a_snapshot_resets_the_unapplied_byte_count() {
     let mut log = Pair::new().log;

@@ -1,6 +1,7 @@
 //! Replication of compacted entries that the driver has archived, which saves a follower a snapshot.
 //!
-//! Archived entries are committed, so they are part of every later leader's log, and a late result is still correct.
+//! Archived entries are committed, so they are part of every later leader's log, and a late result is still
+//! correct.
 
 use crate::message::Body;
 use crate::node::Raft;
@@ -23,8 +24,9 @@ impl Raft {
         }
     }
 
-    /// Sends consecutive entries that [`crate::Ready::entries_wanted`] requested, as far as the peer can take them. `prev_term`
-    /// is the term of the entry before them. If reading failed, pass no entries and call [`Raft::set_archived`].
+    /// Sends consecutive entries that [`crate::Ready::entries_wanted`] requested, as far as the peer can take
+    /// them. `prev_term` is the term of the entry before them. If reading failed, pass no entries and call
+    /// [`Raft::set_archived`].
     pub fn handle_entries_read(&mut self, to: NodeId, mut prev_term: Term, mut entries: &[Entry]) {
         let (window, commit) = (self.window(), self.log.commit());
         while let RoleState::Leader(leader) = &mut self.role

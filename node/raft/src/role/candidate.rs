@@ -1,8 +1,8 @@
 //! Leader election on the candidate: a pre-vote, followed by the real vote (thesis 3.4, 9.6).
 //!
-//! The pre-vote checks that a quorum would vote for the node, without incrementing any term. A node that rejoins after
-//! a partition therefore cannot depose a healthy leader. A candidate's vote for itself, like any other vote, counts
-//! only once it is durable.
+//! The pre-vote checks that a quorum would vote for the node, without incrementing any term. A node that
+//! rejoins after a partition therefore cannot depose a healthy leader. A candidate's vote for itself, like
+//! any other vote, counts only once it is durable.
 
 use crate::message::{Body, Message};
 use crate::node::Raft;
@@ -19,7 +19,8 @@ const LAST_RESORT_TIMEOUTS: u32 = 3;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidacy {
     pub(super) votes: BTreeMap<NodeId, bool>,
-    /// Whether a connection event, instead of the election timer, started this campaign; see [`super::early`].
+    /// Whether a connection event, instead of the election timer, started this campaign; see
+    /// [`super::early`].
     pub(crate) early: bool,
 }
 
@@ -38,16 +39,17 @@ impl Raft {
         if self.may_campaign() {
             self.become_pre_candidate(false);
         } else {
-            // A learner or a node with a stalled disk cannot campaign, but it still forgets the silent leader.
+            // A learner or a node with a stalled disk cannot campaign, but it still forgets the silent
+            // leader.
             self.leader = None;
         }
     }
 
-    /// Returns whether this node may start an election. Its disk must not be stalled, and it must be a voter in the
-    /// latest membership or in one that a truncation could restore.
+    /// Returns whether this node may start an election. Its disk must not be stalled, and it must be a voter
+    /// in the latest membership or in one that a truncation could restore.
     ///
-    /// A node whose removal is uncommitted may be the only one that can win an election. It therefore campaigns, but
-    /// its own vote does not count (thesis 4.2.2).
+    /// A node whose removal is uncommitted may be the only one that can win an election. It therefore
+    /// campaigns, but its own vote does not count (thesis 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
         let defers = self.is_last_resort && self.elapsed / LAST_RESORT_TIMEOUTS < self.timeout;
         self.log.is_possible_voter(self.config.id)
@@ -79,8 +81,8 @@ impl Raft {
         );
     }
 
-    /// Starts an election: increments the term, votes for this node, and requests votes from the other voters.
-    /// `transfer` is true if the election is part of a leadership transfer.
+    /// Starts an election: increments the term, votes for this node, and requests votes from the other
+    /// voters. `transfer` is true if the election is part of a leadership transfer.
     pub(crate) fn become_candidate(&mut self, transfer: bool) {
         self.leader = None;
         self.reset_election_timer();
@@ -102,8 +104,8 @@ impl Raft {
 
     pub(crate) fn handle_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
         let requested_term = self.hard_state.term.next();
-        // A granted pre-vote carries the requested term, and a rejection carries the responder's term. A reply with any
-        // other term belongs to an earlier pre-vote.
+        // A granted pre-vote carries the requested term, and a rejection carries the responder's term. A
+        // reply with any other term belongs to an earlier pre-vote.
         let current = if granted { term == requested_term } else { term == self.hard_state.term };
         if let RoleState::PreCandidate(candidacy) = &mut self.role
             && current
@@ -125,8 +127,8 @@ impl Raft {
         }
     }
 
-    /// Counts the candidate's vote for itself, once that vote is durable (hazard 4). Called after each completed log
-    /// write.
+    /// Counts the candidate's vote for itself, once that vote is durable (hazard 4). Called after each
+    /// completed log write.
     pub(crate) fn maybe_count_own_vote(&mut self) {
         let durable = !self.hard_state_unsent && self.pipeline.waits_for(After::HardState).is_none();
         if let RoleState::Candidate(candidacy) = &mut self.role

@@ -1,12 +1,16 @@
-//! Early elections, an extension to basic Raft: a follower campaigns as soon as its connection to the leader breaks.
+//! Early elections, an extension to basic Raft: a follower campaigns as soon as its connection to the leader
+//! breaks.
 //!
-//! All followers do so at about the same time, without the random timers that usually separate them. Three rules still elect a
-//! leader before any timer expires:
-//! - The pre-candidate with the most recent log, and then the lowest ID, continues. The others abandon their pre-votes.
-//! - Requests are repeated, because a voter rejects or ignores them until it has noticed the loss of the leader too.
+//! All followers do so at about the same time, without the random timers that usually separate them. Three
+//! rules still elect a leader before any timer expires:
+//! - The pre-candidate with the most recent log, and then the lowest ID, continues. The others abandon their
+//!   pre-votes.
+//! - Requests are repeated, because a voter rejects or ignores them until it has noticed the loss of the
+//!   leader too.
 //! - A vote that nobody can win is started again at once.
 //!
-//! The rules decide only when a node campaigns, and never whether it may vote, so safety does not depend on them.
+//! The rules decide only when a node campaigns, and never whether it may vote, so safety does not depend on
+//! them.
 
 use crate::message::Body;
 use crate::node::Raft;
@@ -17,7 +21,8 @@ use crate::types::{EntryId, NodeId, Term};
 use std::cmp::Reverse;
 
 impl Raft {
-    /// Returns whether this node's early campaign goes before that of `rival`, which requests a pre-vote for `term`.
+    /// Returns whether this node's early campaign goes before that of `rival`, which requests a pre-vote for
+    /// `term`.
     pub(super) fn defends_early_candidacy(&self, rival: NodeId, term: Term, rivals_last: EntryId) -> bool {
         match &self.role {
             RoleState::PreCandidate(candidacy) if candidacy.early => {
@@ -42,7 +47,8 @@ impl Raft {
         }
     }
 
-    /// Repeats rejected requests at the heartbeat interval. A voter that may not campaign gives no sign when it has noticed.
+    /// Repeats rejected requests at the heartbeat interval. A voter that may not campaign gives no sign when
+    /// it has noticed.
     pub(super) fn repeat_rejected_pre_votes(&mut self) {
         let RoleState::PreCandidate(candidacy) = &self.role else { return };
         if !candidacy.early || !self.elapsed.is_multiple_of(self.config.heartbeat_ticks) {
@@ -56,7 +62,8 @@ impl Raft {
         }
     }
 
-    /// Returns whether this node is an early candidate, and the connected voters can elect neither it nor a rival.
+    /// Returns whether this node is an early candidate, and the connected voters can elect neither it nor a
+    /// rival.
     pub(super) fn is_early_vote_split(&self) -> bool {
         let RoleState::Candidate(candidacy) = &self.role else { return false };
         let vote_of = |voter| candidacy.votes.get(&voter).copied();

@@ -13,14 +13,14 @@ use crate::types::{Entry, EntryId, HardState, Index, NodeId, Term};
 pub enum SnapshotDecision {
     /// The driver should receive the snapshot, make it durable, and then call [`Raft::install_snapshot`].
     Wanted,
-    /// The driver should decline the snapshot, because this node already has its entries or the sender is no longer the
-    /// leader. The core sends any Raft response that the sender needs.
+    /// The driver should decline the snapshot, because this node already has its entries or the sender is no
+    /// longer the leader. The core sends any Raft response that the sender needs.
     Stale,
 }
 
 impl Raft {
-    /// Becomes a follower in `term`, which must be at least the current term. The vote is cleared only if the term
-    /// increases.
+    /// Becomes a follower in `term`, which must be at least the current term. The vote is cleared only if the
+    /// term increases.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.hard_state.term, "term {} to {term}", self.hard_state.term);
         if term > self.hard_state.term {
@@ -28,8 +28,8 @@ impl Raft {
             self.hard_state_unsent = true;
             self.leader_match = Default::default();
         }
-        // Only a message from the leader or a granted vote resets the election timer; a higher term alone does not
-        // (hazard 9). A former leader has no running timer, so it starts one.
+        // Only a message from the leader or a granted vote resets the election timer; a higher term alone
+        // does not (hazard 9). A former leader has no running timer, so it starts one.
         let led = matches!(self.role, RoleState::Leader(_));
         if led || leader.is_some() {
             self.reset_election_timer();
@@ -48,18 +48,19 @@ impl Raft {
         if let Some(other) = self.leader {
             assert_eq!(other, from, "two leaders of term {term}");
         }
-        // Extension to basic Raft: report the time since the leader's previous message to the adaptive election
-        // timeout.
+        // Extension to basic Raft: report the time since the leader's previous message to the adaptive
+        // election timeout.
         let silent = self.heard.filter(|(of, _)| *of == term).map_or(0, |(_, at)| self.now - at);
         self.adaptive_timeout.record_silence(self.now, silent);
         self.heard = Some((term, self.now));
-        // A message from the leader shows that it is alive, even if the connection to it was reported as lost.
+        // A message from the leader shows that it is alive, even if the connection to it was reported as
+        // lost.
         self.disconnected.remove(&from);
         self.become_follower(term, Some(from));
     }
 
-    /// Returns whether this node has a live leader, in which case it refuses to vote. The leader is live if it is this
-    /// node, or if it is still connected and sent a message within the minimum election timeout.
+    /// Returns whether this node has a live leader, in which case it refuses to vote. The leader is live if
+    /// it is this node, or if it is still connected and sent a message within the minimum election timeout.
     pub(crate) fn is_leader_alive(&self) -> bool {
         self.is_leader()
             || self.leader.is_some_and(|leader| {
@@ -67,8 +68,8 @@ impl Raft {
             })
     }
 
-    /// Handles a pre-vote request without changing the term or the vote. Learners respond too, because a learner may
-    /// not yet know that it was promoted to voter (hazard 17).
+    /// Handles a pre-vote request without changing the term or the vote. Learners respond too, because a
+    /// learner may not yet know that it was promoted to voter (hazard 17).
     pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last_index: Index, last_term: Term) {
         let open = term > self.hard_state.term || self.may_vote_for(from);
         let mut granted = open && !self.is_leader_alive() && self.is_electable(last_index, last_term);
@@ -107,8 +108,8 @@ impl Raft {
             && EntryId { term: last_term, index: last_index } >= self.vote_floor
     }
 
-    /// Returns whether this node may vote for `candidate`: it votes at most once per term, and not if the term has a
-    /// leader.
+    /// Returns whether this node may vote for `candidate`: it votes at most once per term, and not if the
+    /// term has a leader.
     fn may_vote_for(&self, candidate: NodeId) -> bool {
         match self.hard_state.vote {
             Some(vote) => vote == candidate && self.leader.is_none(),
@@ -116,8 +117,8 @@ impl Raft {
         }
     }
 
-    /// Handles an append from the leader: checks that the log matches at `prev_index`, appends the entries, and
-    /// responds.
+    /// Handles an append from the leader: checks that the log matches at `prev_index`, appends the entries,
+    /// and responds.
     pub(crate) fn handle_append(
         &mut self,
         from: NodeId,
@@ -143,19 +144,19 @@ impl Raft {
         let verified = Index(prev_index.0 + entries.len() as u64);
         self.append_unless_known(entries);
         self.leader_match.verified = self.leader_match.verified.max(verified);
-        // Entries after the index `verified` have not been compared with the leader's log, so they must not commit
-        // (hazard 6).
+        // Entries after the index `verified` have not been compared with the leader's log, so they must not
+        // commit (hazard 6).
         self.log.commit_to(commit.min(verified));
         self.send(After::Log, from, Body::AppendAccepted { match_index: verified });
     }
 
-    /// Handles a heartbeat: advances the commit index and usually replies. To save messages, a heartbeat that advances
-    /// the commit index and has no new ReadIndex context gets no reply. The leader has just received an append
-    /// acknowledgement, and the next regular heartbeat gets a reply.
+    /// Handles a heartbeat: advances the commit index and usually replies. To save messages, a heartbeat that
+    /// advances the commit index and has no new ReadIndex context gets no reply. The leader has just received
+    /// an append acknowledgement, and the next regular heartbeat gets a reply.
     pub(crate) fn handle_heartbeat(&mut self, from: NodeId, commit: Index, context: u64) {
         self.leader_match.acknowledged = self.leader_match.acknowledged.max(commit);
-        // The leader's match index may come from an earlier process of this node, which had another log. An entry of the
-        // current term comes from this leader, and so does everything before it.
+        // The leader's match index may come from an earlier process of this node, which had another log. An
+        // entry of the current term comes from this leader, and so does everything before it.
         if self.log.matches(commit, self.hard_state.term) {
             self.leader_match.verified = self.leader_match.verified.max(commit);
         }
@@ -167,8 +168,8 @@ impl Raft {
         }
     }
 
-    /// Appends the entries that the log lacks. The log is truncated only at an entry whose term conflicts, so that a
-    /// delayed append cannot remove acknowledged entries (hazard 5).
+    /// Appends the entries that the log lacks. The log is truncated only at an entry whose term conflicts, so
+    /// that a delayed append cannot remove acknowledged entries (hazard 5).
     fn append_unless_known(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             match self.log.term_at(entry.index) {
@@ -196,8 +197,9 @@ impl Raft {
 
     // Extensions to basic Raft: early elections, leadership transfer and snapshots.
 
-    /// Reports that the connection to `peer` was lost. If `peer` is the leader, this node starts a pre-vote without
-    /// waiting for the election timeout. The driver must first deliver all messages that it has received from `peer`.
+    /// Reports that the connection to `peer` was lost. If `peer` is the leader, this node starts a pre-vote
+    /// without waiting for the election timeout. The driver must first deliver all messages that it has
+    /// received from `peer`.
     pub fn handle_connection_lost(&mut self, peer: NodeId) {
         if self.is_leader() {
             return self.handle_unreachable(peer);
@@ -210,15 +212,16 @@ impl Raft {
         }
     }
 
-    /// Reports that a long message from `from` is arriving. Heartbeats wait behind it on a slow link, so it counts as one, except
-    /// that it confirms no read.
+    /// Reports that a long message from `from` is arriving. Heartbeats wait behind it on a slow link, so it
+    /// counts as one, except that it confirms no read.
     pub fn handle_partial_message(&mut self, from: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role {
             if let Some(peer) = leader.peers.get_mut(&from) {
                 peer.heard(self.now);
             }
         } else if self.leader.or(self.hard_state.vote) == Some(from) && !self.is_suspended {
-            // Even a new leader's first message can be long, so the candidate that got this node's vote counts too.
+            // Even a new leader's first message can be long, so the candidate that got this node's vote
+            // counts too.
             self.reset_election_timer();
             self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
         }
@@ -234,11 +237,12 @@ impl Raft {
         self.disconnected.remove(&peer);
     }
 
-    /// Starts a pre-vote without waiting for the election timeout, if this node knows no leader and can reach a quorum.
-    /// This speeds up cluster startup. It cannot disrupt an existing leader, whose followers reject the pre-vote
-    /// (thesis 9.6).
+    /// Starts a pre-vote without waiting for the election timeout, if this node knows no leader and can reach
+    /// a quorum. This speeds up cluster startup. It cannot disrupt an existing leader, whose followers reject
+    /// the pre-vote (thesis 9.6).
     ///
-    /// Call this for every newly established connection, because responses to earlier pre-votes may have been lost.
+    /// Call this for every newly established connection, because responses to earlier pre-votes may have been
+    /// lost.
     pub fn maybe_start_first_election(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
         let idle = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_));
         if idle
@@ -250,9 +254,9 @@ impl Raft {
         }
     }
 
-    /// Handles a leadership transfer by starting an election immediately, without a pre-vote. A target whose log is too
-    /// short would lose, so it ignores the request. A delayed request is harmless: after another election, its term is
-    /// stale (hazard 12).
+    /// Handles a leadership transfer by starting an election immediately, without a pre-vote. A target whose
+    /// log is too short would lose, so it ignores the request. A delayed request is harmless: after another
+    /// election, its term is stale (hazard 12).
     pub(crate) fn handle_timeout_now(&mut self, from: NodeId, last_index: Index) {
         if self.leader == Some(from) && self.log.last() >= last_index && self.may_campaign() {
             self.become_candidate(true);
@@ -273,8 +277,8 @@ impl Raft {
             return SnapshotDecision::Stale;
         }
         if meta.term > term {
-            // The sender took this snapshot after losing leadership of `term`. The current leader will offer its own
-            // snapshot.
+            // The sender took this snapshot after losing leadership of `term`. The current leader will offer
+            // its own snapshot.
             return SnapshotDecision::Stale;
         }
         if term > self.hard_state.term {
@@ -292,12 +296,13 @@ impl Raft {
         SnapshotDecision::Wanted
     }
 
-    /// Restarts the log after a snapshot that the driver has made durable. Returns `false` if the snapshot is no longer
-    /// needed, because this node has caught up or become the leader. The driver must then discard it and keep its
-    /// current state machine.
+    /// Restarts the log after a snapshot that the driver has made durable. Returns `false` if the snapshot is
+    /// no longer needed, because this node has caught up or become the leader. The driver must then discard
+    /// it and keep its current state machine.
     ///
-    /// If the snapshot's last entry has reached the log in the meantime, the log is kept. Restarting it would require
-    /// rewriting the later entries, and a crash in between would lose entries that this node had acknowledged.
+    /// If the snapshot's last entry has reached the log in the meantime, the log is kept. Restarting it would
+    /// require rewriting the later entries, and a crash in between would lose entries that this node had
+    /// acknowledged.
     pub fn install_snapshot(&mut self, meta: SnapshotMeta) -> bool {
         if self.is_leader() || meta.term > self.hard_state.term {
             return false;
@@ -320,7 +325,8 @@ impl Raft {
     }
 }
 
-/// Returns whether an append's indexes are consecutive, and its terms neither decrease nor exceed the leader's term.
+/// Returns whether an append's indexes are consecutive, and its terms neither decrease nor exceed the
+/// leader's term.
 fn is_well_formed(prev_index: Index, prev_term: Term, entries: &[Entry], leader_term: Term) -> bool {
     let (mut index, mut term) = (prev_index, prev_term);
     for entry in entries {

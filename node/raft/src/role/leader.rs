@@ -1,11 +1,12 @@
 //! Leader behaviour: timers, responses from followers, and the commit rule.
 //!
-//! The leader counts itself toward a quorum only for entries that are durable on its own disk (hazard 4). It commits
-//! only entries of its own term by counting replicas; earlier entries commit with them (thesis 3.6.2, hazard 1).
+//! The leader counts itself toward a quorum only for entries that are durable on its own disk (hazard 4). It
+//! commits only entries of its own term by counting replicas; earlier entries commit with them (thesis 3.6.2,
+//! hazard 1).
 //!
-//! The leader steps down if it has not heard from a quorum for an election timeout (CheckQuorum), if its disk has
-//! stalled for that long (hazard 13), or if its own removal has committed (thesis 4.2.2). In the last two cases it
-//! transfers leadership to a successor. It waits longer if the other voters cannot form a quorum
+//! The leader steps down if it has not heard from a quorum for an election timeout (CheckQuorum), if its disk
+//! has stalled for that long (hazard 13), or if its own removal has committed (thesis 4.2.2). In the last two
+//! cases it transfers leadership to a successor. It waits longer if the other voters cannot form a quorum
 //! ([`Raft::step_down_timeout`]).
 
 use crate::message::Body;
@@ -23,7 +24,8 @@ use std::collections::BTreeMap;
 /// The volatile state of a leader, which lasts for one term.
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
-    /// The replication progress of the other members, and of removed peers that have not yet learned of their removal.
+    /// The replication progress of the other members, and of removed peers that have not yet learned of their
+    /// removal.
     pub(crate) peers: BTreeMap<NodeId, Progress>,
     pub(crate) reads: ReadQueue,
     pub(crate) transfer: Option<Transfer>,
@@ -35,7 +37,8 @@ pub(crate) struct Leader {
     pub(crate) uncommitted_bytes: usize,
     /// Whether the next `Ready` must contain a heartbeat for every peer.
     pub(crate) heartbeat_due: bool,
-    /// Whether the leader's own removal has committed. It steps down once the next `Ready` has sent the commit index.
+    /// Whether the leader's own removal has committed. It steps down once the next `Ready` has sent the
+    /// commit index.
     pub(crate) step_down_due: bool,
     pub(crate) ticks_since_heartbeat: u32,
     ticks_since_quorum_check: u32,
@@ -52,8 +55,8 @@ impl Leader {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     pub(crate) to: NodeId,
-    /// Whether `TimeoutNow` has been sent to the target of the leadership transfer. Cleared every heartbeat interval,
-    /// so that a lost message is resent.
+    /// Whether `TimeoutNow` has been sent to the target of the leadership transfer. Cleared every heartbeat
+    /// interval, so that a lost message is resent.
     pub(crate) timeout_now_sent: bool,
     ticks: u32,
 }
@@ -100,8 +103,8 @@ impl Raft {
         (term, index)
     }
 
-    /// Updates the tracked peers after a membership change. Replication to a new peer starts at the log index `next`. A
-    /// removed peer stays tracked until it learns of its removal (see [`Progress::departing`]).
+    /// Updates the tracked peers after a membership change. Replication to a new peer starts at the log index
+    /// `next`. A removed peer stays tracked until it learns of its removal (see [`Progress::departing`]).
     fn update_peers(&mut self, next: Index, active: bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (me, at) = (self.config.id, self.log.membership_index());
@@ -110,8 +113,8 @@ impl Raft {
             let peer = leader.peers.entry(id).or_insert_with(|| Progress::new(next, active, self.now));
             peer.departing = None;
         }
-        // Extension to basic Raft: mark removed peers as departing (tracked until they learn of their removal), and
-        // abort a leadership transfer whose target is no longer a voter.
+        // Extension to basic Raft: mark removed peers as departing (tracked until they learn of their
+        // removal), and abort a leadership transfer whose target is no longer a voter.
         for (id, peer) in &mut leader.peers {
             if !members.contains(id) && peer.departing.is_none() {
                 peer.departing = Some(at);
@@ -169,15 +172,16 @@ impl Raft {
 
     /// Returns how many ticks this leader tolerates a stalled disk or a silent quorum.
     ///
-    /// If every quorum includes this node, as with one or two voters, stepping down cannot restore service and only adds an
-    /// election to the outage. Such a leader waits for the longest election timeout. It does step down then, so that clients
-    /// and readiness checks learn that the cluster cannot commit.
+    /// If every quorum includes this node, as with one or two voters, stepping down cannot restore service
+    /// and only adds an election to the outage. Such a leader waits for the longest election timeout. It does
+    /// step down then, so that clients and readiness checks learn that the cluster cannot commit.
     fn step_down_timeout(&self) -> u32 {
         let is_replaceable = has_quorum(self.log.membership(), |id| id != self.config.id);
         if is_replaceable { self.adaptive_timeout.ticks() } else { self.adaptive_timeout.max_ticks() }
     }
 
-    /// Handles a follower's acknowledgement that its log matches and is durable up to `index`, and tries to commit.
+    /// Handles a follower's acknowledgement that its log matches and is durable up to `index`, and tries to
+    /// commit.
     pub(crate) fn handle_accepted(&mut self, from: NodeId, index: Index) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
@@ -194,8 +198,8 @@ impl Raft {
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
         if peer.is_current_rejection(prev_index) {
-            // The follower's entries up to `hint_index` have terms of at most `hint_term`, so skip local entries with
-            // higher terms.
+            // The follower's entries up to `hint_index` have terms of at most `hint_term`, so skip local
+            // entries with higher terms.
             let (hint_index, hint_term) = hint;
             let candidate = self.log.last_with_term_at_most(hint_index.min(prev_index.prev()), hint_term);
             peer.become_probe(candidate.next());
@@ -229,8 +233,8 @@ impl Raft {
         leader.reads.confirm(acknowledged.unwrap_or(0), &mut self.reads_confirmed);
     }
 
-    /// Advances the commit index to the highest entry that is durable on a quorum, provided that entry is of the
-    /// current term.
+    /// Advances the commit index to the highest entry that is durable on a quorum, provided that entry is of
+    /// the current term.
     pub(crate) fn maybe_commit(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (me, peers, stable) = (self.config.id, &leader.peers, self.log.stable());
@@ -252,8 +256,8 @@ impl Raft {
         self.handle_membership_committed();
     }
 
-    /// Acts on a committed membership change: leaves joint consensus, or prepares to step down if the leader is no
-    /// longer a voter.
+    /// Acts on a committed membership change: leaves joint consensus, or prepares to step down if the leader
+    /// is no longer a voter.
     fn handle_membership_committed(&mut self) {
         if self.log.membership_index() > self.log.commit() {
             return;
@@ -273,8 +277,8 @@ impl Raft {
         }
     }
 
-    /// Reports that `peer` is unreachable. The leader stops pipelining appends to it, and probes its log once it
-    /// responds again.
+    /// Reports that `peer` is unreachable. The leader stops pipelining appends to it, and probes its log once
+    /// it responds again.
     pub fn handle_unreachable(&mut self, peer: NodeId) {
         if let RoleState::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&peer)
@@ -285,8 +289,8 @@ impl Raft {
 
     // Extension to basic Raft: leadership transfer.
 
-    /// Steps down and tells the most up-to-date voter to start an election. If that voter is down, the others elect a
-    /// leader after their election timeouts.
+    /// Steps down and tells the most up-to-date voter to start an election. If that voter is down, the others
+    /// elect a leader after their election timeouts.
     pub(crate) fn step_down_to_successor(&mut self) {
         if let Some(to) = self.best_successor().or_else(|| self.furthest_voter(|_| true)) {
             self.send(After::HardState, to, Body::TimeoutNow { last_index: self.log.commit() });
@@ -299,8 +303,8 @@ impl Raft {
         peer.active || peer.heard_within(self.adaptive_timeout.ticks(), self.now)
     }
 
-    /// Returns the best target for a leadership transfer: the responsive voter with the highest match index. The lowest
-    /// ID breaks ties.
+    /// Returns the best target for a leadership transfer: the responsive voter with the highest match index.
+    /// The lowest ID breaks ties.
     pub(crate) fn best_successor(&self) -> Option<NodeId> {
         self.furthest_voter(|peer| self.is_responsive(peer))
     }

@@ -11,13 +11,14 @@ use crate::types::{EntryKind, Index, NodeId, Term};
 use bytes::Bytes;
 
 impl Raft {
-    /// Proposes a command by appending it to the leader's log, and returns the new entry's term and index. The entry
-    /// can still be overwritten if leadership changes before it commits.
+    /// Proposes a command by appending it to the leader's log, and returns the new entry's term and index.
+    /// The entry can still be overwritten if leadership changes before it commits.
     pub fn propose(&mut self, data: Bytes) -> Result<(Term, Index), ProposeError> {
         self.propose_within(EntryKind::Command, data, self.config.max_uncommitted_bytes)
     }
 
-    /// Proposes a command that may exceed the limit on uncommitted bytes by half, so that other commands cannot crowd it out.
+    /// Proposes a command that may exceed the limit on uncommitted bytes by half, so that other commands
+    /// cannot crowd it out.
     pub fn propose_with_priority(&mut self, data: Bytes) -> Result<(Term, Index), ProposeError> {
         let max_bytes = self.config.max_uncommitted_bytes;
         self.propose_within(EntryKind::Command, data, max_bytes.saturating_add(max_bytes / 2))
@@ -49,9 +50,9 @@ impl Raft {
         Ok(self.append_as_leader(kind, data))
     }
 
-    /// Proposes a membership change, which takes effect as soon as it is appended. `context` replaces the membership's
-    /// context, even if `changes` is empty. If more than one voter changes, the cluster enters joint consensus and
-    /// leaves it automatically.
+    /// Proposes a membership change, which takes effect as soon as it is appended. `context` replaces the
+    /// membership's context, even if `changes` is empty. If more than one voter changes, the cluster enters
+    /// joint consensus and leaves it automatically.
     pub fn propose_membership(
         &mut self,
         changes: &[Change],
@@ -70,8 +71,8 @@ impl Raft {
         Ok(self.append_as_leader(EntryKind::Membership, next.encode()))
     }
 
-    /// Starts a linearizable read using ReadIndex (thesis 6.4). A later `Ready` reports the read as confirmed or
-    /// dropped.
+    /// Starts a linearizable read using ReadIndex (thesis 6.4). A later `Ready` reports the read as confirmed
+    /// or dropped.
     pub fn read(&mut self, id: ReadId) -> Result<(), ReadError> {
         let leader = self.leading().ok_or(ReadError::NotLeader { leader: self.leader })?;
         if leader.reads.waiting() >= self.config.max_pending_reads {
@@ -84,19 +85,21 @@ impl Raft {
         Ok(())
     }
 
-    /// Returns whether the leader has committed an entry of its own term. Until then, it must not serve reads or change
-    /// the membership (hazards 14 and 29).
+    /// Returns whether the leader has committed an entry of its own term. Until then, it must not serve reads
+    /// or change the membership (hazards 14 and 29).
     fn has_committed_in_term(&self, leader: &Leader) -> bool {
         self.log.commit() >= leader.term_start
     }
 
     // Extensions to basic Raft: follower reads and leadership transfer.
 
-    /// Starts a linearizable read on behalf of the follower `peer`, which sent its ReadIndex request in `term`.
+    /// Starts a linearizable read on behalf of the follower `peer`, which sent its ReadIndex request in
+    /// `term`.
     ///
-    /// The follower sent that request after its client's read arrived, so the request itself acknowledges this leader
-    /// as thesis 6.4 requires. If the leader and the follower form a quorum, as with three voters, the next `Ready`
-    /// confirms the read without a heartbeat round. Otherwise this behaves like [`Raft::read`].
+    /// The follower sent that request after its client's read arrived, so the request itself acknowledges
+    /// this leader as thesis 6.4 requires. If the leader and the follower form a quorum, as with three
+    /// voters, the next `Ready` confirms the read without a heartbeat round. Otherwise this behaves like
+    /// [`Raft::read`].
     pub fn read_for_follower(&mut self, id: ReadId, peer: NodeId, term: Term) -> Result<(), ReadError> {
         let is_either = |voter| voter == self.config.id || voter == peer;
         if term == self.term()
@@ -114,8 +117,9 @@ impl Raft {
         self.read(id)
     }
 
-    /// Starts a leadership transfer to `to`, or to the most up-to-date responsive voter, and returns the target.
-    /// Proposals are rejected until the target takes over, or until the transfer is aborted after one election timeout.
+    /// Starts a leadership transfer to `to`, or to the most up-to-date responsive voter, and returns the
+    /// target. Proposals are rejected until the target takes over, or until the transfer is aborted after one
+    /// election timeout.
     pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let leader = self.leading().ok_or(TransferError::NotLeader { leader: self.leader })?;
         if let Some(Transfer { to: target, .. }) = leader.transfer {

@@ -1,11 +1,13 @@
 //! Log replication: builds the leader's appends, heartbeats and `TimeoutNow` messages, once per `Ready`.
 //!
 //! One append per peer carries everything proposed since the previous `Ready`, up to the size limit. With
-//! [`crate::Config::gather_appends`], entries that arrive while that append is unacknowledged are batched for at most
-//! one tick, as in Minshall's variant of Nagle's algorithm. The result is fewer and larger disk writes.
+//! [`crate::Config::gather_appends`], entries that arrive while that append is unacknowledged are batched for
+//! at most one tick, as in Minshall's variant of Nagle's algorithm. The result is fewer and larger disk
+//! writes.
 //!
-//! A new commit index is piggybacked on the next append. A peer with no appends in flight may not get one soon, so it
-//! receives the commit index in an immediate heartbeat. The heartbeats of a ReadIndex round carry the commit index too.
+//! A new commit index is piggybacked on the next append. A peer with no appends in flight may not get one
+//! soon, so it receives the commit index in an immediate heartbeat. The heartbeats of a ReadIndex round carry
+//! the commit index too.
 
 use crate::log::Log;
 use crate::message::Body;
@@ -29,8 +31,8 @@ pub enum SnapshotOutcome {
 }
 
 impl Raft {
-    /// Queues all appends, heartbeats and leadership transfer messages that are due. Does nothing unless this node is
-    /// the leader.
+    /// Queues all appends, heartbeats and leadership transfer messages that are due. Does nothing unless this
+    /// node is the leader.
     pub(crate) fn prepare_leader_messages(&mut self) {
         let (config, window) = (&self.config, self.window());
         let (max_append_bytes, gathers) = (config.max_append_bytes, config.gather_appends);
@@ -47,7 +49,8 @@ impl Raft {
                         self.entries_wanted.push((id, peer.next));
                     }
                 } else if peer.active {
-                    // Request a snapshot only for a responsive peer, because a transfer to a silent peer would fail.
+                    // Request a snapshot only for a responsive peer, because a transfer to a silent peer
+                    // would fail.
                     peer.become_snapshot();
                     self.snapshots_wanted.push(id);
                 }
@@ -55,7 +58,8 @@ impl Raft {
                 while let Some(body) = next_append(peer, &self.log, window, max_append_bytes, self.now) {
                     messages.push((id, body));
                     if gathers && peer.next > self.log.last() {
-                        // Extension to basic Raft: batch new entries while an append to the peer is unacknowledged.
+                        // Extension to basic Raft: batch new entries while an append to the peer is
+                        // unacknowledged.
                         peer.gather(self.now);
                     }
                 }
@@ -68,8 +72,8 @@ impl Raft {
                 messages.push((id, Body::Heartbeat { commit: verified, context }));
             }
         }
-        // Extension to basic Raft: stop tracking a removed peer once it has the entry that removes it and has been told
-        // that the entry is committed.
+        // Extension to basic Raft: stop tracking a removed peer once it has the entry that removes it and has
+        // been told that the entry is committed.
         leader
             .peers
             .retain(|_, peer| peer.departing.is_none_or(|at| at > peer.matched || at > peer.commit_sent));
@@ -95,13 +99,15 @@ impl Raft {
         }
     }
 
-    /// Returns whether this node leads, and its next `Ready` has the periodic heartbeats. A read that starts now needs no others.
+    /// Returns whether this node leads, and its next `Ready` has the periodic heartbeats. A read that starts
+    /// now needs no others.
     pub fn is_heartbeat_due(&self) -> bool {
         self.leading().is_some_and(|leader| leader.heartbeat_due)
     }
 
-    /// Sends an empty append to every idle peer, because only an append carries the leader's true commit index. A peer that has
-    /// restarted needs that index to know that it has caught up. Does nothing unless this node is the leader.
+    /// Sends an empty append to every idle peer, because only an append carries the leader's true commit
+    /// index. A peer that has restarted needs that index to know that it has caught up. Does nothing unless
+    /// this node is the leader.
     pub fn announce_commit(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         leader.peers.values_mut().filter(|peer| peer.is_idle()).for_each(Progress::request_append);

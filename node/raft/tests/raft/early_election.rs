@@ -1,5 +1,5 @@
-//! Tests of the first election after startup, which begins as soon as a quorum is reachable but never disrupts a known
-//! leader.
+//! Tests of the first election after startup, which begins as soon as a quorum is reachable but never
+//! disrupts a known leader.
 
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Config, HardState, Membership, NodeId, Raft, Restored, Role, Term};

@@ -33,8 +33,8 @@ fn responses(raft: &mut Raft, from: NodeId, term: u64, body: Body) -> Vec<Body> 
     ready.send.into_iter().map(|message| message.body).collect()
 }
 
-/// A heartbeat with a new ReadIndex context gets a reply even if it also advances the commit index, because a read is
-/// waiting for that reply.
+/// A heartbeat with a new ReadIndex context gets a reply even if it also advances the commit index, because a
+/// read is waiting for that reply.
 #[test]
 fn a_new_read_context_always_gets_a_reply() {
     let mut raft = started(&three());
@@ -50,7 +50,8 @@ fn a_new_read_context_always_gets_a_reply() {
     assert_eq!(ask(LEADER, 2, 2, 1), response(1));
     assert_eq!(ask(LEADER, 2, 3, 1), [], "news alone");
     assert_eq!(ask(LEADER, 2, 4, 2), response(2));
-    // ReadIndex contexts (the numbers of the heartbeat rounds that confirm reads) restart with each new leader.
+    // ReadIndex contexts (the numbers of the heartbeat rounds that confirm reads) restart with each new
+    // leader.
     assert_eq!(ask(THIRD, 3, 5, 2), response(2));
 }
 
@@ -112,8 +113,8 @@ fn a_learner_ignores_timeout_now() {
     assert_eq!((raft.role(), raft.term()), (Role::Follower, Term(2)));
 }
 
-/// A leader's pause lengthens the election timeout, but a leader's failure does not. Otherwise each failover would take
-/// longer than the previous one.
+/// A leader's pause lengthens the election timeout, but a leader's failure does not. Otherwise each failover
+/// would take longer than the previous one.
 #[test]
 fn a_paused_leader_stretches_the_timeout_but_a_failed_one_does_not() {
     for (next, term, stretched) in [(LEADER, 2, true), (THIRD, 3, false)] {
@@ -128,12 +129,12 @@ fn a_paused_leader_stretches_the_timeout_but_a_failed_one_does_not() {
     }
 }
 
-/// A node that cannot campaign grants pre-votes while its connection to the leader is broken, and stops granting them
-/// once the connection is restored.
+/// A node that cannot campaign grants pre-votes while its connection to the leader is broken, and stops
+/// granting them once the connection is restored.
 #[test]
 fn a_leader_counts_as_alive_only_while_connected() {
-    // Node 9 is a leader that the follower does not know, because it has not yet received the membership that adds node
-    // 9.
+    // Node 9 is a leader that the follower does not know, because it has not yet received the membership that
+    // adds node 9.
     for leader in [LEADER, NodeId(9)] {
         let voters = [LEADER, THIRD].into();
         let mut raft = started(&Membership { voters, learners: [ME].into(), ..Membership::default() });

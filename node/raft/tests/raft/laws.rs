@@ -61,8 +61,8 @@ proptest! {
         prop_assert_eq!(has_quorum(&membership, |id| yes.contains(&id)), quorum_of(&membership, &yes));
     }
 
-    /// `joint_reached` returns the highest value (such as a match index) that a quorum of the voters has reached or
-    /// exceeded.
+    /// `joint_reached` returns the highest value (such as a match index) that a quorum of the voters has
+    /// reached or exceeded.
     #[test]
     fn quorum_values_match_brute_force(membership in joint(), values in vec(0..6u64, 8)) {
         let value = |id: NodeId| values[id.0 as usize - 1];
@@ -72,8 +72,8 @@ proptest! {
         prop_assert_eq!(joint_reached(&membership, value), if unlimited { None } else { expected });
     }
 
-    /// Every quorum of a membership overlaps every quorum of the next membership, for simple changes and for entering
-    /// and leaving joint consensus. This overlap keeps elections and commits safe across a change.
+    /// Every quorum of a membership overlaps every quorum of the next membership, for simple changes and for
+    /// entering and leaving joint consensus. This overlap keeps elections and commits safe across a change.
     #[test]
     fn successive_memberships_overlap(voters in nodes(5), changes in vec(change(), 1..6)) {
         prop_assume!(!voters.is_empty());
@@ -146,8 +146,8 @@ fn any_number_of_voters_has_a_majority() {
     for count in 1..=20u64 {
         let membership = Membership::of_voters((1..=count).map(NodeId));
         let minority = count / 2;
-        // Give the voters the values 1 to `count` (such as match indexes), first in ascending and then in descending
-        // order of ID.
+        // Give the voters the values 1 to `count` (such as match indexes), first in ascending and then in
+        // descending order of ID.
         for reached in [|id: NodeId, _| id.0, |id: NodeId, count| count + 1 - id.0] {
             let held = joint_reached(&membership, |id| reached(id, count));
             assert_eq!(held, Some(count - minority), "of {count}");

@@ -1,4 +1,5 @@
-//! Tests of validation and limits: invalid settings, inconsistent persisted state, and the behaviour of full queues.
+//! Tests of validation and limits: invalid settings, inconsistent persisted state, and the behaviour of full
+//! queues.
 
 use crate::harness::{Cluster, Event, FollowerRead};
 use balsa_raft::{
@@ -101,7 +102,8 @@ fn a_state_machine_ahead_of_the_log_resets_it() {
     // If the log contains the last entry that the state machine applied, a restart keeps the whole log.
     let known = log().with_state(meta(2, 2));
     assert_eq!((known.entries.len(), known.applied, known.snapshot.index), (3, Index(2), Index::ZERO));
-    // If the state machine is ahead of the log or conflicts with it, the log is reset. A vote in the same term is kept.
+    // If the state machine is ahead of the log or conflicts with it, the log is reset. A vote in the same
+    // term is kept.
     for (index, term) in [(7, 2), (2, 1)] {
         let anew = log().with_state(meta(index, term));
         assert_eq!((anew.entries.len(), anew.applied, anew.snapshot.index), (0, Index(index), Index(index)));
@@ -169,8 +171,8 @@ fn waiting_reads_are_bounded_and_dropped_with_leadership() {
     assert_eq!(dropped, 3);
 }
 
-/// Losing leadership also drops reads that wait for the leader's first commit, and reads that arrived since the last
-/// `Ready`.
+/// Losing leadership also drops reads that wait for the leader's first commit, and reads that arrived since
+/// the last `Ready`.
 #[test]
 fn reads_are_dropped_wherever_they_wait() {
     let me = NodeId(1);
@@ -201,8 +203,8 @@ fn a_reply_with_an_unissued_context_confirms_no_read() {
     assert!(cluster.events.iter().any(|event| matches!(event, Event::ReadConfirmed(..))));
 }
 
-/// A follower's ReadIndex request confirms a read without a heartbeat round only if the leader has committed an entry
-/// of its term, and the leader and that follower form a quorum.
+/// A follower's ReadIndex request confirms a read without a heartbeat round only if the leader has committed
+/// an entry of its term, and the leader and that follower form a quorum.
 #[test]
 fn a_follower_read_needs_no_heartbeat_if_two_nodes_are_a_quorum() {
     let (me, asker) = (NodeId(1), NodeId(2));
@@ -233,7 +235,8 @@ fn a_follower_read_needs_no_heartbeat_if_two_nodes_are_a_quorum() {
     assert!(five.events.iter().any(|event| matches!(event, Event::ReadConfirmed(..))));
 }
 
-/// A follower with waiting reads is sent the commit index immediately, because its next append may be far off.
+/// A follower with waiting reads is sent the commit index immediately, because its next append may be far
+/// off.
 #[test]
 fn a_follower_with_reads_is_sent_the_commit_index() {
     let (me, asker) = (NodeId(1), NodeId(2));
@@ -307,8 +310,8 @@ fn entries_are_batched_for_at_most_one_tick() {
         propose(&mut cluster);
     }
     assert_eq!(appends(&cluster), [[first]], "the others wait for its answer");
-    // The follower's acknowledgement makes the leader send the entries that it held back, in as many appends as they
-    // need.
+    // The follower's acknowledgement makes the leader send the entries that it held back, in as many appends
+    // as they need.
     let find = |cluster: &Cluster, from, to| {
         let mut network = cluster.network.iter();
         network
@@ -320,7 +323,8 @@ fn entries_are_batched_for_at_most_one_tick() {
     cluster.deliver(find(&cluster, 2, 1));
     assert_eq!(appends(&cluster), [vec![first + 1, first + 2], vec![first + 3]]);
     cluster.settle();
-    // Without an acknowledgement from the follower, the leader sends the entries that it held back on the next tick.
+    // Without an acknowledgement from the follower, the leader sends the entries that it held back on the
+    // next tick.
     propose(&mut cluster);
     propose(&mut cluster);
     assert_eq!(appends(&cluster), [[first + 4]]);
@@ -362,7 +366,8 @@ fn a_transfer_needs_a_target() {
     );
     let mut cluster = led_by_one(config());
     assert!(!cluster.raft(NodeId(1)).is_some_and(Raft::is_transferring));
-    // A second leadership transfer request, for the same or another target, does not change the transfer in progress.
+    // A second leadership transfer request, for the same or another target, does not change the transfer in
+    // progress.
     for (to, response) in [
         (None, Ok(NodeId(2))),
         (None, Ok(NodeId(2))),
@@ -375,8 +380,8 @@ fn a_transfer_needs_a_target() {
     assert!(cluster.raft(NodeId(1)).is_some_and(Raft::is_transferring));
 }
 
-/// If the cluster leaves joint consensus during a leadership transfer, the transfer is aborted only if its target is no
-/// longer a voter.
+/// If the cluster leaves joint consensus during a leadership transfer, the transfer is aborted only if its
+/// target is no longer a voter.
 #[test]
 fn a_transfer_continues_unless_its_target_leaves() {
     let me = NodeId(1);
@@ -400,7 +405,8 @@ fn a_transfer_continues_unless_its_target_leaves() {
     }
 }
 
-/// A removed leader rejects proposals, because it steps down with the next `Ready` and their outcome would be unknown.
+/// A removed leader rejects proposals, because it steps down with the next `Ready` and their outcome would be
+/// unknown.
 #[test]
 fn a_removed_leader_rejects_proposals() {
     let mut cluster = led_by_one(config());
@@ -437,8 +443,8 @@ fn peer_status_matches_the_full_status() {
     assert!(cluster.raft(NodeId(2)).is_some_and(|raft| raft.peer_status(NodeId(3)).is_none()));
 }
 
-/// The leader finds a target for a leadership transfer even just after a quorum check, before any follower has
-/// responded again.
+/// The leader finds a target for a leadership transfer even just after a quorum check, before any follower
+/// has responded again.
 #[test]
 fn a_leader_with_responsive_followers_always_has_a_transfer_target() {
     let mut cluster = led_by_one(config());
@@ -460,8 +466,8 @@ fn a_change_is_under_way_until_it_has_committed_and_is_not_joint() {
     assert!(cluster.raft(NodeId(1)).is_some_and(|raft| raft.membership().learners.contains(&NodeId(4))));
     cluster.settle();
     assert!(!under_way(&cluster));
-    // Start a node that has applied the log entry that enters joint consensus, but has not received the entry that
-    // leaves it.
+    // Start a node that has applied the log entry that enters joint consensus, but has not received the entry
+    // that leaves it.
     let joint = Membership { outgoing: [NodeId(1)].into(), ..three() };
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: None },
@@ -485,8 +491,8 @@ fn an_unknown_membership_stops_the_node() {
     cluster.input(NodeId(1), |raft| raft.step(message));
 }
 
-/// Installing a snapshot never rolls back entries that committed during its transfer (hazard 21), and a leader never
-/// installs one.
+/// Installing a snapshot never rolls back entries that committed during its transfer (hazard 21), and a
+/// leader never installs one.
 #[test]
 fn a_snapshot_does_not_roll_back_commits() {
     let mut cluster = led_by_one(config());
@@ -501,7 +507,8 @@ fn a_snapshot_does_not_roll_back_commits() {
     assert_eq!(cluster.raft(NodeId(2)).map(Raft::commit_index), Some(Index(4)));
 }
 
-/// Returns a single-node cluster whose leader has an unpersisted entry, and a message that will depose that leader.
+/// Returns a single-node cluster whose leader has an unpersisted entry, and a message that will depose that
+/// leader.
 fn alone_with_an_entry() -> (Cluster, NodeId, Message) {
     let mut cluster = Cluster::bootstrapped(config(), &Membership::of_voters([NodeId(1)]));
     let me = NodeId(1);
@@ -513,8 +520,8 @@ fn alone_with_an_entry() -> (Cluster, NodeId, Message) {
     (cluster, me, deposed)
 }
 
-/// A candidate's vote for itself does not count when only an earlier disk write, without the vote, completes (hazard
-/// 4).
+/// A candidate's vote for itself does not count when only an earlier disk write, without the vote, completes
+/// (hazard 4).
 #[test]
 fn an_own_vote_waits_for_its_own_write() {
     let (mut cluster, me, deposed) = alone_with_an_entry();
@@ -528,8 +535,8 @@ fn an_own_vote_waits_for_its_own_write() {
     assert!(cluster.raft(me).is_some_and(Raft::is_leader));
 }
 
-/// A candidate's vote for itself does not count before a `Ready` has handed it out to be persisted, even if all earlier
-/// writes are durable.
+/// A candidate's vote for itself does not count before a `Ready` has handed it out to be persisted, even if
+/// all earlier writes are durable.
 #[test]
 fn an_own_vote_waits_for_the_ready_that_hands_it_out() {
     let (mut cluster, me, deposed) = alone_with_an_entry();
@@ -543,7 +550,8 @@ fn an_own_vote_waits_for_the_ready_that_hands_it_out() {
     assert!(cluster.raft(me).is_some_and(Raft::is_leader));
 }
 
-/// A follower does not commit entries past the end of an append, because they may differ from the leader's (hazard 6).
+/// A follower does not commit entries past the end of an append, because they may differ from the leader's
+/// (hazard 6).
 #[test]
 fn a_follower_commits_no_more_than_was_verified() {
     let mut cluster = Cluster::bootstrapped(config(), &three());

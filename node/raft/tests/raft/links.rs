@@ -1,6 +1,6 @@
-//! Tests of asymmetric network partitions, over combinations of one-way link failures in a small cluster (hazard 10). A
-//! leader that can reach a quorum must stay, one that cannot must step down, and the term must stop rising. The cluster
-//! must recover once the links are restored.
+//! Tests of asymmetric network partitions, over combinations of one-way link failures in a small cluster
+//! (hazard 10). A leader that can reach a quorum must stay, one that cannot must step down, and the term must
+//! stop rising. The cluster must recover once the links are restored.
 
 use crate::harness::Cluster;
 use balsa_raft::{Config, Membership, NodeId, Term};
@@ -32,7 +32,8 @@ fn has_centre(nodes: u64, cut: impl Fn(u64, u64) -> bool) -> bool {
     })
 }
 
-/// Proposes an entry on every node that considers itself the leader, and returns whether any of the entries commits.
+/// Proposes an entry on every node that considers itself the leader, and returns whether any of the entries
+/// commits.
 fn makes_progress(cluster: &mut Cluster, nodes: u64) -> bool {
     let before = cluster.oracle.max_committed();
     for id in (1..=nodes).map(NodeId) {

@@ -1,6 +1,6 @@
-//! Randomized, seeded tests of a cluster under message loss, duplication and reordering, slow disks, crashes and
-//! membership changes. The oracle checks safety throughout. After the faults stop, the cluster must elect a leader,
-//! commit and converge.
+//! Randomized, seeded tests of a cluster under message loss, duplication and reordering, slow disks, crashes
+//! and membership changes. The oracle checks safety throughout. After the faults stop, the cluster must elect
+//! a leader, commit and converge.
 //!
 //! Set `BALSA_RAFT_SEED` to replay one seed, or `BALSA_RAFT_SEEDS` to choose how many seeds run.
 
@@ -31,7 +31,8 @@ struct RandomRun {
     /// The followers' ReadIndex requests that are in flight.
     follower_reads: Vec<FollowerRead>,
     proposals: u64,
-    /// Fault rates in percent: message loss and duplication, and the shares of disk, crash and membership events.
+    /// Fault rates in percent: message loss and duplication, and the shares of disk, crash and membership
+    /// events.
     loss: usize,
     repeat: usize,
     crashes: usize,

@@ -1,7 +1,8 @@
-//! Golden script tests: each text file in `scripts/` drives a cluster step by step and records the expected output.
+//! Golden script tests: each text file in `scripts/` drives a cluster step by step and records the expected
+//! output.
 //!
-//! A script starts with a comment (`#`) that states what it tests. Lines indented by two spaces are the output of the
-//! preceding command. `HELP` lists the commands. To regenerate the output, run
+//! A script starts with a comment (`#`) that states what it tests. Lines indented by two spaces are the
+//! output of the preceding command. `HELP` lists the commands. To regenerate the output, run
 //! `BALSA_BLESS=1 cargo test -p balsa-raft --test raft scripts::` and review the diff.
 
 use crate::harness::{Cluster, Disk, Event, kind_letter};

@@ -1,5 +1,5 @@
-//! Tests of the adaptive election timeout. On links and disks that are too slow for the minimum timeout, a cluster
-//! keeps a stable leader only if the timeout is allowed to grow.
+//! Tests of the adaptive election timeout. On links and disks that are too slow for the minimum timeout, a
+//! cluster keeps a stable leader only if the timeout is allowed to grow.
 
 use balsa_raft::{
     Body, Config, Entry, Membership, Message, NodeId, PersistToken, Raft, Restored, Role, Term,
@@ -14,7 +14,8 @@ struct World {
     now: u64,
     link: u64,
     disk: u64,
-    /// The leader's messages are delivered only at multiples of this many ticks, which simulates a bursty link.
+    /// The leader's messages are delivered only at multiples of this many ticks, which simulates a bursty
+    /// link.
     hiccup: u64,
     network: VecDeque<(u64, Message)>,
     disks: VecDeque<(u64, NodeId, PersistToken, Vec<Message>)>,
@@ -119,8 +120,8 @@ fn a_fixed_timeout_keeps_no_stable_leader() {
     }
 }
 
-/// A late response from a peer, of any message type, lengthens the election timeout, even if the node has moved on to
-/// the next term.
+/// A late response from a peer, of any message type, lengthens the election timeout, even if the node has
+/// moved on to the next term.
 #[test]
 fn a_late_response_stretches_the_timeout() {
     fn step(raft: &mut Raft, term: u64, body: Body) {

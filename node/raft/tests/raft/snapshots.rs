@@ -79,8 +79,8 @@ fn an_offer_from_an_earlier_term_is_rejected_with_the_current_term() {
     assert_eq!(cluster.raft(ME).and_then(Raft::leader), Some(OTHER));
 }
 
-/// A snapshot whose term is later than that of the leader offering it is rejected, because the log's last term would
-/// exceed the node's term.
+/// A snapshot whose term is later than that of the leader offering it is rejected, because the log's last
+/// term would exceed the node's term.
 #[test]
 fn a_snapshot_from_a_future_term_is_rejected() {
     let mut cluster = bootstrapped();
@@ -90,9 +90,9 @@ fn a_snapshot_from_a_future_term_is_rejected() {
     assert_eq!(cluster.raft(ME).map(Raft::last_index), Some(Index(2)));
 }
 
-/// The leader treats an acknowledged index as durable and matching its log. The index that a follower acknowledges for
-/// a stale snapshot must therefore not exceed its commit index, and the response must wait for the disk (hazards 2,
-/// 21).
+/// The leader treats an acknowledged index as durable and matching its log. The index that a follower
+/// acknowledges for a stale snapshot must therefore not exceed its commit index, and the response must wait
+/// for the disk (hazards 2, 21).
 #[test]
 fn a_stale_snapshot_acknowledges_only_committed_durable_entries() {
     let mut cluster = bootstrapped();
@@ -134,8 +134,8 @@ fn a_late_completion_confirms_nothing_after_a_snapshot() {
     assert_eq!(stable(&cluster), Some(Index(9)));
 }
 
-/// A log that receives the snapshot's last entry during the transfer is kept. Resetting it would rewrite acknowledged
-/// entries, and a crash in between could lose them.
+/// A log that receives the snapshot's last entry during the transfer is kept. Resetting it would rewrite
+/// acknowledged entries, and a crash in between could lose them.
 #[test]
 fn a_log_that_catches_up_during_a_snapshot_is_kept() {
     let mut cluster = bootstrapped();

@@ -1,5 +1,5 @@
-//! Tests of a leader that steps down because its disk stalls or its quorum is silent. It waits for one election timeout
-//! if the other voters can elect a successor, and for the maximum timeout if they cannot.
+//! Tests of a leader that steps down because its disk stalls or its quorum is silent. It waits for one
+//! election timeout if the other voters can elect a successor, and for the maximum timeout if they cannot.
 
 use balsa_raft::ready::StepDownReason;
 use balsa_raft::{Body, Config, Membership, Message, NodeId, Raft, Restored, Role, Term};
@@ -28,12 +28,14 @@ fn a_silent_quorum_is_tolerated_longer_if_no_successor_can_be_elected() {
         acknowledge_heartbeat(&mut raft);
         let (reason, ticks) = tick_until_step_down(&mut raft, |_| {});
         assert_eq!(reason, StepDownReason::QuorumSilent);
-        // The leader checks its quorum only once per election timeout, so it may step down up to one timeout late.
+        // The leader checks its quorum only once per election timeout, so it may step down up to one timeout
+        // late.
         assert!((least..=least + TIMEOUT_TICKS).contains(&ticks), "{voters} voters: after {ticks} ticks");
     }
 }
 
-/// Returns the newly elected leader of a cluster with the given number of voters. The leader's log is durable.
+/// Returns the newly elected leader of a cluster with the given number of voters. The leader's log is
+/// durable.
 fn leader_of(voters: u64) -> Raft {
     let mut restored = Restored::blank();
     restored.hard_state.term = Term(1);

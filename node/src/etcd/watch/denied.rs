@@ -1,5 +1,6 @@
-//! The watch stream of a caller without valid credentials. As in etcd, the stream opens, and each watch is canceled with the reason.
-//! Only that makes jetcd log in again; it closes its watchers for good if the stream itself fails.
+//! The watch stream of a caller without valid credentials. As in etcd, the stream opens, and each watch is
+//! canceled with the reason. Only that makes jetcd log in again; it closes its watchers for good if the
+//! stream itself fails.
 
 use super::NO_WATCH;
 use crate::etcd::call::Call;
@@ -8,7 +9,8 @@ use crate::etcd::messages::{WatchRequest, WatchResponse};
 use crate::etcd::protocol::Messages;
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 
-/// Rejects the watches of a stream. At the call's deadline, the stream ends in a way that makes clients reconnect with a new token.
+/// Rejects the watches of a stream. At the call's deadline, the stream ends in a way that makes clients
+/// reconnect with a new token.
 pub(in crate::etcd) fn reject(
     call: &Call,
     requests: Messages<WatchRequest>,

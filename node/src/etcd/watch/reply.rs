@@ -1,4 +1,5 @@
-//! Watch responses. Their events stay shared with other watchers, and each is encoded only when its turn to be sent comes.
+//! Watch responses. Their events stay shared with other watchers, and each is encoded only when its turn to
+//! be sent comes.
 
 use crate::etcd::kv::key_and_value;
 use crate::etcd::messages::{Event, KeyValue, WatchResponse};

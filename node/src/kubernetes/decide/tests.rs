@@ -9,8 +9,9 @@ fn set(replicas: u32) -> StatefulSet {
     StatefulSet { replicas, ..StatefulSet::default() }
 }
 
-/// Parses a member: `2` (voter at slot 2), `2?` (voter that does not answer), `2l` (learner), `2@80` (has the log up to
-/// index 80). Its ID is its slot + 1. A second member at a slot is `2'`, with an ID that is 10 higher.
+/// Parses a member: `2` (voter at slot 2), `2?` (voter that does not answer), `2l` (learner), `2@80` (has the
+/// log up to index 80). Its ID is its slot + 1. A second member at a slot is `2'`, with an ID that is 10
+/// higher.
 fn member(text: &str) -> MemberStatus {
     let slot: u32 = text[..1].parse().unwrap();
     let matched = text.split_once('@').map_or(100, |(_, index)| index.parse().unwrap());
@@ -74,8 +75,8 @@ fn which_member_leaves_next() {
         ("0 1 2 3l 4", 0, 3, remove(3)),
         ("0 1 2 3? 4", 0, 3, remove(3)),
         ("0 1 2 3?l 4l", 0, 3, remove(3)),
-        // Member slot 0 lost its volume and has only a learner, which must become a voter before the other members
-        // leave.
+        // Member slot 0 lost its volume and has only a learner, which must become a voter before the other
+        // members leave.
         ("0l 1 2", 1, 1, nobody(NoChangeReason::NoVoterStays)),
         ("0? 0'l 1 2", 1, 1, nobody(NoChangeReason::NobodyTakesOver)),
         // The only member was scaled in, but removing it would leave no voter.

@@ -48,8 +48,8 @@ fn store(home: &Path) -> Store {
     Store::open(Arc::new(engine), config(home).store()).unwrap()
 }
 
-/// Creates the data directory of a member whose cluster grew from two voters to three. Its log has six entries, of
-/// which the store has flushed three.
+/// Creates the data directory of a member whose cluster grew from two voters to three. Its log has six
+/// entries, of which the store has flushed three.
 fn member(home: &Path) {
     let mut entries = vec![Raft::bootstrap_entry(&membership(&[0xa, 0xb]))];
     let commands = ["a", "b", "c", "d"].map(|key| (EntryKind::Command, put(key)));
@@ -137,8 +137,8 @@ fn a_dry_run_only_reports_and_a_confirmed_run_creates_the_cluster() {
     assert!(again.generation > 0 && again.voters.len() == 1, "it goes on in a later generation: {again:?}");
 }
 
-/// The member crashed after it installed a snapshot, but before it reset its log. Recovery must ignore the old log,
-/// even its entries beyond the snapshot, because the cluster has overwritten them in a later term.
+/// The member crashed after it installed a snapshot, but before it reset its log. Recovery must ignore the
+/// old log, even its entries beyond the snapshot, because the cluster has overwritten them in a later term.
 #[test]
 fn an_installed_snapshot_supersedes_the_old_log() {
     for index in [4, 9] {

@@ -1,4 +1,5 @@
-//! Reconciles the prefix rules with the StatefulSet's annotation. Without the annotation, the rules stay as they are.
+//! Reconciles the prefix rules with the StatefulSet's annotation. Without the annotation, the rules stay as
+//! they are.
 
 use super::rule_plan::{Declaration, RulePlan};
 use super::{INTERVAL, Keeper, SyncError};

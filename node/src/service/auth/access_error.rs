@@ -16,8 +16,8 @@ pub(crate) enum AccessError {
     Unauthenticated {
         /// The attempted action, if the error message needs to name it.
         what: String,
-        /// Advice for the error message: why administrator access from the loopback interface is suspended, or how a
-        /// Pod gets a token.
+        /// Advice for the error message: why administrator access from the loopback interface is suspended,
+        /// or how a Pod gets a token.
         hint: String,
         /// The permission that the caller lacks.
         missing: Box<Forbidden>,
@@ -78,7 +78,8 @@ impl AccessError {
         AccessError::Revoked { name: name.to_owned(), what: describe(&missing), missing: Box::new(missing) }
     }
 
-    /// Adds instructions on how a Pod gets a token to this error, in a cluster that accepts service account tokens.
+    /// Adds instructions on how a Pod gets a token to this error, in a cluster that accepts service account
+    /// tokens.
     pub(in crate::service) fn with_pod_hint(mut self, accounts: &ServiceAccounts) -> AccessError {
         if let AccessError::Unauthenticated { hint, .. } = &mut self {
             let audience = accounts.audience();

@@ -14,8 +14,8 @@ pub(crate) struct Credentials<'a> {
     pub(crate) password: Option<Password>,
     /// The common name in the client's verified certificate.
     pub(crate) certificate_name: Option<&'a str>,
-    /// The host that the client addressed. A loopback caller is an administrator only if this is an IP address or
-    /// `localhost`.
+    /// The host that the client addressed. A loopback caller is an administrator only if this is an IP
+    /// address or `localhost`.
     pub(crate) host: Option<&'a [u8]>,
     /// Whether a web page of another origin has sent the request. It never counts as a local caller.
     pub(crate) is_cross_origin: bool,
@@ -46,7 +46,8 @@ pub(crate) enum Authorization<'a> {
 }
 
 impl Credentials<'_> {
-    /// Reads the standard `Authorization` and `Host` headers, which the HTTP API and the etcd API both accept.
+    /// Reads the standard `Authorization` and `Host` headers, which the HTTP API and the etcd API both
+    /// accept.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Credentials<'_> {
         let parsed = headers.get(AUTHORIZATION).map(parse);
         let (authorization, password) = match parsed {

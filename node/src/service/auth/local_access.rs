@@ -1,8 +1,9 @@
 //! Local access: a caller on the loopback interface is an administrator without a token.
 //!
-//! This is meant for Pods, where only Kubernetes administrators can open such a connection (`kubectl port-forward`). A proxy in
-//! the same Pod would make remote clients look local. Local access is therefore suspended while another process listens on a
-//! non-loopback address, and whenever the socket tables cannot be read.
+//! This is meant for Pods, where only Kubernetes administrators can open such a connection
+//! (`kubectl port-forward`). A proxy in the same Pod would make remote clients look local. Local access is
+//! therefore suspended while another process listens on a non-loopback address, and whenever the socket
+//! tables cannot be read.
 
 use super::origin::is_ip_or_localhost;
 use parking_lot::Mutex;
@@ -18,15 +19,15 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const LISTENS: &str = "0A";
 /// The directory of Linux's socket tables. `/proc/net` is missing under systemd's `ProcSubset=pid`.
 const TABLES: &str = "/proc/self/net";
-/// The read size for a socket table, about one row. It is small because the kernel searches its connections for as many
-/// rows as are requested.
+/// The read size for a socket table, about one row. It is small because the kernel searches its connections
+/// for as many rows as are requested.
 const READ_BYTES: usize = 256;
 
 /// Decides whether callers on the loopback interface are administrators.
 #[derive(Debug)]
 pub struct LocalAccess {
-    /// The inodes of the sockets on which this node listens. Ports would not identify them, because another program may
-    /// use the same ports at another address.
+    /// The inodes of the sockets on which this node listens. Ports would not identify them, because another
+    /// program may use the same ports at another address.
     own: Vec<u64>,
     last_scan: Mutex<Scan>,
 }
@@ -54,8 +55,8 @@ pub(in crate::service) enum Suspension {
 }
 
 impl LocalAccess {
-    /// Creates the check for administrator access from the loopback interface, for a node that listens on these
-    /// sockets.
+    /// Creates the check for administrator access from the loopback interface, for a node that listens on
+    /// these sockets.
     pub fn new(listeners: impl IntoIterator<Item = impl AsFd>) -> LocalAccess {
         let own: Vec<u64> = listeners.into_iter().flat_map(rustix::fs::fstat).map(|it| it.st_ino).collect();
         let last_scan = Mutex::new(Scan { expires: Instant::now(), suspension: None });
@@ -64,7 +65,8 @@ impl LocalAccess {
         access
     }
 
-    /// Returns whether a local caller that addressed this node as `host` is an administrator, or why no local caller is.
+    /// Returns whether a local caller that addressed this node as `host` is an administrator, or why no local
+    /// caller is.
     pub(in crate::service) fn admits(&self, host: Option<&[u8]>) -> Result<bool, Suspension> {
         if !host.is_none_or(is_ip_or_localhost) {
             return Ok(false);
@@ -72,8 +74,8 @@ impl LocalAccess {
         self.suspension().map_or(Ok(true), Err)
     }
 
-    /// Returns why administrator access from the loopback interface is suspended, if it is. Rescans the kernel's socket
-    /// tables if the last scan has expired, and logs each change.
+    /// Returns why administrator access from the loopback interface is suspended, if it is. Rescans the
+    /// kernel's socket tables if the last scan has expired, and logs each change.
     fn suspension(&self) -> Option<Suspension> {
         let mut scan = self.last_scan.lock();
         let now = Instant::now();
@@ -93,8 +95,8 @@ impl LocalAccess {
     }
 }
 
-/// Returns the port of another process's non-loopback listening socket, if there is one. `own` lists the inodes of this
-/// node's sockets.
+/// Returns the port of another process's non-loopback listening socket, if there is one. `own` lists the
+/// inodes of this node's sockets.
 fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
     for name in ["tcp", "tcp6"] {
         let table = match File::open(tables.join(name)) {
@@ -109,8 +111,8 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
                 return Err(ErrorKind::InvalidData.into());
             };
             if state != LISTENS {
-                // Stop here: the kernel's socket table lists listening sockets first, and thousands of connections may
-                // follow.
+                // Stop here: the kernel's socket table lists listening sockets first, and thousands of
+                // connections may follow.
                 break;
             }
             let is_own = inode.parse().is_ok_and(|inode| own.contains(&inode));
@@ -123,8 +125,8 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
     Ok(None)
 }
 
-/// Returns whether an address from a kernel socket table is a loopback address. The table reverses each group of four
-/// bytes.
+/// Returns whether an address from a kernel socket table is a loopback address. The table reverses each group
+/// of four bytes.
 fn is_loopback(address: &str) -> bool {
     let is_v4 = |address: &str| address.len() == 8 && address.ends_with("7F");
     address == "00000000000000000000000001000000"

@@ -1,7 +1,8 @@
 //! The tokens that users get for their passwords: `login.NAME.CODE`.
 //!
-//! The cluster stores nothing about them, so a login writes nothing. The code authenticates the user's current password with the
-//! cluster key, so every node can verify it, and it becomes invalid when the password changes.
+//! The cluster stores nothing about them, so a login writes nothing. The code authenticates the user's
+//! current password with the cluster key, so every node can verify it, and it becomes invalid when the
+//! password changes.
 
 use balsa_store::Access;
 use balsa_store::command::User;

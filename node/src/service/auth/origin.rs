@@ -1,10 +1,11 @@
-//! Protects nodes on a user's machine or network from web pages: requests that a browser marks as coming from another origin
-//! are rejected. Programs do not send these headers, and are accepted.
+//! Protects nodes on a user's machine or network from web pages: requests that a browser marks as coming from
+//! another origin are rejected. Programs do not send these headers, and are accepted.
 //!
-//! A page can also make its own host name point to the node (DNS rebinding), and then has the same origin. So requests known
-//! to come from a page are accepted only if `Host` is an IP address or `localhost`, which no page can take over. This covers
-//! all writes, because browsers always send the origin with them. A read from a page of the same origin that was loaded over
-//! plain HTTP looks like one from a program: keep this in mind if browsers can reach the node's port.
+//! A page can also make its own host name point to the node (DNS rebinding), and then has the same origin. So
+//! requests known to come from a page are accepted only if `Host` is an IP address or `localhost`, which no
+//! page can take over. This covers all writes, because browsers always send the origin with them. A read from
+//! a page of the same origin that was loaded over plain HTTP looks like one from a program: keep this in mind
+//! if browsers can reach the node's port.
 
 use hyper::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -46,8 +47,8 @@ pub(crate) enum OriginError {
     },
 }
 
-/// Rejects requests from web pages of other origins, and from web pages that reach this server by a host name that is
-/// not in `hosts`.
+/// Rejects requests from web pages of other origins, and from web pages that reach this server by a host name
+/// that is not in `hosts`.
 pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), OriginError> {
     // Clients other than browsers send few headers, so scanning them is faster than two lookups.
     if !headers.keys().any(|name| name == ORIGIN || name == SEC_FETCH_SITE) {
@@ -59,8 +60,9 @@ pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result
     if site_is(b"cross-site") {
         return Err(OriginError::CrossSite);
     }
-    // A proxy may rewrite `Host`, but the browser vouches that the page has called its own origin. Over plain HTTP it does not. The
-    // console's header then proves the same, because a page of another origin could send it only after a CORS preflight.
+    // A proxy may rewrite `Host`, but the browser vouches that the page has called its own origin. Over plain
+    // HTTP it does not. The console's header then proves the same, because a page of another origin could
+    // send it only after a CORS preflight.
     let is_same_origin = site_is(b"same-origin")
         || !headers.contains_key(SEC_FETCH_SITE) && headers.contains_key("x-requested-with");
     let page = headers.get(ORIGIN).and_then(|origin| Some(origin.to_str().ok()?.split_once("://")?.1));
@@ -75,8 +77,8 @@ pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result
             return Err(OriginError::Foreign { origin });
         }
     }
-    // Browsers load scripts and images without an `Origin` header. Following a link is allowed, because it reveals
-    // nothing to the web page that has the link.
+    // Browsers load scripts and images without an `Origin` header. Following a link is allowed, because it
+    // reveals nothing to the web page that has the link.
     if site_is(b"same-site") && headers.get(SEC_FETCH_DEST).is_none_or(|dest| dest != "document") {
         return Err(OriginError::SameSite);
     }
@@ -104,7 +106,8 @@ pub(in crate::service) fn is_ip_or_localhost(host: &[u8]) -> bool {
     name.parse::<Ipv4Addr>().is_ok() || name.eq_ignore_ascii_case("localhost")
 }
 
-/// Returns whether `origin` names the same server as `host`. The scheme may differ, because a proxy may terminate TLS.
+/// Returns whether `origin` names the same server as `host`. The scheme may differ, because a proxy may
+/// terminate TLS.
 fn is_own(origin: &[u8], host: &[u8]) -> bool {
     let lower = origin.to_ascii_lowercase();
     let (authority, default_port) = if let Some(authority) = lower.strip_prefix(b"http://") {

@@ -1,4 +1,5 @@
-//! Hashing and checking of passwords. bcrypt is slow by design, so it runs on few blocking threads, which clients get in turn.
+//! Hashing and checking of passwords. bcrypt is slow by design, so it runs on few blocking threads, which
+//! clients get in turn.
 
 use crate::fair::{FairPermit, FairSemaphore, Holder};
 use balsa_engine::limit::Limit;
@@ -28,8 +29,8 @@ pub(crate) fn is_supported_hash(hash: &str) -> bool {
 /// The identifiers of a check of a password against a hash.
 pub(in crate::service) struct Fingerprints {
     pub(in crate::service) of_password: Vec<u8>,
-    /// Includes the client's address. Only this one lets a client skip the queue, where others could otherwise test their guesses
-    /// faster than bcrypt allows.
+    /// Includes the client's address. Only this one lets a client skip the queue, where others could
+    /// otherwise test their guesses faster than bcrypt allows.
     pub(in crate::service) of_client: Vec<u8>,
 }
 
@@ -73,7 +74,8 @@ impl Passwords {
         deadline: Instant,
     ) -> Result<bool, ReadError> {
         let permit = self.permit(holder, deadline).await?;
-        // Many clients may be waiting with the same password. A wrong one still takes a whole turn, so guessing is no faster.
+        // Many clients may be waiting with the same password. A wrong one still takes a whole turn, so
+        // guessing is no faster.
         let is_known = self.verified.lock().contains(&fingerprints.of_password);
         if !is_known && run(permit, move || bcrypt::verify(password, &hash).ok()).await != Some(true) {
             return Ok(false);

@@ -1,7 +1,8 @@
 //! Verification of Kubernetes service account tokens.
 //!
-//! Tokens are verified locally against the cluster's signing keys, so authentication works while the API server is down.
-//! [`crate::kubernetes`] fetches the keys, and fetches them again when a token is signed with an unknown key.
+//! Tokens are verified locally against the cluster's signing keys, so authentication works while the API
+//! server is down. [`crate::kubernetes`] fetches the keys, and fetches them again when a token is signed with
+//! an unknown key.
 
 use arc_swap::ArcSwapOption;
 use balsa_tls::jwt::{ServiceAccountKeys, TokenError, VerifiedToken};
@@ -9,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How long fetched signing keys are considered complete. During this time, a token signed with an unknown key does not
-/// trigger another fetch.
+/// How long fetched signing keys are considered complete. During this time, a token signed with an unknown
+/// key does not trigger another fetch.
 const COMPLETE_FOR: Duration = Duration::from_secs(10);
 
 /// The keys that sign service account tokens.
@@ -32,7 +33,8 @@ struct Known {
 pub(in crate::service) enum VerifyError {
     /// The service account token is not valid.
     Invalid(TokenError),
-    /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they are unknown.
+    /// The token cannot be verified until the signing keys are fetched again. Contains the reason why they
+    /// are unknown.
     Unverifiable(String),
 }
 
@@ -52,7 +54,8 @@ impl ServiceAccounts {
         &self.audience
     }
 
-    /// Verifies tokens with these signing keys from now on. `are_fresh` says whether they were fetched just now.
+    /// Verifies tokens with these signing keys from now on. `are_fresh` says whether they were fetched just
+    /// now.
     pub fn learn(&self, keys: ServiceAccountKeys, are_fresh: bool) {
         let fetched = are_fresh.then(Instant::now);
         self.known.store(Some(Arc::new(Known { keys, fetched })));

@@ -1,18 +1,19 @@
-//! Admission control: limits the number and the total size of writes in flight, that is, accepted but not finished yet.
+//! Admission control: limits the number and the total size of writes in flight, that is, accepted but not
+//! finished yet.
 //!
-//! A write that would exceed a limit is rejected before its body is read. A large write is rejected as soon as its body
-//! begins to arrive. Admission never waits, so an overloaded node responds at once, and uses no memory for writes that
-//! it will reject.
+//! A write that would exceed a limit is rejected before its body is read. A large write is rejected as soon
+//! as its body begins to arrive. Admission never waits, so an overloaded node responds at once, and uses no
+//! memory for writes that it will reject.
 //!
-//! The limit on the number of writes adapts to write latency (additive increase, multiplicative decrease, like TCP). If
-//! more writes arrived than the cluster can handle, the queue would otherwise grow until all responses came too late,
-//! and goodput would collapse. So while writes take longer than half of the request timeout, fewer are accepted, but
-//! never fewer than [`WRITES_MIN`]: a slow disk alone causes no rejections for a few hundred clients. Lower latencies
-//! cause no rejections either, because a rejection costs a quarter of a write, and a client that waits sends nothing
-//! else.
+//! The limit on the number of writes adapts to write latency (additive increase, multiplicative decrease,
+//! like TCP). If more writes arrived than the cluster can handle, the queue would otherwise grow until all
+//! responses came too late, and goodput would collapse. So while writes take longer than half of the request
+//! timeout, fewer are accepted, but never fewer than [`WRITES_MIN`]: a slow disk alone causes no rejections
+//! for a few hundred clients. Lower latencies cause no rejections either, because a rejection costs a quarter
+//! of a write, and a client that waits sends nothing else.
 //!
-//! Each [`Priority`] class has a reserve of its own for when the limits are reached. Such writes are small, so only their number
-//! is limited.
+//! Each [`Priority`] class has a reserve of its own for when the limits are reached. Such writes are small,
+//! so only their number is limited.
 
 use crate::fair::{Budget, Claim, Holder};
 use crate::metrics::Metrics;
@@ -44,7 +45,8 @@ pub(in crate::service) struct WriteAdmission {
     /// The latency above which a write counts as slow, and lowers the limit on writes in flight.
     slow: Duration,
     opened: Instant,
-    /// When the adaptive limit on writes in flight was last lowered, in milliseconds since the limiter was created.
+    /// When the adaptive limit on writes in flight was last lowered, in milliseconds since the limiter was
+    /// created.
     lowered_ms: AtomicU64,
     metrics: Arc<Metrics>,
 }
@@ -122,7 +124,8 @@ impl WriteAdmission {
         Some(self.permit(reserve.claim(holder, 1)?, None))
     }
 
-    /// Restores the configured limit once an overload has passed. A quiet node has too few writes to raise it.
+    /// Restores the configured limit once an overload has passed. A quiet node has too few writes to raise
+    /// it.
     fn expire_lowered_limit(&self) {
         if self.writes.limit() < self.writes_max
             && self.now_ms() >= self.lowered_ms.load(Ordering::Relaxed) + LOWERED_TTL_MS
@@ -200,8 +203,8 @@ mod tests {
         assert_eq!(count_admitted(&in_flight), 1_250);
         (0..5_000).for_each(|_| in_flight.record_latency(Duration::ZERO));
         assert_eq!(count_admitted(&in_flight), 2_000);
-        // With few writes in flight and a slow disk, the adaptive limit on writes in flight falls no lower than
-        // `WRITES_MIN`.
+        // With few writes in flight and a slow disk, the adaptive limit on writes in flight falls no lower
+        // than `WRITES_MIN`.
         let permits: Vec<_> = (0..20).map(|_| in_flight.admit(connection(), 0).unwrap()).collect();
         in_flight.lowered_ms.store(0, Ordering::Relaxed);
         in_flight.record_latency(SLOW);

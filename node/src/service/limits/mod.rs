@@ -1,4 +1,5 @@
-//! Bounds on the memory, threads and time that requests may use. A limit rejects a request instead of queueing it without bound.
+//! Bounds on the memory, threads and time that requests may use. A limit rejects a request instead of
+//! queueing it without bound.
 
 pub(super) mod admission;
 pub(super) mod limiters;

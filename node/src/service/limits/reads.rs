@@ -1,13 +1,13 @@
-//! Chooses the thread for reading values: the connection's own thread while the disk is fast, and the blocking pool
-//! while it is slow.
+//! Chooses the thread for reading values: the connection's own thread while the disk is fast, and the
+//! blocking pool while it is slow.
 //!
-//! Offloading a read to the blocking pool costs more than the read itself, which usually finds its rows in memory. But
-//! a stalled disk must not block other tasks on the connection's thread, which may include the engine (hazard 45). So
-//! once reads have waited for the disk for more than a fifth of a measurement window, all reads move to the blocking
-//! pool for a while. History reads always run there.
+//! Offloading a read to the blocking pool costs more than the read itself, which usually finds its rows in
+//! memory. But a stalled disk must not block other tasks on the connection's thread, which may include the
+//! engine (hazard 45). So once reads have waited for the disk for more than a fifth of a measurement window,
+//! all reads move to the blocking pool for a while. History reads always run there.
 //!
-//! A read is also slow when the CPU is contended. Offloading would make the contention worse, so only waits for the
-//! disk count.
+//! A read is also slow when the CPU is contended. Offloading would make the contention worse, so only waits
+//! for the disk count.
 
 use crate::service::error::Error;
 use crate::shell::BLOCKING_THREADS_MAX;
@@ -22,14 +22,16 @@ use tokio::task::JoinError;
 
 /// The measurement window over which the disk waits of reads are added up.
 const WINDOW: Duration = Duration::from_millis(100);
-/// How long reads may wait for the disk in one measurement window before they are offloaded to the blocking pool.
+/// How long reads may wait for the disk in one measurement window before they are offloaded to the blocking
+/// pool.
 const WAITED_MAX: Duration = Duration::from_millis(20);
 /// A read that takes no longer than this is assumed not to have waited for the disk.
 const QUICK: Duration = Duration::from_micros(500);
 /// How long reads stay offloaded to the blocking pool after the disk was slow.
 const OFFLOAD_TIME: Duration = Duration::from_secs(10);
-/// For this long after a slow read, every read is probed for disk waits, which takes a microsecond. The period is
-/// longer than [`OFFLOAD_TIME`], so that a disk that stalls repeatedly is recognised at its next stall.
+/// For this long after a slow read, every read is probed for disk waits, which takes a microsecond. The
+/// period is longer than [`OFFLOAD_TIME`], so that a disk that stalls repeatedly is recognised at its next
+/// stall.
 const PROBE_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent reads that are offloaded to the blocking pool.
 const OFFLOADED_READS_MAX: usize = 16;
@@ -37,8 +39,8 @@ const OFFLOADED_READS_MAX: usize = 16;
 pub(in crate::service) const HISTORY_READS_MAX: usize = 8;
 /// Maximum number of concurrent history reads for watchers that are catching up.
 pub(in crate::service) const WATCHER_READS_MAX: usize = 4;
-/// Maximum number of concurrent long reads of one client, each of which pins a view of the store. All clients together may have
-/// twice as many. A Kubernetes API server that starts lists all of its resources at once.
+/// Maximum number of concurrent long reads of one client, each of which pins a view of the store. All clients
+/// together may have twice as many. A Kubernetes API server that starts lists all of its resources at once.
 pub(in crate::service) const LONG_READS_MAX: usize = 64;
 /// Number of blocking pool threads reserved for the disk probe and two snapshot streams.
 const OTHER_BLOCKING_THREADS: usize = 3;
@@ -47,8 +49,8 @@ const _: () = assert!(
         < BLOCKING_THREADS_MAX
 );
 
-/// Tracks how long recent reads have waited for the disk. Threads update it without synchronisation; a lost update is
-/// harmless.
+/// Tracks how long recent reads have waited for the disk. Threads update it without synchronisation; a lost
+/// update is harmless.
 pub(in crate::service) struct Reads {
     epoch: Instant,
     /// The sequence number of the current window for measuring the disk waits of reads.
@@ -71,8 +73,8 @@ impl Default for Reads {
 }
 
 impl Reads {
-    /// Returns the value of a key in `view`. A read that is offloaded to the blocking pool waits for a thread until the
-    /// deadline.
+    /// Returns the value of a key in `view`. A read that is offloaded to the blocking pool waits for a thread
+    /// until the deadline.
     pub(in crate::service) async fn get(
         &self,
         view: &View,
@@ -199,8 +201,8 @@ mod tests {
     use std::sync::Arc;
     use tokio::time::timeout;
 
-    /// Simulates consecutive reads that each wait `each` for the disk. Returns how many reads it takes until reads are
-    /// offloaded to the blocking pool.
+    /// Simulates consecutive reads that each wait `each` for the disk. Returns how many reads it takes until
+    /// reads are offloaded to the blocking pool.
     fn first_offloaded(reads: &Reads, each: Duration, pause: Duration) -> Option<usize> {
         let mut now = Duration::from_secs(1);
         (1..1_000).find(|_| {
@@ -227,7 +229,8 @@ mod tests {
         assert_eq!(first_offloaded(&Reads::default(), ms(10), ms(200)), None);
     }
 
-    /// Runs `read` up to ten times, and returns whether that caused reads to be offloaded to the blocking pool.
+    /// Runs `read` up to ten times, and returns whether that caused reads to be offloaded to the blocking
+    /// pool.
     #[cfg(target_os = "linux")]
     fn triggers_offloading(read: fn(Duration)) -> bool {
         let reads = Reads::default();

@@ -1,18 +1,19 @@
-//! Limits the memory for large responses that clients have not read yet. Otherwise, many clients that do not read could fill
-//! the memory.
+//! Limits the memory for large responses that clients have not read yet. Otherwise, many clients that do not
+//! read could fill the memory.
 
 use super::unread::{Unread, UnreadGuard};
 use crate::fair::{Budget, Claim, Holder};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The interval at which a waiting read checks the budget. Time alone can free memory, as unread responses become overdue.
+/// The interval at which a waiting read checks the budget. Time alone can free memory, as unread responses
+/// become overdue.
 pub(in crate::service) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The size from which a response counts against the memory budget. Smaller responses need no budget, because the
-/// number of connections is limited.
+/// The size from which a response counts against the memory budget. Smaller responses need no budget, because
+/// the number of connections is limited.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
-/// The size from which an HTTP/2 response counts against the memory budget. It is low because one connection may have
-/// thousands of responses. A request itself takes about this much memory.
+/// The size from which an HTTP/2 response counts against the memory budget. It is low because one connection
+/// may have thousands of responses. A request itself takes about this much memory.
 pub(crate) const LARGE_MULTIPLEXED_BYTES: usize = 4 << 10;
 
 /// The memory budget for large responses that clients have not read yet.
@@ -41,8 +42,8 @@ impl ResponseBudget {
         ResponseBudget { bytes: Budget::with_connection_shares(bytes_max), unread }
     }
 
-    /// Returns whether unread responses exceed the memory budget or the holder's share. Only responses to writes, and the
-    /// chunks of long reads, are admitted beyond it.
+    /// Returns whether unread responses exceed the memory budget or the holder's share. Only responses to
+    /// writes, and the chunks of long reads, are admitted beyond it.
     pub(in crate::service) fn is_overfull(&self, holder: Holder) -> bool {
         self.claim(holder, 0).is_none()
     }
@@ -52,8 +53,8 @@ impl ResponseBudget {
         self.bytes.used() < self.bytes.limit() / 4
     }
 
-    /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory. Returns
-    /// `None` if the body would exceed the budget, unless it `is_owed`, like the outcome of a write.
+    /// Counts a response body of at least `large` bytes against the budget for as long as it is in memory.
+    /// Returns `None` if the body would exceed the budget, unless it `is_owed`, like the outcome of a write.
     pub(in crate::service) fn count(
         &self,
         holder: Holder,

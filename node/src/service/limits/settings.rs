@@ -29,7 +29,8 @@ pub struct Limits {
     pub slow_request: Duration,
     /// The rate limit for all backups together, in bytes per second.
     pub backup_bytes_per_second: u64,
-    /// Maximum total size of the large responses that clients have not read yet, in bytes; further reads get a 503.
+    /// Maximum total size of the large responses that clients have not read yet, in bytes; further reads get
+    /// a 503.
     pub response_bytes: usize,
     /// The longest time that a client may leave a response unread while others need its resources.
     pub response_stall: Duration,
@@ -66,16 +67,17 @@ impl Default for Limits {
 /// Limits on connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// Maximum number of open connections on all client ports together. Further connections get an error and are
-    /// closed.
+    /// Maximum number of open connections on all client ports together. Further connections get an error and
+    /// are closed.
     pub connections: usize,
-    /// The time limit from a request's first byte to the end of its headers. Enforcing it may take up to 1.5 times as
-    /// long.
+    /// The time limit from a request's first byte to the end of its headers. Enforcing it may take up to 1.5
+    /// times as long.
     pub head_timeout: Duration,
     /// How long a connection may stay open without a request.
     pub idle_timeout: Duration,
-    /// How long a stopping node still accepts requests, while its responses close their connections. Closing an idle
-    /// connection instead could race with a request, and the client would not know whether it was processed.
+    /// How long a stopping node still accepts requests, while its responses close their connections. Closing
+    /// an idle connection instead could race with a request, and the client would not know whether it was
+    /// processed.
     pub leave_time: Duration,
     /// How long requests in flight may take to finish once a stopping node no longer accepts requests (after
     /// `leave_time`).
@@ -95,8 +97,9 @@ impl Default for ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Raises the process's limit of open files as far as allowed, and lowers the connection limit to fit it. Some file
-    /// descriptors are reserved for the log, the store and peers, because a node that cannot open a file exits.
+    /// Raises the process's limit of open files as far as allowed, and lowers the connection limit to fit it.
+    /// Some file descriptors are reserved for the log, the store and peers, because a node that cannot open a
+    /// file exits.
     pub fn within_open_files(self) -> ConnectionLimits {
         let files = balsa_sys::raise_open_files_limit();
         let Some(files) = files.and_then(|files| usize::try_from(files).ok()) else { return self };

@@ -1,7 +1,8 @@
 //! Timeouts for data that waits for a client to read it.
 //!
-//! Only closing its connection frees such data, because it sits in the buffers of the HTTP library. That also ends the
-//! connection's other streams, so an overdue connection stays open until another one needs the memory.
+//! Only closing its connection frees such data, because it sits in the buffers of the HTTP library. That also
+//! ends the connection's other streams, so an overdue connection stays open until another one needs the
+//! memory.
 
 use crate::fair::{Attribution, ConnectionId};
 use crate::service::connection::may_warn;
@@ -11,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// A client has this long to read any data, plus the time that all its unread data takes at [`SLOWEST_BYTES_PER_SECOND`].
+/// A client has this long to read any data, plus the time that all its unread data takes at
+/// [`SLOWEST_BYTES_PER_SECOND`].
 const GRACE: Duration = Duration::from_secs(2);
 const SLOWEST_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 
@@ -97,7 +99,8 @@ impl Unread {
         UnreadGuard { ledger: Arc::clone(&self.ledger), connection, key }
     }
 
-    /// Closes overdue connections other than `requester`, the largest first, until they add up to `bytes`. Returns whether they do.
+    /// Closes overdue connections other than `requester`, the largest first, until they add up to `bytes`.
+    /// Returns whether they do.
     pub(in crate::service) fn reclaim(&self, requester: ConnectionId, mut bytes: usize) -> bool {
         let (now, mut ledger) = (Instant::now(), self.ledger.lock());
         let is_overdue =

@@ -1,14 +1,16 @@
-//! Key and value size limits, shared by every way to write a value: PUT, transactions, locks and the etcd API.
+//! Key and value size limits, shared by every way to write a value: PUT, transactions, locks and the etcd
+//! API.
 //!
-//! Invariant: whatever one of them accepts, a transaction accepts too, so `undo` and `import` can write any value back.
+//! Invariant: whatever one of them accepts, a transaction accepts too, so `undo` and `import` can write any
+//! value back.
 
 use super::settings::Limits;
 use crate::service::error::Error;
 use balsa_engine::limit::Limit;
 use balsa_log::RECORD_BYTES_MAX;
 
-/// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the request's ID,
-/// caller and time.
+/// Maximum size of an encoded transaction in the Raft log, in bytes. The rest of a log record is for the
+/// request's ID, caller and time.
 pub(crate) const TXN_BYTES_MAX: usize = RECORD_BYTES_MAX - (16 << 10);
 /// The largest value as stored, including its escapes. With its key and command, it fits into one log record.
 const STORED_BYTES_MAX: usize = 3 << 20;
@@ -37,8 +39,9 @@ impl Limits {
         }
     }
 
-    /// Returns the size limit for values without a content type, which is how the etcd API stores values. The limit is
-    /// `value_bytes` if that setting was changed. Otherwise it is etcd's default, and rises with `etcd_request_bytes`.
+    /// Returns the size limit for values without a content type, which is how the etcd API stores values. The
+    /// limit is `value_bytes` if that setting was changed. Otherwise it is etcd's default, and rises with
+    /// `etcd_request_bytes`.
     pub(crate) fn untyped_value_bytes(&self) -> usize {
         if self.value_bytes == Limits::default().value_bytes {
             self.etcd_request_bytes.clamp(ETCD_DEFAULT_BYTES, STORED_BYTES_MAX)
@@ -47,8 +50,8 @@ impl Limits {
         }
     }
 
-    /// Returns the size limit for a JSON value as written. Escapes are stored verbatim, but do not count toward
-    /// `value_bytes`.
+    /// Returns the size limit for a JSON value as written. Escapes are stored verbatim, but do not count
+    /// toward `value_bytes`.
     pub(crate) fn escaped_value_bytes(&self) -> usize {
         let stored = STORED_BYTES_MAX.min(self.write_bytes_in_flight / 2);
         stored.min(self.value_bytes * UNICODE_ESCAPE_BYTES).max(self.value_bytes)

@@ -1,9 +1,9 @@
-//! The audit log: rejected callers, range deletions, imports, undos, and requests that change or copy the whole cluster. It never contains
-//! a value or a secret.
+//! The audit log: rejected callers, range deletions, imports, undos, and requests that change or copy the
+//! whole cluster. It never contains a value or a secret.
 //!
-//! It is part of the node's log, with the target `audit`, so `log_filter` can turn it off. Clients control its volume, so it is
-//! rate-limited, and dropped lines are counted. Rejections have their own budget, so that unauthenticated clients cannot crowd out
-//! the record of a change.
+//! It is part of the node's log, with the target `audit`, so `log_filter` can turn it off. Clients control
+//! its volume, so it is rate-limited, and dropped lines are counted. Rejections have their own budget, so
+//! that unauthenticated clients cannot crowd out the record of a change.
 
 use crate::metrics::Metrics;
 use crate::service::connection::ConnectionInfo;
@@ -16,9 +16,11 @@ use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Maximum number of audit log lines per second. Rejections, range deletions and other audited requests each have this budget.
+/// Maximum number of audit log lines per second. Rejections, range deletions and other audited requests each
+/// have this budget.
 const LINES_PER_SECOND: u64 = 100;
-/// The budget for the batches of imports, undos and long range deletions, which is more than one client can write.
+/// The budget for the batches of imports, undos and long range deletions, which is more than one client can
+/// write.
 const BATCH_LINES_PER_SECOND: u64 = 2_000;
 /// The maximum length of each audit log field whose content an unauthenticated client can choose.
 const FIELD_BYTES_MAX: usize = 400;
@@ -67,7 +69,8 @@ impl Deletion {
     }
 }
 
-/// Returns the start of the first range from which an etcd transaction deleted keys, and the number of keys in all ranges.
+/// Returns the start of the first range from which an etcd transaction deleted keys, and the number of keys
+/// in all ranges.
 fn deleted_ranges<'a>(steps: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(&'a Bytes, u64)> {
     let each = steps.iter().zip(results).filter_map(|(step, result)| {
         match (step.kind.as_ref()?, result.kind.as_ref()?) {
@@ -87,8 +90,8 @@ fn deleted_ranges<'a>(steps: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(
 #[derive(Debug)]
 pub(in crate::service) struct AuditLog {
     since: Instant,
-    /// Rate limit counters: the current second in the upper 32 bits, and the number of lines logged in that second in
-    /// the lower 32. Each budget has one.
+    /// Rate limit counters: the current second in the upper 32 bits, and the number of lines logged in that
+    /// second in the lower 32. Each budget has one.
     second_and_lines: [AtomicU64; 4],
 }
 
@@ -133,8 +136,8 @@ impl AuditLog {
     }
 }
 
-/// Masks secrets in `text`, then truncates it. Truncating first could leave a partial token that the masking does not
-/// recognise.
+/// Masks secrets in `text`, then truncates it. Truncating first could leave a partial token that the masking
+/// does not recognise.
 fn field(text: &str, bytes_max: usize) -> String {
     let text = masked(text);
     match text.split_at(text.floor_char_boundary(bytes_max)) {

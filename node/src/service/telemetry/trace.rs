@@ -1,7 +1,7 @@
 //! Request tracing: a span for each request, the time that it spends in each stage, and the slow-request log.
 //!
-//! A node reports only the stages that it can observe. It sees `commit` and `apply` only for writes that it proposes as the leader;
-//! for any other write, everything after `queue` is `forward`.
+//! A node reports only the stages that it can observe. It sees `commit` and `apply` only for writes that it
+//! proposes as the leader; for any other write, everything after `queue` is `forward`.
 
 use super::traffic::Source;
 use crate::fair::Holder;
@@ -88,7 +88,8 @@ pub(in crate::service) struct Notes {
     pub(in crate::service) revisions: balsa_wire::revisions::Revisions,
 }
 
-/// A description of a finished request, which the HTTP API or the etcd API provides for the metrics and the logs.
+/// A description of a finished request, which the HTTP API or the etcd API provides for the metrics and the
+/// logs.
 pub(crate) struct RequestSummary<'a> {
     pub(crate) method: &'a str,
     /// The route's pattern, which contains no keys.
@@ -105,7 +106,8 @@ impl RequestTrace {
         self.holder.get().copied().unwrap_or_else(|| self.connection.holder(""))
     }
 
-    /// Charges the request's resources to `principal` from now on. `name` is the caller's name in logs and traffic reports.
+    /// Charges the request's resources to `principal` from now on. `name` is the caller's name in logs and
+    /// traffic reports.
     pub(in crate::service) fn set_principal(&self, principal: &str, name: String) {
         self.holder.get_or_init(|| self.connection.holder(principal));
         self.source.lock().caller = name;
@@ -147,7 +149,8 @@ impl RequestTrace {
         })
     }
 
-    /// Creates the request's span. Its level is DEBUG, so that it costs nothing unless the log filter enables it.
+    /// Creates the request's span. Its level is DEBUG, so that it costs nothing unless the log filter enables
+    /// it.
     pub(crate) fn span(&self, method: &str, route: &'static str) -> Span {
         let from = self.connection.peer_address.map(tracing::field::display);
         tracing::debug_span!("request", method, route, from)
@@ -185,8 +188,8 @@ pub(in crate::service) struct Timings {
 }
 
 impl Timings {
-    /// Adds the stage times of a write that has ended. `was_leader` is whether this node was the leader when the write
-    /// was submitted.
+    /// Adds the stage times of a write that has ended. `was_leader` is whether this node was the leader when
+    /// the write was submitted.
     pub(in crate::service) fn add_write(
         &mut self,
         progress: &WriteProgress,
@@ -195,7 +198,8 @@ impl Timings {
     ) {
         let [dequeued, committed, applied] =
             [WriteStage::Queue, WriteStage::Commit, WriteStage::Apply].map(|stage| progress.end_of(stage));
-        // A write that succeeds without being committed by this node was forwarded, even if this node was the leader at first.
+        // A write that succeeds without being committed by this node was forwarded, even if this node was the
+        // leader at first.
         let is_local = committed.is_some() || (was_leader && !succeeded);
         let replication = if is_local { Stage::Commit } else { Stage::Forward };
         let mut start = progress.submitted();
@@ -215,7 +219,8 @@ impl Timings {
         self.spent[Stage::Wait as usize] += wait;
     }
 
-    /// Returns the request's `total` duration minus its intentional waits, such as for a lock or a future revision.
+    /// Returns the request's `total` duration minus its intentional waits, such as for a lock or a future
+    /// revision.
     pub(in crate::service) fn busy(&self, total: Duration) -> Duration {
         total.saturating_sub(self.spent[Stage::Wait as usize])
     }
@@ -271,8 +276,8 @@ impl SlowLog {
         HeaderValue::try_from(timing).ok()
     }
 
-    /// Returns how many slow-request log lines were suppressed since the last logged one, or `None` if the rate limit
-    /// suppresses the current line too.
+    /// Returns how many slow-request log lines were suppressed since the last logged one, or `None` if the
+    /// rate limit suppresses the current line too.
     fn take_turn(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock();
         if state.last_line.is_some_and(|last| now < last + LOG_INTERVAL) {

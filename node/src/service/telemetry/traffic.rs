@@ -1,7 +1,8 @@
 //! Traffic accounting by caller and prefix, in bounded memory (hierarchical heavy hitters).
 //!
-//! When the table is full, its lighter rows are merged into those of their parent prefixes, and finally into one row for all
-//! other callers. Totals are therefore exact, and a caller that spreads its load over many prefixes still stands out.
+//! When the table is full, its lighter rows are merged into those of their parent prefixes, and finally into
+//! one row for all other callers. Totals are therefore exact, and a caller that spreads its load over many
+//! prefixes still stands out.
 
 use balsa_store::access::Scope;
 use balsa_store::command::{EtcdOpKind, EtcdTxn, Operation, TxnOpKind};
@@ -122,7 +123,8 @@ impl Table {
         }
     }
 
-    /// Merges light rows until half of the table is free. A caller loses its name only if there are too many callers.
+    /// Merges light rows until half of the table is free. A caller loses its name only if there are too many
+    /// callers.
     fn shrink(&mut self) {
         while self.0.len() > ROWS_MAX / 2 {
             let (mut callers, mut prefixes): (Vec<_>, Vec<_>) =

@@ -1,7 +1,8 @@
 //! The memory limit for events that watchers have not been sent yet.
 //!
-//! Watchers share their events, so the limit is reached only if many of them stall at different large revisions. No more history
-//! is read then, and watchers that have stopped reading are disconnected. They can resume from their last event.
+//! Watchers share their events, so the limit is reached only if many of them stall at different large
+//! revisions. No more history is read then, and watchers that have stopped reading are disconnected. They can
+//! resume from their last event.
 
 use crate::fair::Holder;
 use crate::service::error::Error;
@@ -12,7 +13,8 @@ use balsa_engine::limit::Limit;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The limit on all events in memory, as measured by [`Event::bytes`]. Each running read may exceed it by one revision.
+/// The limit on all events in memory, as measured by [`Event::bytes`]. Each running read may exceed it by one
+/// revision.
 const BACKLOG_BYTES_MAX: usize = 192 << 20;
 /// The memory that a watcher's unsent events may take without a timeout.
 const SMALL_BACKLOG_BYTES: usize = 8 << 10;
@@ -33,8 +35,8 @@ impl Service {
         })
     }
 
-    /// Reads history for a watcher on the blocking pool. The wait for a permit has no deadline. The wait for memory has one,
-    /// because the waiting watchers may hold that memory themselves.
+    /// Reads history for a watcher on the blocking pool. The wait for a permit has no deadline. The wait for
+    /// memory has one, because the waiting watchers may hold that memory themselves.
     pub(super) async fn read_for_watcher<T: Send + 'static>(
         &self,
         holder: Holder,

@@ -40,13 +40,14 @@ impl Watcher {
         }
     }
 
-    /// Returns the caller as of the last [`Watcher::reauthorize`]. It is anonymous if its token has been revoked.
+    /// Returns the caller as of the last [`Watcher::reauthorize`]. It is anonymous if its token has been
+    /// revoked.
     pub(crate) fn caller(&self) -> &Caller {
         &self.caller
     }
 
-    /// Updates the caller's permissions. Call this after taking events and before sending them, so that no event is newer than
-    /// the roles that allow it.
+    /// Updates the caller's permissions. Call this after taking events and before sending them, so that no
+    /// event is newer than the roles that allow it.
     pub(crate) fn reauthorize(&mut self) -> Permissions {
         if self.caller.has_expired() {
             Permissions::Expired
@@ -100,7 +101,8 @@ impl Watcher {
         self.service.hub.subscribe()
     }
 
-    /// Returns a future that resolves when the ring buffer next catches up with the store. Call this before reading the [`Head`].
+    /// Returns a future that resolves when the ring buffer next catches up with the store. Call this before
+    /// reading the [`Head`].
     pub(crate) fn followed(&self) -> OwnedNotified {
         self.service.hub.followed()
     }

@@ -1,4 +1,5 @@
-//! Tests for the apply thread: when the fast path bypasses it, backups and snapshots, and that it always exits.
+//! Tests for the apply thread: when the fast path bypasses it, backups and snapshots, and that it always
+//! exits.
 
 use super::super::snapshot_streams::{StreamContext, StreamSettings};
 use super::*;
@@ -110,8 +111,8 @@ fn the_fast_path_updates_the_metrics() {
     assert!(lane.metrics.overlay_bytes.get() > 0);
 }
 
-/// A failed flush never reports completion. The node then stops, and the apply thread must not keep waiting for the
-/// flush.
+/// A failed flush never reports completion. The node then stops, and the apply thread must not keep waiting
+/// for the flush.
 #[test]
 fn halt_works_while_a_flush_is_stuck() {
     let mut lane = lane(1);
@@ -129,7 +130,8 @@ fn halt_works_while_a_flush_is_stuck() {
     assert!(lane.events.try_recv().is_err(), "nothing was applied");
 }
 
-/// A flush may be waiting for disk space that is freed only when the files replaced by a compaction are released.
+/// A flush may be waiting for disk space that is freed only when the files replaced by a compaction are
+/// released.
 #[test]
 fn replaced_files_are_released_while_both_overlays_are_full() {
     let mut lane = lane(1);
@@ -153,8 +155,8 @@ fn offer() -> ApplyJob<Live> {
     ApplyJob::ReceiveSnapshot { from: SENDER, offer: Offer { id: 1, ask: 1, meta } }
 }
 
-/// Leases expire by cluster time, so a node that becomes leader after installing a snapshot must continue from the
-/// snapshot's time.
+/// Leases expire by cluster time, so a node that becomes leader after installing a snapshot must continue
+/// from the snapshot's time.
 #[test]
 fn an_installed_snapshot_reports_its_cluster_time() {
     let mut store = Store::open(Arc::new(MemoryRows::new()), StoreConfig::default()).unwrap();
@@ -183,8 +185,8 @@ fn a_disk_without_headroom_receives_no_snapshot() {
     }
 }
 
-/// Watches, lock requests and reads of future revisions must be woken whether an entry is applied on the engine thread
-/// (the fast path) or on the apply thread.
+/// Watches, lock requests and reads of future revisions must be woken whether an entry is applied on the
+/// engine thread (the fast path) or on the apply thread.
 #[test]
 fn both_apply_paths_wake_waiters() {
     let mut lane = lane(1 << 20);

@@ -41,8 +41,8 @@ fn vote(token: u64) -> LogJob {
     LogJob::Persist { token: PersistToken(token), hard_state, reset: None, entries: Vec::new() }
 }
 
-/// Drops the `LogLane` and runs the log thread until it exits. Returns the completion tokens of the writes that the
-/// thread reported as durable.
+/// Drops the `LogLane` and runs the log thread until it exits. Returns the completion tokens of the writes
+/// that the thread reported as durable.
 fn run_out(lane: LogLane, thread: LogThread) -> Vec<PersistToken> {
     drop(lane);
     let (events, mut told) = unbounded_channel();
@@ -108,8 +108,8 @@ fn a_write_to_a_full_disk_is_queued_for_the_thread() {
     assert_eq!(run_out(lane, thread), [], "and nothing is acknowledged");
 }
 
-/// A leader that kept appending while its store is out of space would commit entries that it cannot apply, and would
-/// not hand over leadership.
+/// A leader that kept appending while its store is out of space would commit entries that it cannot apply,
+/// and would not hand over leadership.
 #[test]
 fn entries_wait_while_the_store_is_out_of_space() {
     let (mut lane, thread) = lane(&SimDisk::new());
@@ -118,8 +118,8 @@ fn entries_wait_while_the_store_is_out_of_space() {
     assert_eq!(run_out(lane, thread), [], "nothing is acknowledged");
 }
 
-/// Reporting a write as persisted implies that all earlier writes are too, so no write may overtake one that waits for
-/// disk space.
+/// Reporting a write as persisted implies that all earlier writes are too, so no write may overtake one that
+/// waits for disk space.
 #[test]
 fn the_fast_path_stays_closed_while_a_write_waits_for_space() {
     let (mut lane, thread) = lane_with_headroom(&SimDisk::new(), u64::MAX);
@@ -168,8 +168,8 @@ fn an_idle_fast_path_notifies_the_thread_once() {
     assert!(thread.work.try_recv().is_err(), "once");
 }
 
-/// Without preallocation, the write that fills a log segment would have to wait until the next segment file is filled
-/// with zeros.
+/// Without preallocation, the write that fills a log segment would have to wait until the next segment file
+/// is filled with zeros.
 #[test]
 fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     let disk = SimDisk::new();
@@ -196,8 +196,8 @@ fn the_next_segment_is_made_while_writes_come_without_a_pause() {
     running.join().unwrap().unwrap();
 }
 
-/// A failed fsync of the next log segment must stop the node at once. Otherwise the log notices the failure only when
-/// it first needs that segment.
+/// A failed fsync of the next log segment must stop the node at once. Otherwise the log notices the failure
+/// only when it first needs that segment.
 #[test]
 fn a_segment_whose_sync_fails_stops_the_node_at_once() {
     let disk = SimDisk::new();

@@ -2,14 +2,16 @@
 //!
 //! From [`crate::EFFECTS_LEVEL`] on, the store enforces these rules when it applies an entry:
 //!
-//! - Revoking a lease or releasing a lock needs `write` on every key that it deletes, and `lock` on every other caller's lock
-//!   that it releases.
+//! - Revoking a lease or releasing a lock needs `write` on every key that it deletes, and `lock` on every
+//!   other caller's lock that it releases.
 //! - A waiter gets a lock only while the token that it presented is valid.
 //! - `lock` alone is enough to grant a lease.
-//! - A caller holds at most half of the sessions that other callers leave free, and they close when its last token is revoked.
+//! - A caller holds at most half of the sessions that other callers leave free, and they close when its last
+//!   token is revoked.
 //!
-//! Below that level, entries are applied exactly as older builds apply them. The node that receives a request then calls
-//! [`crate::View::check_effects`] itself, and raises the level if [`crate::View::needs_effects_level`] says that this is not enough.
+//! Below that level, entries are applied exactly as older builds apply them. The node that receives a request
+//! then calls [`crate::View::check_effects`] itself, and raises the level if
+//! [`crate::View::needs_effects_level`] says that this is not enough.
 
 use std::sync::Arc;
 
@@ -52,8 +54,8 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Authorizes the effects of revoking a lease. Allows a lease that the caller may not use, because the store
-    /// reports such a lease as missing, and a 403 would reveal that it exists.
+    /// Authorizes the effects of revoking a lease. Allows a lease that the caller may not use, because the
+    /// store reports such a lease as missing, and a 403 would reveal that it exists.
     fn check_revoke(&self, number: u64) -> Result<(), Forbidden> {
         let Some(lease) = self.table.lease(number).filter(|lease| !lease.ended) else { return Ok(()) };
         let is_own = !lease.owner.is_empty() && lease.owner == self.name;
@@ -65,12 +67,14 @@ impl<'a> Effects<'a> {
         if is_own { Ok(()) } else { self.check_released(number) }
     }
 
-    /// Authorizes keeping the keys and locks of the caller's own lease alive. Only the node that receives a renewal checks this.
+    /// Authorizes keeping the keys and locks of the caller's own lease alive. Only the node that receives a
+    /// renewal checks this.
     pub(crate) fn check_renewal(&self, number: u64) -> Result<(), Forbidden> {
         if self.table.lease(number).is_none_or(|lease| lease.ended || lease.owner != self.name) {
             return Ok(());
         }
-        // One key stands for all that the same rules cover, so that a large lease is as quick to check as a small one.
+        // One key stands for all that the same rules cover, so that a large lease is as quick to check as a
+        // small one.
         let mut next = Some(Bytes::new()).filter(|_| !self.name.is_empty());
         while let Some(start) = next
             && let Some((key, _)) =
@@ -101,8 +105,8 @@ impl<'a> Effects<'a> {
         self.check_released(request.lease)
     }
 
-    /// Returns the key that a lock request sets while it holds the lock, unless that key has been overwritten or
-    /// deleted.
+    /// Returns the key that a lock request sets while it holds the lock, unless that key has been overwritten
+    /// or deleted.
     fn holder_key(&self, request: LockRequest) -> Option<Bytes> {
         let attached = self.table.attached(request.lease, &request.key)?;
         (attached > self.last_clear).then_some(request.key)

@@ -1,11 +1,12 @@
 //! Role-based access control (RBAC): roles, tokens, users and the authorization of operations.
 //!
-//! A caller is identified by a name. A role lists names and grants them permissions on key prefixes. Permissions are
-//! additive, and every caller has those of the role `anonymous`. That role allows everything until it is changed.
+//! A caller is identified by a name. A role lists names and grants them permissions on key prefixes.
+//! Permissions are additive, and every caller has those of the role `anonymous`. That role allows everything
+//! until it is changed.
 //!
-//! Authorization is a pure function of the state. A node authorizes a request when it arrives. If roles or tokens
-//! change before the command is applied, the store authorizes it again, so a write never takes effect after its
-//! permission was revoked.
+//! Authorization is a pure function of the state. A node authorizes a request when it arrives. If roles or
+//! tokens change before the command is applied, the store authorizes it again, so a write never takes effect
+//! after its permission was revoked.
 
 pub(crate) mod effects;
 
@@ -41,8 +42,8 @@ pub const ROLES_MAX: usize = 1_000;
 pub const TOKENS_MAX: usize = 10_000;
 /// The maximum number of users.
 pub const USERS_MAX: usize = 10_000;
-/// How long an expired token is kept, in milliseconds of cluster time, so that its user can be told that it has
-/// expired.
+/// How long an expired token is kept, in milliseconds of cluster time, so that its user can be told that it
+/// has expired.
 const EXPIRED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 
 /// An access token. Its secret is not stored.
@@ -57,7 +58,8 @@ pub struct Token {
     /// The expiry time in milliseconds of cluster time, or 0 if the token does not expire.
     #[prost(uint64, tag = "3")]
     pub ends_ms: u64,
-    /// The index of the log entry that added the token, or 0 if the feature level was then below [`EFFECTS_LEVEL`].
+    /// The index of the log entry that added the token, or 0 if the feature level was then below
+    /// [`EFFECTS_LEVEL`].
     #[prost(uint64, tag = "4")]
     pub added_at: u64,
 }
@@ -75,8 +77,8 @@ pub struct Access {
     roles: BTreeMap<String, Role>,
     tokens: BTreeMap<String, Token>,
     users: Arc<BTreeMap<String, User>>,
-    /// All user names and service account patterns that any role lists. The map is shared, so that a token change does
-    /// not copy it.
+    /// All user names and service account patterns that any role lists. The map is shared, so that a token
+    /// change does not copy it.
     members: Arc<HashMap<String, Member>>,
     anonymous: Arc<Rights>,
 }
@@ -85,8 +87,8 @@ pub struct Access {
 #[derive(Debug, Default)]
 struct Member {
     roles: Vec<Arc<str>>,
-    /// The role member's permissions. They are computed on first use, so that the cost of a role change does not depend
-    /// on the number of rules.
+    /// The role member's permissions. They are computed on first use, so that the cost of a role change does
+    /// not depend on the number of rules.
     rights: OnceLock<Arc<Rights>>,
 }
 
@@ -213,7 +215,8 @@ impl Access {
         valid.map(|(id, token)| (id.as_str(), token))
     }
 
-    /// Returns the rights of a caller, which are those of `anonymous` once its token is revoked or has expired.
+    /// Returns the rights of a caller, which are those of `anonymous` once its token is revoked or has
+    /// expired.
     pub(crate) fn current_rights(&self, caller: Option<&Caller>, now_ms: u64) -> Arc<Rights> {
         match caller {
             Some(caller) if !self.has_invalid_token(caller, now_ms) => self.rights_of(&caller.name),
@@ -221,8 +224,8 @@ impl Access {
         }
     }
 
-    /// Returns the permission that the caller lacks for an operation that is about to be applied, if any. The cluster's
-    /// own operations have no caller and are always allowed.
+    /// Returns the permission that the caller lacks for an operation that is about to be applied, if any. The
+    /// cluster's own operations have no caller and are always allowed.
     pub(crate) fn missing_permission(
         &self,
         position: &Position,
@@ -242,8 +245,8 @@ impl Access {
         }
     }
 
-    /// Returns whether the lock waiter that was queued by the log entry at `index` may still get the lock and write its
-    /// holder key (the key that is set while it holds the lock).
+    /// Returns whether the lock waiter that was queued by the log entry at `index` may still get the lock and
+    /// write its holder key (the key that is set while it holds the lock).
     pub(crate) fn may_hold(&self, index: u64, request: &LockRequest, now_ms: u64) -> bool {
         let has_token = || match &request.token_id[..] {
             // A lock waiter cannot have presented a token that was added after the waiter was queued.
@@ -271,8 +274,8 @@ impl Access {
             || self.is_current_password(id, name)
     }
 
-    /// Sets or removes a role. Returns whether the role existed, and its new definition to store. Removing a built-in
-    /// role only resets it: `anonymous` loses its rules, and `admin` loses its members.
+    /// Sets or removes a role. Returns whether the role existed, and its new definition to store. Removing a
+    /// built-in role only resets it: `anonymous` loses its rules, and `admin` loses its members.
     pub(crate) fn put_role(&mut self, put: &PutRole) -> Result<(bool, Option<Role>), Limit> {
         let role = match (&put.role, &put.name[..]) {
             (None, ANONYMOUS) => Some(Role::default()),
@@ -293,7 +296,8 @@ impl Access {
         Ok((before.is_some(), role))
     }
 
-    /// Adds a token and removes those that expired long ago. Returns the new token and the IDs of the removed ones.
+    /// Adds a token and removes those that expired long ago. Returns the new token and the IDs of the removed
+    /// ones.
     pub(crate) fn add_token(
         &mut self,
         add: &AddToken,
@@ -354,15 +358,16 @@ impl<'a> Account<'a> {
         Some(Account { namespace, account })
     }
 
-    /// Returns the wildcard patterns (with `*`) that match this Kubernetes service account in a role's member list.
+    /// Returns the wildcard patterns (with `*`) that match this Kubernetes service account in a role's member
+    /// list.
     fn patterns(&self) -> [String; 3] {
         [(self.namespace, "*"), ("*", self.account), ("*", "*")]
             .map(|(namespace, account)| format!("{KUBERNETES}{namespace}/{account}"))
     }
 }
 
-/// Expands `{namespace}` and `{account}` in a rule's prefix. Returns `None` if the rule has a placeholder but the
-/// caller is not a service account.
+/// Expands `{namespace}` and `{account}` in a rule's prefix. Returns `None` if the rule has a placeholder but
+/// the caller is not a service account.
 fn rule_for(rule: &Rule, account: Option<&Account<'_>>) -> Option<Rule> {
     if !rule.prefix.contains("{namespace}") && !rule.prefix.contains("{account}") {
         return Some(rule.clone());
@@ -507,7 +512,8 @@ impl Rights {
         if may { Ok(()) } else { Err(missing(can, over)) }
     }
 
-    /// Authorizes an operation. The ownership of leases and sessions is checked later, when the operation is applied.
+    /// Authorizes an operation. The ownership of leases and sessions is checked later, when the operation is
+    /// applied.
     pub fn authorize(&self, operation: &Operation) -> Result<(), Forbidden> {
         if self.is_admin {
             return Ok(());
@@ -556,8 +562,8 @@ impl Rights {
         }
     }
 
-    /// Authorizes an etcd transaction. A read-only transaction is subject to the same permission rules, although it
-    /// bypasses the log.
+    /// Authorizes an etcd transaction. A read-only transaction is subject to the same permission rules,
+    /// although it bypasses the log.
     pub fn authorize_etcd_txn(&self, steps: &EtcdTxn) -> Result<(), Forbidden> {
         let mut result = Ok(());
         steps.each(&mut |step| {

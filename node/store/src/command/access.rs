@@ -8,11 +8,12 @@ pub struct Caller {
     /// The caller's name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The ID of the token or [password](User::password_id) that authenticated the caller, or empty for any other method.
+    /// The ID of the token or [password](User::password_id) that authenticated the caller, or empty for any
+    /// other method.
     #[prost(string, tag = "2")]
     pub token: String,
-    /// The index of the last log entry that had changed roles or tokens ([`crate::Position::access`]) when the command
-    /// was authorized.
+    /// The index of the last log entry that had changed roles or tokens ([`crate::Position::access`]) when
+    /// the command was authorized.
     #[prost(uint64, tag = "3")]
     pub judged_at: u64,
 }
@@ -67,7 +68,8 @@ pub struct PutRole {
     /// The new role, or `None` to remove it.
     #[prost(message, optional, tag = "2")]
     pub role: Option<Role>,
-    /// A precondition: the index of the last entry that changed roles or tokens ([`crate::Position::access`]).
+    /// A precondition: the index of the last entry that changed roles or tokens
+    /// ([`crate::Position::access`]).
     #[prost(uint64, optional, tag = "3")]
     pub if_access: Option<u64>,
 }
@@ -163,14 +165,15 @@ pub struct Forbidden {
     /// The first key or lock name on which the permission is needed.
     #[prost(bytes = "bytes", tag = "2")]
     pub start: Bytes,
-    /// The exclusive end of the key range on which the permission is needed, or `None` if the range is unbounded.
+    /// The exclusive end of the key range on which the permission is needed, or `None` if the range is
+    /// unbounded.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub end: Option<Bytes>,
 }
 
 impl Forbidden {
-    /// Creates the error for a missing permission on a key or lock whose name the caller may not learn. The error
-    /// contains an empty key range in place of the name.
+    /// Creates the error for a missing permission on a key or lock whose name the caller may not learn. The
+    /// error contains an empty key range in place of the name.
     pub fn undisclosed(can: Permission) -> Forbidden {
         Forbidden { can: can as i32, start: Bytes::new(), end: Some(Bytes::new()) }
     }

@@ -13,7 +13,8 @@ pub const BULK_CHANGES_MAX: usize = 10_000;
 /// The size of keys, values and content types that always fits into a bulk write.
 pub const BULK_BYTES: usize = 3 << 20;
 
-/// Applies all changes at one revision, or none if a condition does not hold. The reply is that of a conditional put.
+/// Applies all changes at one revision, or none if a condition does not hold. The reply is that of a
+/// conditional put.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Bulk {
     /// The changes, each to a different key.
@@ -44,8 +45,9 @@ pub struct BulkChange {
     pub keep_lease: bool,
 }
 
-/// The condition that no key of a range was written or deleted after a revision. A change does not count if the key has a
-/// lease, or does not exist, both before and after it. The condition fails if the revision is not readable.
+/// The condition that no key of a range was written or deleted after a revision. A change does not count if
+/// the key has a lease, or does not exist, both before and after it. The condition fails if the revision is
+/// not readable.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Unchanged {
     /// The first key of the range.
@@ -66,7 +68,8 @@ impl Unchanged {
 }
 
 impl Bulk {
-    /// Rejects a bulk write that is invalid in any state. The messages are part of the state digest, so they must not change.
+    /// Rejects a bulk write that is invalid in any state. The messages are part of the state digest, so they
+    /// must not change.
     pub fn check(&self) -> Result<(), TxnRejected> {
         let reject = |path: String, why: &str| Err(TxnRejected { path, why: why.to_owned() });
         if self.changes.len() > BULK_CHANGES_MAX {

@@ -1,5 +1,5 @@
-//! General transactions, which implement etcd's API. Operations run in order at one revision, and each sees the writes of
-//! earlier operations.
+//! General transactions, which implement etcd's API. Operations run in order at one revision, and each sees
+//! the writes of earlier operations.
 
 use std::ops::Bound;
 
@@ -15,8 +15,8 @@ pub struct EtcdTxn {
     /// The transaction's operations, in order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<EtcdOp>,
-    /// Before the transaction runs, the store's revision is raised to at least this value, for clients that treat
-    /// revision 0 as "unknown".
+    /// Before the transaction runs, the store's revision is raised to at least this value, for clients that
+    /// treat revision 0 as "unknown".
     #[prost(uint64, tag = "2")]
     pub revision_min: u64,
 }
@@ -24,8 +24,8 @@ pub struct EtcdTxn {
 /// One operation of an [`EtcdTxn`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EtcdOp {
-    /// The kind of transaction operation. After decoding, `None` means that the kind is unknown to this version of
-    /// Balsa.
+    /// The kind of transaction operation. After decoding, `None` means that the kind is unknown to this
+    /// version of Balsa.
     #[prost(oneof = "EtcdOpKind", tags = "1, 2, 3, 4")]
     pub kind: Option<EtcdOpKind>,
 }
@@ -141,8 +141,9 @@ pub enum SortBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortOrder {
-    /// No sort order was requested, so results are sorted in ascending order. Without a revision filter, the read takes
-    /// only the range's first `limit + 1` keys in key order, and sorts those by the requested field.
+    /// No sort order was requested, so results are sorted in ascending order. Without a revision filter, the
+    /// read takes only the range's first `limit + 1` keys in key order, and sorts those by the requested
+    /// field.
     Unsaid = 0,
     /// Ascending order, with the lowest value first.
     Ascending = 1,
@@ -198,8 +199,8 @@ pub struct Conditional {
     pub otherwise: Vec<EtcdOp>,
 }
 
-/// Compares a field of each key in a range with an operand. In an empty range, numeric fields are 0, and every
-/// comparison of values fails.
+/// Compares a field of each key in a range with an operand. In an empty range, numeric fields are 0, and
+/// every comparison of values fails.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Comparison {
     /// The keys to compare.
@@ -208,7 +209,8 @@ pub struct Comparison {
     /// The comparison operator, with the key's field on the left.
     #[prost(enumeration = "Relation", tag = "2")]
     pub relation: i32,
-    /// The field to compare and its operand. After decoding, `None` means that this build does not know the field.
+    /// The field to compare and its operand. After decoding, `None` means that this build does not know the
+    /// field.
     #[prost(oneof = "CompareTarget", tags = "3, 4, 5, 6, 7")]
     pub given: Option<CompareTarget>,
 }
@@ -247,13 +249,13 @@ pub enum CompareTarget {
     Lease(i64),
 }
 
-/// The limit below which a lease number is a log index, namely that of the entry that granted the lease. Numbers below
-/// this limit (2^53) are exact in JSON.
+/// The limit below which a lease number is a log index, namely that of the entry that granted the lease.
+/// Numbers below this limit (2^53) are exact in JSON.
 const INDEX_LIMIT: u64 = 1 << 53;
 const TOP_BIT: u64 = 1 << 63;
 
-/// Converts a lease number to the signed ID of etcd's API. Flipping the top bit of small IDs separates them from log
-/// indexes, so that an ID chosen by a client never collides with a number that the store assigns.
+/// Converts a lease number to the signed ID of etcd's API. Flipping the top bit of small IDs separates them
+/// from log indexes, so that an ID chosen by a client never collides with a number that the store assigns.
 pub fn lease_id(number: u64) -> i64 {
     flip_top_bit(number).cast_signed()
 }
@@ -289,7 +291,8 @@ pub struct EtcdOpResult {
     /// The store's revision after this operation; 0 for conditionals.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The kind of operation result. After decoding, `None` means that the kind is unknown to this version of Balsa.
+    /// The kind of operation result. After decoding, `None` means that the kind is unknown to this version of
+    /// Balsa.
     #[prost(oneof = "EtcdOpResultKind", tags = "2, 3, 4, 5")]
     pub kind: Option<EtcdOpResultKind>,
 }
@@ -410,8 +413,8 @@ impl EtcdTxn {
         self.any(|kind| matches!(kind, EtcdOpKind::Put(_) | EtcdOpKind::Delete(_)))
     }
 
-    /// Returns the keys that the transaction accesses, if it only accesses a few single keys at the current revision,
-    /// which makes it cheap to run.
+    /// Returns the keys that the transaction accesses, if it only accesses a few single keys at the current
+    /// revision, which makes it cheap to run.
     pub fn few_keys(&self) -> Option<Vec<&Bytes>> {
         const KEYS_MAX: usize = 8;
         fn single(span: &Span) -> Option<&Bytes> {

@@ -5,7 +5,8 @@ use bytes::Bytes;
 /// The largest magnitude of a counter, 2^53 - 1. Every JSON parser reads integers up to it exactly.
 pub const COUNTER_MAX: i64 = (1 << 53) - 1;
 
-/// A command that adds to the integer in a key. A missing key counts as 0. The key keeps its lease and content type.
+/// A command that adds to the integer in a key. A missing key counts as 0. The key keeps its lease and
+/// content type.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Increment {
     /// The counter's key.

@@ -8,7 +8,8 @@ pub struct GrantLease {
     /// The lease's time to live, in milliseconds of cluster time.
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
-    /// The lease's number, which must satisfy [`super::is_client_lease_id`], or 0 to use the log entry's index.
+    /// The lease's number, which must satisfy [`super::is_client_lease_id`], or 0 to use the log entry's
+    /// index.
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
@@ -48,8 +49,8 @@ pub struct RevokeLease {
     pub keys_max: u32,
 }
 
-/// Expires all leases and waiting lock requests that are due at the log entry's timestamp. A lease that was renewed
-/// earlier in the log survives, even if the renewal came after its deadline.
+/// Expires all leases and waiting lock requests that are due at the log entry's timestamp. A lease that was
+/// renewed earlier in the log survives, even if the renewal came after its deadline.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Expire {
     /// The maximum number of leases and waiting lock requests to expire, and of keys to delete.
@@ -63,15 +64,15 @@ pub struct AcquireLock {
     /// The lock's name.
     #[prost(bytes = "bytes", tag = "1")]
     pub name: Bytes,
-    /// The lease to attach the lock request to. If 0, the request gets its own lease, which has the fencing token as
-    /// its number and starts when the lock is granted.
+    /// The lease to attach the lock request to. If 0, the request gets its own lease, which has the fencing
+    /// token as its number and starts when the lock is granted.
     #[prost(uint64, tag = "2")]
     pub lease: u64,
     /// The time to live of the lock request's own lease, in milliseconds of cluster time.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// The maximum time in the lock's queue, in milliseconds of cluster time. If 0, the request is rejected unless the
-    /// lock is free.
+    /// The maximum time in the lock's queue, in milliseconds of cluster time. If 0, the request is rejected
+    /// unless the lock is free.
     #[prost(uint64, tag = "4")]
     pub wait_ms: u64,
     /// The holder key, which is set while the request holds the lock. Empty if there is none.
@@ -80,8 +81,8 @@ pub struct AcquireLock {
     /// The JSON value of the holder key.
     #[prost(bytes = "bytes", tag = "6")]
     pub value: Bytes,
-    /// An optional, human-readable description of the lock holder. Older builds do not store it, so the state digest
-    /// excludes it.
+    /// An optional, human-readable description of the lock holder. Older builds do not store it, so the state
+    /// digest excludes it.
     #[prost(string, tag = "7")]
     pub holder: String,
 }

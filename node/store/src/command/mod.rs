@@ -1,8 +1,9 @@
 //! Commands, which are the store's log entries, and the replies that result from applying them.
 //!
-//! An encoded command consists of one byte with its required feature level ([`Operation::required_level`]), the cluster
-//! time in milliseconds (8 bytes, little endian, stamped by the leader), and a protobuf message. A node that finds an
-//! unknown level, operation or variant stops, because skipping it would make the replicas diverge.
+//! An encoded command consists of one byte with its required feature level ([`Operation::required_level`]),
+//! the cluster time in milliseconds (8 bytes, little endian, stamped by the leader), and a protobuf message.
+//! A node that finds an unknown level, operation or variant stops, because skipping it would make the
+//! replicas diverge.
 //!
 //! Replies are recorded for retries, so their encoding is also part of the format on disk.
 
@@ -37,8 +38,8 @@ pub fn encode(command: &Command) -> Bytes {
     encode_at(command.required_level(), command)
 }
 
-/// Encodes a command that needs a feature level and does nothing else. Proposing it makes the leader raise the level once all
-/// members support it.
+/// Encodes a command that needs a feature level and does nothing else. Proposing it makes the leader raise
+/// the level once all members support it.
 pub fn encode_level_request(level: u32) -> Bytes {
     encode_at(level, &Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level })))
 }
@@ -51,15 +52,16 @@ fn encode_at(level: u32, command: &Command) -> Bytes {
     buffer.freeze()
 }
 
-/// Stamps an encoded command with the cluster time, in milliseconds since bootstrap. This time never runs backwards in
-/// the log. The bytes are changed in place unless they are shared.
+/// Stamps an encoded command with the cluster time, in milliseconds since bootstrap. This time never runs
+/// backwards in the log. The bytes are changed in place unless they are shared.
 pub fn stamp(encoded: Bytes, time_ms: u64) -> Bytes {
     let mut buffer = encoded.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
     buffer[1..HEADER_BYTES].copy_from_slice(&time_ms.to_le_bytes());
     buffer.freeze()
 }
 
-/// Adds the leader's wall clock to an encoded command. Protobuf merges concatenated messages, so nothing is decoded.
+/// Adds the leader's wall clock to an encoded command. Protobuf merges concatenated messages, so nothing is
+/// decoded.
 pub fn with_wall_clock(encoded: &[u8], unix_ms: u64) -> Bytes {
     let provenance = Some(Provenance { unix_ms: Some(unix_ms), ..Provenance::default() });
     let addition = Command { provenance, ..Command::default() };
@@ -77,13 +79,14 @@ pub fn stamp_of(encoded: &[u8]) -> u64 {
     }
 }
 
-/// Returns the feature level (state machine version) that an encoded command needs; 0 if the bytes are not a command.
+/// Returns the feature level (state machine version) that an encoded command needs; 0 if the bytes are not a
+/// command.
 pub fn level_of(encoded: &[u8]) -> u32 {
     encoded.first().copied().unwrap_or_default().into()
 }
 
-/// Returns whether an encoded command needs disk space. Deletions, expiry and compaction do not, unless their recorded
-/// reply contains values. Returns `false` for bytes that are not a command.
+/// Returns whether an encoded command needs disk space. Deletions, expiry and compaction do not, unless their
+/// recorded reply contains values. Returns `false` for bytes that are not a command.
 pub fn needs_space(encoded: &[u8]) -> bool {
     let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
     command.is_some_and(|command| command.needs_space())
@@ -94,8 +97,8 @@ pub fn caller_of(encoded: &Bytes) -> String {
     decode(encoded).ok().and_then(|(_, command)| command.caller).map(|caller| caller.name).unwrap_or_default()
 }
 
-/// Decodes the output of [`encode`] and [`stamp`] into the timestamp and the command. Values share the memory of
-/// `encoded`.
+/// Decodes the output of [`encode`] and [`stamp`] into the timestamp and the command. Values share the memory
+/// of `encoded`.
 pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
     if encoded.len() < HEADER_BYTES {
         return Err(DecodeError::Short { len: encoded.len() });
@@ -113,7 +116,8 @@ pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
     Ok((u64::from_le_bytes(time), command))
 }
 
-/// An error from decoding a command. The node must stop, because it cannot skip an entry that other nodes apply.
+/// An error from decoding a command. The node must stop, because it cannot skip an entry that other nodes
+/// apply.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The command is shorter than its header.
@@ -156,13 +160,14 @@ pub struct Command {
     /// The time and author to record if the command creates a revision.
     #[prost(message, optional, tag = "5")]
     pub provenance: Option<Provenance>,
-    /// The caller's [space](crate::TableSpace) in each table. The receiving node derives it from its capacity, which is not replicated.
+    /// The caller's [space](crate::TableSpace) in each table. The receiving node derives it from its
+    /// capacity, which is not replicated.
     #[prost(uint64, optional, tag = "6")]
     pub table_bytes_max: Option<u64>,
 }
 
-/// The source of a command's [`Stamp`](crate::Stamp). It needs no feature level, because every build ignores it below
-/// [`STAMPS_LEVEL`](crate::STAMPS_LEVEL).
+/// The source of a command's [`Stamp`](crate::Stamp). It needs no feature level, because every build ignores
+/// it below [`STAMPS_LEVEL`](crate::STAMPS_LEVEL).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Provenance {
     /// The leader's wall clock, as Unix time in milliseconds.
@@ -217,8 +222,8 @@ pub struct IdempotencyKey {
     /// The idempotency key: 1 to 255 bytes of visible ASCII.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// A hash of the request (method, target, body, conditions). A different request with the same idempotency key is
-    /// rejected.
+    /// A hash of the request (method, target, body, conditions). A different request with the same
+    /// idempotency key is rejected.
     #[prost(bytes = "bytes", tag = "2")]
     pub fingerprint: Bytes,
 }
@@ -232,7 +237,8 @@ pub struct SessionRequest {
     /// The request's number within the session, from 1.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// The client has received the replies to all sequence numbers below this one, so those replies can be dropped.
+    /// The client has received the replies to all sequence numbers below this one, so those replies can be
+    /// dropped.
     #[prost(uint64, tag = "3")]
     pub lowest_unfinished: u64,
     /// A hash of the request, to detect a different request that reuses the sequence number.
@@ -276,7 +282,8 @@ pub enum Operation {
     /// Revokes a lease.
     #[prost(message, tag = "24")]
     RevokeLease(RevokeLease),
-    /// Expires the leases and waiting lock requests that are due, and counts some existing keys for a new quota.
+    /// Expires the leases and waiting lock requests that are due, and counts some existing keys for a new
+    /// quota.
     #[prost(message, tag = "25")]
     Expire(Expire),
     /// Requests a lock.
@@ -318,8 +325,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns whether the operation's reply may contain values, which take disk space when the reply is recorded.
-    /// Covers only operations that may otherwise need no disk space.
+    /// Returns whether the operation's reply may contain values, which take disk space when the reply is
+    /// recorded. Covers only operations that may otherwise need no disk space.
     fn returns_values(&self) -> bool {
         match self {
             Operation::Delete(delete) => delete.want_previous,
@@ -343,7 +350,8 @@ impl Operation {
             Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) | Operation::PutUser(_) => false,
             Operation::Delete(_)
             | Operation::Clear(_)
-            // Sessions are accepted on a full disk: they are small, limited in number, and a deletion may need one.
+            // Sessions are accepted on a full disk: they are small, limited in number, and a deletion may
+            // need one.
             | Operation::OpenSession(_)
             | Operation::Compact(_)
             | Operation::SetFeatureLevel(_)
@@ -369,9 +377,9 @@ impl Operation {
         )
     }
 
-    /// Returns the lowest feature level at which this operation may enter the log. A new field of an old operation
-    /// raises the level too, because an older build would ignore the field. The exception is a field that no result
-    /// depends on ([`AcquireLock::holder`]).
+    /// Returns the lowest feature level at which this operation may enter the log. A new field of an old
+    /// operation raises the level too, because an older build would ignore the field. The exception is a
+    /// field that no result depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
         match self {
             Operation::PutPrefixRule(PutPrefixRule { rule: Some(rule), .. })
@@ -499,9 +507,9 @@ pub struct Compact {
     /// The oldest revision that remains readable.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Whether the client compacts periodically and relies on the remaining history. If so, the cluster's automatic
-    /// compaction goes only by age for a while, not by revision count. This flag affects only which compactions the
-    /// leader proposes.
+    /// Whether the client compacts periodically and relies on the remaining history. If so, the cluster's
+    /// automatic compaction goes only by age for a while, not by revision count. This flag affects only which
+    /// compactions the leader proposes.
     #[prost(bool, tag = "2")]
     pub is_regular: bool,
 }
@@ -535,7 +543,8 @@ pub struct Reply {
     pub replayed: bool,
 }
 
-/// The outcome of a command. It is recorded for retries, unless it is a rejection ([`CommandResult::is_rejection`]).
+/// The outcome of a command. It is recorded for retries, unless it is a rejection
+/// ([`CommandResult::is_rejection`]).
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum CommandResult {
     /// The key was set.
@@ -634,7 +643,8 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
-    /// Returns whether the command was rejected. A rejected command has no effect, and its retry is evaluated again.
+    /// Returns whether the command was rejected. A rejected command has no effect, and its retry is evaluated
+    /// again.
     pub fn is_rejection(&self) -> bool {
         match self {
             CommandResult::SessionExpired(_)

@@ -43,7 +43,8 @@ pub struct PutPrefixRule {
     pub rule: Option<PrefixRule>,
 }
 
-/// Compacts like [`Compact`](super::Compact), and also discards one prefix's kept history up to the same revision.
+/// Compacts like [`Compact`](super::Compact), and also discards one prefix's kept history up to the same
+/// revision.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct CompactKept {
     /// The [ID](crate::KeptHistory::id) of the kept history.

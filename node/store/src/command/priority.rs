@@ -1,4 +1,5 @@
-//! Priority classes of commands, which decide what an overloaded node still accepts. They do not affect how a command is applied.
+//! Priority classes of commands, which decide what an overloaded node still accepts. They do not affect how a
+//! command is applied.
 
 use prost::Message;
 
@@ -60,7 +61,8 @@ impl Operation {
     }
 }
 
-/// Returns the [`Priority`] of an encoded command. This decodes the command, so call it only once a limit is reached.
+/// Returns the [`Priority`] of an encoded command. This decodes the command, so call it only once a limit is
+/// reached.
 pub fn priority_of(encoded: &[u8]) -> Option<Priority> {
     let body = encoded.get(HEADER_BYTES..).filter(|body| body.len() <= COMMAND_BYTES_MAX);
     body.and_then(|body| Command::decode(body).ok()?.operation?.priority())

@@ -1,4 +1,5 @@
-//! Commands and replies for the HTTP API's transactions and range deletions, which change several keys at one revision.
+//! Commands and replies for the HTTP API's transactions and range deletions, which change several keys at one
+//! revision.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,8 @@ pub const TXN_OPS_MAX: usize = 128;
 /// The number of keys that one batch of a range deletion deletes.
 pub const RANGE_DELETE_KEYS: u32 = 1_000;
 
-/// The approximate maximum size of all keys and values read by one transaction, in bytes. The limit exists because the
-/// reply is kept for retries.
+/// The approximate maximum size of all keys and values read by one transaction, in bytes. The limit exists
+/// because the reply is kept for retries.
 pub const TXN_RESULT_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of items that one read of a range returns.
@@ -21,7 +22,8 @@ pub const TXN_RANGE_ITEMS_MAX: u32 = 1000;
 
 /// A transaction: executes `then` if all conditions hold, otherwise `otherwise`, at one revision.
 ///
-/// Conditions and reads see the state before the transaction, so no read depends on a write of the same transaction.
+/// Conditions and reads see the state before the transaction, so no read depends on a write of the same
+/// transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Txn {
     /// The conditions, all of which must hold. Without conditions, `then` is executed.
@@ -69,7 +71,8 @@ pub struct TxnCondition {
     /// The key, or the name of the lock, that the condition tests.
     #[prost(bytes = "bytes", tag = "1")]
     pub subject: Bytes,
-    /// The test to perform on the key or lock. After decoding, `None` means that this build does not know the test.
+    /// The test to perform on the key or lock. After decoding, `None` means that this build does not know the
+    /// test.
     #[prost(oneof = "TxnTest", tags = "2, 3, 4, 5, 6")]
     pub test: Option<TxnTest>,
 }
@@ -270,9 +273,11 @@ pub struct TxnRejected {
 }
 
 impl Txn {
-    /// Rejects a transaction that is invalid in any state: it is too long, writes a key twice or has an unknown part.
+    /// Rejects a transaction that is invalid in any state: it is too long, writes a key twice or has an
+    /// unknown part.
     ///
-    /// The error messages are part of the reply, and so of the state digest. Changing them would make nodes diverge.
+    /// The error messages are part of the reply, and so of the state digest. Changing them would make nodes
+    /// diverge.
     pub fn check(&self) -> Result<(), TxnRejected> {
         let reject = |path: String, why: &str| Err(TxnRejected { path, why: why.to_owned() });
         if self.conditions.len() > TXN_OPS_MAX {

@@ -1,7 +1,7 @@
 //! The frozen overlay (memtable), and the count of keys across overlays.
 //!
-//! A blind put does not read the previous value, so it counts an unknown key as new. These guesses are verified when an
-//! exact count is needed: by a flush, or by a clear (delete-all).
+//! A blind put does not read the previous value, so it counts an unknown key as new. These guesses are
+//! verified when an exact count is needed: by a flush, or by a clear (delete-all).
 
 use std::sync::Arc;
 
@@ -40,7 +40,8 @@ pub(crate) struct Frozen {
 /// The effect of an overlay (memtable) on the number of keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct KeyCountDelta {
-    /// Keys created minus keys deleted. A put that did not look up whether its key existed counts as a creation.
+    /// Keys created minus keys deleted. A put that did not look up whether its key existed counts as a
+    /// creation.
     pub(crate) delta: i64,
     has_clear: bool,
 }
@@ -56,8 +57,8 @@ impl KeyCountDelta {
         self.has_clear
     }
 
-    /// Returns the number of keys including this memtable, given the number in older layers and the number of keys that
-    /// were wrongly assumed to be new.
+    /// Returns the number of keys including this memtable, given the number in older layers and the number of
+    /// keys that were wrongly assumed to be new.
     pub(crate) fn apply_to(self, beneath: u64, wrong_guesses: u64) -> u64 {
         let (beneath, wrong) = if self.has_clear { (0, 0) } else { (beneath, wrong_guesses) };
         let count = i128::from(beneath) + i128::from(self.delta) - i128::from(wrong);

@@ -1,11 +1,11 @@
 //! The flush: writes a frozen overlay (memtable) to the row store in one sorted ingestion.
 //!
-//! The flush runs on its own thread, in parallel with the writer and the readers. It computes the version counters that
-//! blind puts (puts without a read) deferred, makes the key count exact, and [sweeps](sweep) some of the rows that
-//! compaction has made unreadable.
+//! The flush runs on its own thread, in parallel with the writer and the readers. It computes the version
+//! counters that blind puts (puts without a read) deferred, makes the key count exact, and [sweeps](sweep)
+//! some of the rows that compaction has made unreadable.
 //!
-//! Everything is written atomically, including the applied index. After a crash, the row store is therefore at the old
-//! or the new index, and replaying the log from either gives the same result.
+//! Everything is written atomically, including the applied index. After a crash, the row store is therefore
+//! at the old or the new index, and replaying the log from either gives the same result.
 
 pub(crate) mod frozen;
 pub(crate) mod progress;
@@ -70,11 +70,11 @@ impl FlushJob {
         self.frozen.position.applied_index
     }
 
-    /// Writes the overlay (memtable) durably, and returns the row store's new applied index. Does nothing if a snapshot
-    /// has replaced the store's state in the meantime.
+    /// Writes the overlay (memtable) durably, and returns the row store's new applied index. Does nothing if
+    /// a snapshot has replaced the store's state in the meantime.
     ///
-    /// If the disk is full ([`StoreError::is_disk_full`]), nothing is written, and the job must be run again later. Any
-    /// other failure is not retried.
+    /// If the disk is full ([`StoreError::is_disk_full`]), nothing is written, and the job must be run again
+    /// later. Any other failure is not retried.
     pub fn run(&self) -> Result<u64, StoreError> {
         drop(self.retired.take());
         if let Some(mut run) = self.frozen.progress.begin() {
@@ -91,8 +91,8 @@ impl FlushJob {
         Ok(self.index())
     }
 
-    /// Checks for free space before the flush writes, so that a failing flush does not take the last free space from
-    /// the log.
+    /// Checks for free space before the flush writes, so that a failing flush does not take the last free
+    /// space from the log.
     fn check_free_space(&self) -> Result<(), RowStoreError> {
         let free = self.row_store.free_bytes()?;
         // Small values are written twice: with their keys and in history.
@@ -106,7 +106,8 @@ impl FlushJob {
 
     fn write(&self) -> Result<Durable, StoreError> {
         self.check_free_space()?;
-        // Take the row store snapshot only now: a flush that waits for disk space must not pin obsolete files.
+        // Take the row store snapshot only now: a flush that waits for disk space must not pin obsolete
+        // files.
         let beneath = &*self.row_store.snapshot();
         let changes = self.resolve(beneath)?;
         // Remove garbage rows at least as fast as new rows arrive, or the history on disk would keep growing.
@@ -134,7 +135,8 @@ impl FlushJob {
         let keyspace = changes.keys.iter().map(KeyChange::row).chain(history);
         let mut rows = Merge { keyspace: keyspace.peekable(), system: system.into_iter().peekable() };
         self.row_store.ingest(&mut rows)?;
-        // The flushed rows are already in the row store, so the flush must not be retried if a later step fails.
+        // The flushed rows are already in the row store, so the flush must not be retried if a later step
+        // fails.
         self.row_store.persist().map_err(|error| RowStoreError { kind: FailureKind::Other, ..error })?;
         // While any journal has entries, rows below the clear may still be read.
         if let Some((clear, _)) = &durable.sweep.clear
@@ -356,8 +358,8 @@ impl HistoryChange<'_> {
     }
 }
 
-/// Merges two sorted streams of rows. For equal keys, `keyspace` wins, so that garbage collection (the sweep) cannot
-/// delete a row that is being rewritten.
+/// Merges two sorted streams of rows. For equal keys, `keyspace` wins, so that garbage collection (the sweep)
+/// cannot delete a row that is being rewritten.
 struct Merge<L: Iterator<Item = Change>, S: Iterator<Item = Change>> {
     keyspace: Peekable<L>,
     system: Peekable<S>,

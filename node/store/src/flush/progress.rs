@@ -16,8 +16,8 @@ pub(super) enum Stage {
     #[default]
     Waiting,
     Running,
-    /// The flush has ended with this new durable state, or with `None` if it failed. The writer does not read this
-    /// state back from the row store, because that could block on an fsync.
+    /// The flush has ended with this new durable state, or with `None` if it failed. The writer does not read
+    /// this state back from the row store, because that could block on an fsync.
     Ended(Option<Box<Durable>>),
     /// The flush must not run, because a received snapshot is replacing the store's state.
     Abandoned,
@@ -40,8 +40,8 @@ impl Progress {
         Some(RunGuard { progress: self, ended: Stage::Ended(None) })
     }
 
-    /// Calls `action` if the flush has not started, or is waiting for disk space. The flush cannot start during the
-    /// call.
+    /// Calls `action` if the flush has not started, or is waiting for disk space. The flush cannot start
+    /// during the call.
     pub(crate) fn if_waiting<T>(&self, action: impl FnOnce() -> T) -> Option<T> {
         let stage = self.lock();
         matches!(*stage, Stage::Waiting).then(action)
@@ -60,7 +60,8 @@ impl Progress {
         matches!(*self.lock(), Stage::Ended(None))
     }
 
-    /// Cancels the flush, or waits for it if it is running. Afterwards, the job no longer accesses the row store.
+    /// Cancels the flush, or waits for it if it is running. Afterwards, the job no longer accesses the row
+    /// store.
     pub(crate) fn abandon(&self) {
         let mut stage = self.lock();
         self.ended.wait_while(&mut stage, |stage| matches!(stage, Stage::Running));
@@ -70,7 +71,8 @@ impl Progress {
     }
 }
 
-/// A guard for a running flush. The flush counts as failed unless another result is set, so a panic is a failure too.
+/// A guard for a running flush. The flush counts as failed unless another result is set, so a panic is a
+/// failure too.
 pub(super) struct RunGuard<'a> {
     progress: &'a Progress,
     pub(super) ended: Stage,

@@ -1,13 +1,13 @@
 //! The sweep: incremental garbage collection of the rows that compaction has made unreadable.
 //!
-//! After a compaction to `C`, every revision from `C` on is readable. So for each key, all changes above `C` must stay,
-//! as must its newest change at or below `C` if the key exists at `C`. The rest can be removed:
+//! After a compaction to `C`, every revision from `C` on is readable. So for each key, all changes above `C`
+//! must stay, as must its newest change at or below `C` if the key exists at `C`. The rest can be removed:
 //! - A change at `r <= C` makes the key's previous change unreadable, and also itself if it is a deletion.
 //! - A clear at `r <= C` makes all older changes unreadable.
 //!
-//! The first kind is found by scanning history in revision order. The second is found by scanning all keys once for the
-//! newest clear at or below `C`. The meta row records the progress of both scans. They cover only the row store: the
-//! frozen overlay's changes are swept by a later flush.
+//! The first kind is found by scanning history in revision order. The second is found by scanning all keys
+//! once for the newest clear at or below `C`. The meta row records the progress of both scans. They cover
+//! only the row store: the frozen overlay's changes are swept by a later flush.
 //!
 //! For a [kept] prefix, its floor takes the place of `C`.
 
@@ -72,8 +72,8 @@ pub(crate) fn plan(
     sweeper.choose_clear(durable.position.last_clear, reachable)?;
     if let Some((clear, cursor)) = sweeper.plan.done.clear.take() {
         sweeper.scan_keys(clear, cursor, budget)?;
-        // A newer clear (delete-all) may be compacted by now. If so, the recorded progress must show that garbage
-        // remains.
+        // A newer clear (delete-all) may be compacted by now. If so, the recorded progress must show that
+        // garbage remains.
         sweeper.choose_clear(durable.position.last_clear, reachable)?;
     }
     Ok(sweeper.plan)
@@ -90,12 +90,13 @@ struct Sweeper<'a> {
 }
 
 impl Sweeper<'_> {
-    /// Returns the clears (delete-all) from the newest one at or below `revision` up to `last`. The first is 0 if there is no such clear.
+    /// Returns the clears (delete-all) from the newest one at or below `revision` up to `last`. The first is
+    /// 0 if there is no such clear.
     fn clears(&self, revision: u64, last: u64) -> Result<Vec<u64>, StoreError> {
         let mut clears = vec![last];
         while let Some(&clear) = clears.last().filter(|clear| **clear > revision) {
-            // Every clear above a readable revision still has its history row, because only a later clear at or below the lowest
-            // such revision removes that row.
+            // Every clear above a readable revision still has its history row, because only a later clear at
+            // or below the lowest such revision removes that row.
             let missing = || StoreError::corrupt(format!("the clear at revision {clear} is missing"));
             clears.push(layers::history_row(self.row_store, clear)?.ok_or_else(missing)?.previous);
         }
@@ -103,8 +104,9 @@ impl Sweeper<'_> {
         Ok(clears)
     }
 
-    /// Starts to remove the rows hidden by the newest clear (delete-all) at or below `reachable`. History up to that
-    /// revision must have been swept first, because removing a change loses the link to its predecessor.
+    /// Starts to remove the rows hidden by the newest clear (delete-all) at or below `reachable`. History up
+    /// to that revision must have been swept first, because removing a change loses the link to its
+    /// predecessor.
     fn choose_clear(&mut self, last_clear: u64, reachable: u64) -> Result<(), StoreError> {
         if self.plan.done.clear.is_none() && self.plan.done.swept == reachable {
             let clear = self.clears(reachable, last_clear)?[0];

@@ -1,6 +1,7 @@
 //! A summary of the durable state, which is stored in the row store's metadata row.
 //!
-//! Invariants: `sweep.swept <= position.compacted`, and the durable state is never ahead of the applied state.
+//! Invariants: `sweep.swept <= position.compacted`, and the durable state is never ahead of the applied
+//! state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,15 +14,16 @@ use crate::error::StoreError;
 use crate::level::FEATURE_LEVEL;
 use crate::position::Position;
 
-/// The progress of the sweep (garbage collection of compacted rows). It is local to a node, and not part of the state
-/// digest.
+/// The progress of the sweep (garbage collection of compacted rows). It is local to a node, and not part of
+/// the state digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Sweep {
     /// Garbage collection has removed all rows that were superseded by changes up to this revision.
     pub(crate) swept: u64,
     /// The rows hidden by the clear (delete-all) at this revision, and by earlier clears, have been removed.
     pub(crate) clear_swept: u64,
-    /// The revision of the clear (delete-all) whose hidden rows are being removed, and the key at which to continue.
+    /// The revision of the clear (delete-all) whose hidden rows are being removed, and the key at which to
+    /// continue.
     pub(crate) clear: Option<(u64, Bytes)>,
     /// The journals that are not empty, by ID.
     pub(crate) journals: BTreeMap<u64, JournalState>,

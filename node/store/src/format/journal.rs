@@ -1,9 +1,11 @@
 //! The *journal* of a kept prefix: the compacted changes whose garbage the sweep has spared.
 //!
-//! The history rows themselves stay where they are. The journal lets readers find them among the remains of other keys, has their
-//! stamps, and tells a later sweep which rows to remove. Like the sweep, it is local to a node.
+//! The history rows themselves stay where they are. The journal lets readers find them among the remains of
+//! other keys, has their stamps, and tells a later sweep which rows to remove. Like the sweep, it is local to
+//! a node.
 //!
-//! Invariant: a journal has every change of its prefix, and every clear, above the floor and up to the swept revision.
+//! Invariant: a journal has every change of its prefix, and every clear, above the floor and up to the swept
+//! revision.
 
 use std::ops::{Bound, RangeInclusive};
 

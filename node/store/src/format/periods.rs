@@ -1,4 +1,5 @@
-//! A coarse, durable record of the history's age and size, from which the leader derives how much history to keep.
+//! A coarse, durable record of the history's age and size, from which the leader derives how much history to
+//! keep.
 
 use crate::config::StoreConfig;
 use std::sync::Arc;

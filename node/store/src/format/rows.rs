@@ -1,7 +1,7 @@
 //! The schema of the rows in the row store.
 //!
-//! One ordered map holds all tables, distinguished by the first byte of the key, so that one ingestion changes all of
-//! them atomically. In order:
+//! One ordered map holds all tables, distinguished by the first byte of the key, so that one ingestion
+//! changes all of them atomically. In order:
 //!
 //! | key | row | meaning |
 //! | --- | --- | --- |
@@ -25,9 +25,9 @@
 //! | `x` name | `User` | a user |
 //! | `y` prefix, `z` folder | [`Footprint`](crate::Footprint) | the use of a quota |
 //!
-//! The newest change is stored under the plain key instead of key and revision. Reads and flushes therefore need only
-//! point lookups, and a Bloom filter rules out absent keys. A key's history is a version chain: each change contains
-//! the revision of its predecessor ([`HistoryRow::previous`]).
+//! The newest change is stored under the plain key instead of key and revision. Reads and flushes therefore
+//! need only point lookups, and a Bloom filter rules out absent keys. A key's history is a version chain:
+//! each change contains the revision of its predecessor ([`HistoryRow::previous`]).
 //!
 //! Numbers in keys are big endian, so that they sort correctly.
 
@@ -128,8 +128,8 @@ pub(crate) fn number_key(table: u8, number: u64) -> Bytes {
     row_key(table, &number.to_be_bytes())
 }
 
-/// Returns the row key of a change in the history table. The row key includes the changed key only if several keys
-/// changed at that revision.
+/// Returns the row key of a change in the history table. The row key includes the changed key only if several
+/// keys changed at that revision.
 pub(crate) fn history_key(at: ChangeAt, key: &[u8]) -> Bytes {
     let mut row = BytesMut::with_capacity(9 + key.len());
     row.put_u8(TABLE_HISTORY);
@@ -232,9 +232,9 @@ pub(crate) struct HistoryRow {
     /// The number of changes since the key's creation.
     #[prost(uint64, tag = "4")]
     pub(crate) version: u64,
-    /// The revision of the key's previous change, even if that was a deletion or was cleared since. For a clear
-    /// (delete-all): the revision of the previous clear. 0: none. The row of the previous change may have been
-    /// compacted away.
+    /// The revision of the key's previous change, even if that was a deletion or was cleared since. For a
+    /// clear (delete-all): the revision of the previous clear. 0: none. The row of the previous change may
+    /// have been compacted away.
     #[prost(uint64, tag = "5")]
     pub(crate) previous: u64,
     /// The content type of a raw value, or `None` for JSON.
@@ -296,7 +296,8 @@ pub(crate) struct SessionRow {
     /// The cluster time of the session's last request, in milliseconds.
     #[prost(uint64, tag = "1")]
     pub(crate) used_ms: u64,
-    /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence number.
+    /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence
+    /// number.
     #[prost(uint64, tag = "2")]
     pub(crate) lowest_unfinished: u64,
     /// The name of the caller that opened the session, or empty if it was anonymous.

@@ -1,4 +1,5 @@
-//! Stamps, which are the times and authors of revisions, and their encoding in blocks of two to four bytes per revision.
+//! Stamps, which are the times and authors of revisions, and their encoding in blocks of two to four bytes
+//! per revision.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

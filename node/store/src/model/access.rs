@@ -24,7 +24,8 @@ pub struct ModelToken {
     pub added_at: u64,
 }
 
-/// A permission and the key range on which it is required. Without a range, having the permission on any key is enough.
+/// A permission and the key range on which it is required. Without a range, having the permission on any key
+/// is enough.
 type Need = (Permission, Option<(Bytes, Option<Bytes>)>);
 
 /// Returns the built-in roles.
@@ -84,8 +85,8 @@ impl Model {
         self.users.iter().any(|(user, content)| user == name && content.password_id() == id)
     }
 
-    /// Returns the first permission that the caller lacks on the keys and locks that ending a lease or lock would
-    /// delete or release.
+    /// Returns the first permission that the caller lacks on the keys and locks that ending a lease or lock
+    /// would delete or release.
     pub(super) fn missing_for_effects(&self, command: &Command) -> Option<Forbidden> {
         let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
         let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));

@@ -26,8 +26,8 @@ pub struct ModelLease {
     pub ended: bool,
     /// The name of the caller that owns the lease, or empty if the lease has no owner yet.
     pub owner: String,
-    /// The lease's keys, with the revisions at which they were attached. A later clear (delete-all) makes an attachment
-    /// stale.
+    /// The lease's keys, with the revisions at which they were attached. A later clear (delete-all) makes an
+    /// attachment stale.
     pub keys: BTreeMap<Bytes, u64>,
 }
 
@@ -171,8 +171,8 @@ impl Model {
         CommandResult::Expired(Expired { ended: ended.len() as u64, deleted, revision: self.revision })
     }
 
-    /// Returns the first lease or lock request of a `wanted` owner whose deadline has passed: whether it is a lock request, its
-    /// number and its owner.
+    /// Returns the first lease or lock request of a `wanted` owner whose deadline has passed: whether it is a
+    /// lock request, its number and its owner.
     fn first_due(&self, wanted: impl Fn(&String) -> bool) -> Option<(bool, u64, String)> {
         let leases =
             self.leases.iter().map(|(number, lease)| (lease.deadline_ms, false, *number, &lease.owner));

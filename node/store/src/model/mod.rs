@@ -1,7 +1,8 @@
-//! The reference model: an executable specification of the store, used as the oracle by tests and the simulator.
+//! The reference model: an executable specification of the store, used as the oracle by tests and the
+//! simulator.
 //!
-//! It keeps everything in plain ordered maps, and favours clarity over speed. It shares only the commands and a few
-//! pure functions with the store. This module needs the `model` feature.
+//! It keeps everything in plain ordered maps, and favours clarity over speed. It shares only the commands and
+//! a few pure functions with the store. This module needs the `model` feature.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +89,8 @@ pub struct ModelSession {
     pub owner: String,
     /// The time of the session's last request, in milliseconds of cluster time.
     pub used_ms: u64,
-    /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence number.
+    /// The highest `lowest_unfinished` so far: the client has acknowledged all replies below this sequence
+    /// number.
     pub lowest_unfinished: u64,
     /// Recorded replies by sequence number.
     pub replies: BTreeMap<u64, Recorded>,

@@ -75,7 +75,8 @@ impl Model {
         (bytes as u64 >= max).then_some(CommandResult::LimitReached(LimitReached { limit: limit as i32 }))
     }
 
-    /// Returns whether a caller may add the reply to an operation to these replies, each of which comes with its owner.
+    /// Returns whether a caller may add the reply to an operation to these replies, each of which comes with
+    /// its owner.
     pub(super) fn may_record<'a>(
         &self,
         replies: impl Iterator<Item = (&'a str, &'a Recorded)> + Clone,

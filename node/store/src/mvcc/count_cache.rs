@@ -1,9 +1,9 @@
 //! A cache of the number of keys in recently read ranges. It also serves stores and revisions that the
 //! [key index](super::key_index) does not cover.
 //!
-//! Every page of a range read reports the range's total count, and counting a million keys takes a second. A cached
-//! count is advanced to a later revision by replaying the changes in between, as long as the overlays (memtables) and
-//! the history index have them.
+//! Every page of a range read reports the range's total count, and counting a million keys takes a second. A
+//! cached count is advanced to a later revision by replaying the changes in between, as long as the overlays
+//! (memtables) and the history index have them.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -56,8 +56,8 @@ impl CountCache {
         let mut all = self.0.lock();
         all.retain(|cached| cached.span != span || cached.revision > revision);
         if all.len() >= RANGES_MAX {
-            // Each page of a paginated read adds the rest of its range, which starts just after a key. Evict those
-            // ranges first, so that one long read does not displace all other counts.
+            // Each page of a paginated read adds the rest of its range, which starts just after a key. Evict
+            // those ranges first, so that one long read does not displace all other counts.
             let is_rest = |cached: &CachedCount| cached.span.start.ends_with(&[0]);
             let oldest_rest = all.iter().take(RANGES_MAX / 2).position(is_rest);
             all.remove(oldest_rest.unwrap_or(0));
@@ -69,8 +69,8 @@ impl CountCache {
     }
 }
 
-/// Returns how the flushed changes at these revisions altered the number of keys in a range. Returns `None` if they
-/// include a clear (delete-all), or are not all in the history index.
+/// Returns how the flushed changes at these revisions altered the number of keys in a range. Returns `None`
+/// if they include a clear (delete-all), or are not all in the history index.
 fn flushed_delta(layers: &Layers, span: &Span, revisions: RangeInclusive<u64>) -> Option<i64> {
     let ((mut first, last), mut delta) = (revisions.into_inner(), 0);
     while first <= last {
@@ -84,8 +84,8 @@ fn flushed_delta(layers: &Layers, span: &Span, revisions: RangeInclusive<u64>) -
     Some(delta)
 }
 
-/// Returns how the changes in the overlays (memtables) up to `revision` altered a cached count. Returns `None` if they
-/// include a clear (delete-all), or if counting again is cheaper.
+/// Returns how the changes in the overlays (memtables) up to `revision` altered a cached count. Returns
+/// `None` if they include a clear (delete-all), or if counting again is cheaper.
 fn unflushed_delta(layers: &Layers, cached: &CachedCount, revision: u64) -> Result<Option<i64>, StoreError> {
     let changes =
         layers.overlays().flat_map(|overlay| overlay.changes_for(cached.span.keys(), cached.revision));

@@ -1,11 +1,12 @@
 //! An in-memory index of the flushed history: which key changed at which revision, without the values.
 //!
-//! The history table is ordered by revision, and its rows contain the values. Without this index, finding the changes
-//! of a few keys would read the values of all keys, and following a version chain would read every version.
+//! The history table is ordered by revision, and its rows contain the values. Without this index, finding the
+//! changes of a few keys would read the values of all keys, and following a version chain would read every
+//! version.
 //!
-//! The index is a cache of [`Segment`]s, each of which lists all changes in a range of revisions. Every flush adds one.
-//! After a restart or an eviction, the first reader that needs a segment loads it for all others. A change is
-//! immutable, so a segment is valid for every view that can read its revisions.
+//! The index is a cache of [`Segment`]s, each of which lists all changes in a range of revisions. Every flush
+//! adds one. After a restart or an eviction, the first reader that needs a segment loads it for all others. A
+//! change is immutable, so a segment is valid for every view that can read its revisions.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
@@ -30,7 +31,8 @@ pub(crate) struct HistoryIndex {
     segments: Mutex<Segments>,
     /// Held while a segment is loaded, so that concurrent readers load it only once.
     loading: Mutex<()>,
-    /// The cost of the lookups that the index could not serve since it last loaded a segment for them, in bytes.
+    /// The cost of the lookups that the index could not serve since it last loaded a segment for them, in
+    /// bytes.
     missed_bytes: AtomicUsize,
 }
 
@@ -49,8 +51,8 @@ pub(crate) struct Segment {
     entries: Vec<Entry>,
     /// The keys of all entries, concatenated.
     keys: Vec<u8>,
-    /// The positions in `entries`, ordered by key and then by revision. Sorted on first use, because most segments are
-    /// never read.
+    /// The positions in `entries`, ordered by key and then by revision. Sorted on first use, because most
+    /// segments are never read.
     by_key: OnceLock<Vec<u32>>,
 }
 
@@ -92,8 +94,8 @@ impl HistoryIndex {
         segment.revisions.contains(&revision).then(|| Arc::clone(segment))
     }
 
-    /// Returns the segment that contains the first of `flushed`, and loads it if necessary. `row_store` must have all
-    /// changes at these revisions.
+    /// Returns the segment that contains the first of `flushed`, and loads it if necessary. `row_store` must
+    /// have all changes at these revisions.
     pub(crate) fn get_or_load(
         &self,
         row_store: &dyn RowSnapshot,
@@ -106,7 +108,8 @@ impl HistoryIndex {
         self.get(*flushed.start()).map_or_else(|| self.load(row_store, flushed), Ok)
     }
 
-    /// Loads a segment from the first of `flushed`, up to the next segment at most. The caller holds `loading`.
+    /// Loads a segment from the first of `flushed`, up to the next segment at most. The caller holds
+    /// `loading`.
     fn load(
         &self,
         row_store: &dyn RowSnapshot,
@@ -118,9 +121,10 @@ impl HistoryIndex {
         Ok(self.insert(Segment::load(row_store, first..=last)?))
     }
 
-    /// Records that a version chain was followed through a history row of `row_bytes` bytes, on the way through the
-    /// `flushed` revisions. Once such lookups have cost as much as loading a segment, loads the first missing segment of
-    /// these revisions. A reader thus spends at most twice as much as it would without the index.
+    /// Records that a version chain was followed through a history row of `row_bytes` bytes, on the way
+    /// through the `flushed` revisions. Once such lookups have cost as much as loading a segment, loads the
+    /// first missing segment of these revisions. A reader thus spends at most twice as much as it would
+    /// without the index.
     pub(crate) fn record_miss(
         &self,
         row_store: &dyn RowSnapshot,
@@ -131,7 +135,8 @@ impl HistoryIndex {
         if self.missed_bytes.fetch_add(cost, Ordering::Relaxed) + cost < LOAD_BYTES {
             return Ok(());
         }
-        // This load is optional, and the caller may be applying a log entry, so do not wait for other readers.
+        // This load is optional, and the caller may be applying a log entry, so do not wait for other
+        // readers.
         let Some(_loading) = self.loading.try_lock() else { return Ok(()) };
         self.missed_bytes.store(0, Ordering::Relaxed);
         let (mut first, last) = flushed.into_inner();
@@ -144,7 +149,8 @@ impl HistoryIndex {
         Ok(())
     }
 
-    /// Adds a segment, and evicts the segments that were added first until the index is within its memory limit.
+    /// Adds a segment, and evicts the segments that were added first until the index is within its memory
+    /// limit.
     pub(crate) fn insert(&self, mut segment: Segment) -> Arc<Segment> {
         segment.entries.shrink_to_fit();
         segment.keys.shrink_to_fit();
@@ -185,12 +191,14 @@ impl Segments {
 }
 
 impl Segment {
-    /// Creates a segment without changes. The caller must [push](Segment::push) every change at these revisions.
+    /// Creates a segment without changes. The caller must [push](Segment::push) every change at these
+    /// revisions.
     pub(crate) fn new(revisions: RangeInclusive<u64>) -> Segment {
         Segment { revisions, entries: Vec::new(), keys: Vec::new(), by_key: OnceLock::new() }
     }
 
-    /// Reads the history table from the first of `revisions`, until the last of them or for about [`LOAD_BYTES`].
+    /// Reads the history table from the first of `revisions`, until the last of them or for about
+    /// [`LOAD_BYTES`].
     fn load(row_store: &dyn RowSnapshot, revisions: RangeInclusive<u64>) -> Result<Segment, StoreError> {
         let start = rows::number_key(TABLE_HISTORY, *revisions.start());
         let end = rows::number_key(TABLE_HISTORY, revisions.end() + 1);
@@ -244,8 +252,8 @@ impl Segment {
         &self.keys[entry.key.start as usize..entry.key.end as usize]
     }
 
-    /// Returns the change that precedes the segment's oldest change of `key` above `revision`, or `None` if the segment
-    /// has no change of `key` above `revision`.
+    /// Returns the change that precedes the segment's oldest change of `key` above `revision`, or `None` if
+    /// the segment has no change of `key` above `revision`.
     pub(crate) fn before_changes_above(&self, key: &[u8], revision: u64) -> Option<ChangeAt> {
         let first = self.partition_point(|entry| (self.key(entry), entry.revision) <= (key, revision));
         let entry = self.entry(*self.by_key().get(first)?);
@@ -258,7 +266,8 @@ impl Segment {
         self.positions_of(keys).len() > self.entries.len() / 2
     }
 
-    /// Returns the changes to the keys in a range and all clears (delete-all), ordered by key and then by revision.
+    /// Returns the changes to the keys in a range and all clears (delete-all), ordered by key and then by
+    /// revision.
     pub(crate) fn changes_in(&self, keys: KeyRange<'_>) -> impl Iterator<Item = &Entry> {
         let clears = &self.by_key()[..self.partition_point(|entry| entry.key.is_empty())];
         clears.iter().chain(self.positions_of(keys)).map(|position| self.entry(*position))

@@ -21,7 +21,8 @@ const WASTE_MAX: usize = 131_072;
 const SHARED_BYTES_PER_ROW: usize = 128 << 10;
 
 impl KeyIndex {
-    /// Returns the table at `point`, if it exists or is worth deriving. `waste` is the number of rows that it would save the caller.
+    /// Returns the table at `point`, if it exists or is worth deriving. `waste` is the number of rows that it
+    /// would save the caller.
     pub(crate) fn table_at(
         &self,
         layers: &Layers,
@@ -65,7 +66,8 @@ impl KeyIndex {
         Ok(Some(table))
     }
 
-    /// Derives the table at `point`. Returns `None` if the changes in between are not in memory or exceed `budget`.
+    /// Derives the table at `point`. Returns `None` if the changes in between are not in memory or exceed
+    /// `budget`.
     fn derive(
         &self,
         layers: &Layers,
@@ -102,7 +104,8 @@ impl KeyIndex {
         Ok(Some(from.clone().with(point, keys.into_iter().zip(rows))))
     }
 
-    /// Returns whether the base table is missing or has missed a flush, although `live_keys` keys would probably fit.
+    /// Returns whether the base table is missing or has missed a flush, although `live_keys` keys would
+    /// probably fit.
     pub(crate) fn needs_building(&self, layers: &Layers, live_keys: u64) -> bool {
         let tables = self.tables();
         let keys_max = tables.overflowed_at.map_or(BYTES_MAX / ENTRY_BYTES_MIN, |keys| keys / 4 * 3);

@@ -1,8 +1,9 @@
 //! An in-memory index of the existing keys, with which counts and scans skip values and deleted keys.
 //!
-//! Each flush advances the *base* [`KeyTable`], so applying a write costs nothing. Readers derive the table for their
-//! revision from the nearest one, once plain scans have wasted as much work as that takes. The keys at a revision never
-//! change, so a table is valid for every view. Without the index, all reads give the same results.
+//! Each flush advances the *base* [`KeyTable`], so applying a write costs nothing. Readers derive the table
+//! for their revision from the nearest one, once plain scans have wasted as much work as that takes. The keys
+//! at a revision never change, so a table is valid for every view. Without the index, all reads give the same
+//! results.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;

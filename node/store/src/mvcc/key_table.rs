@@ -1,7 +1,7 @@
 //! An immutable, sorted table of the keys that exist at one revision, without their values.
 //!
-//! Keys are addressed by rank, so a count is the difference of two binary searches. The table for another revision shares
-//! all leaves in which no key has changed.
+//! Keys are addressed by rank, so a count is the difference of two binary searches. The table for another
+//! revision shares all leaves in which no key has changed.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -88,8 +88,8 @@ impl KeyTable {
         Ok((leaf.data.slice_ref(key), rows::decode(key, leaf.data.slice_ref(row))?))
     }
 
-    /// Returns the table at `point`, given the keys that differ in ascending order. `None` removes a key. The old leaves are dropped
-    /// along the way, so that the new ones can reuse their memory.
+    /// Returns the table at `point`, given the keys that differ in ascending order. `None` removes a key. The
+    /// old leaves are dropped along the way, so that the new ones can reuse their memory.
     pub(crate) fn with<'a>(
         mut self,
         point: ReadPoint,

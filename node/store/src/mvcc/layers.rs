@@ -1,7 +1,7 @@
 //! Point lookups through the layers: active overlay (memtable), frozen overlay, row store.
 //!
-//! Invariant: every change in the active overlay is newer than all changes in the frozen overlay, and those are newer
-//! than all changes in the row store. So the first layer that contains a key has its newest change.
+//! Invariant: every change in the active overlay is newer than all changes in the frozen overlay, and those
+//! are newer than all changes in the row store. So the first layer that contains a key has its newest change.
 
 use std::sync::{Arc, LazyLock};
 
@@ -66,7 +66,8 @@ pub(crate) struct Resolved {
 }
 
 impl Values {
-    /// Converts a flag that says whether a read returns values: `Wanted` if it is set, and `LeftOut` otherwise.
+    /// Converts a flag that says whether a read returns values: `Wanted` if it is set, and `LeftOut`
+    /// otherwise.
     pub(crate) fn if_wanted(wanted: bool) -> Values {
         if wanted { Values::Wanted } else { Values::LeftOut }
     }
@@ -129,8 +130,8 @@ impl Resolved {
 }
 
 impl Layers {
-    /// Returns the newest change of `key` at or below `revision`, which must not be older than the row store's
-    /// revision. For older revisions, use [`Layers::at`].
+    /// Returns the newest change of `key` at or below `revision`, which must not be older than the row
+    /// store's revision. For older revisions, use [`Layers::at`].
     pub(crate) fn newest(
         &self,
         key: &[u8],
@@ -148,8 +149,8 @@ impl Layers {
         resolve_key_row(&*self.row_store, key, row, values).map(Some)
     }
 
-    /// Returns the newest change of `key` at or below `revision`, which must not be compacted. Returns `None` if there
-    /// is no such change, or if it was a tombstone that has been swept.
+    /// Returns the newest change of `key` at or below `revision`, which must not be compacted. Returns `None`
+    /// if there is no such change, or if it was a tombstone that has been swept.
     pub(crate) fn at(
         &self,
         key: &[u8],
@@ -166,7 +167,8 @@ impl Layers {
         self.flushed_at(key, row, revision, values)
     }
 
-    /// Returns the newest flushed change of `key` at or below `revision`, given the key's row in the row store.
+    /// Returns the newest flushed change of `key` at or below `revision`, given the key's row in the row
+    /// store.
     pub(crate) fn flushed_at(
         &self,
         key: &[u8],
@@ -195,7 +197,8 @@ impl Layers {
         change_at(row_store, key, at, values)
     }
 
-    /// Returns the last revision, up to `newest`, that is in the row store rather than in the overlays (memtables).
+    /// Returns the last revision, up to `newest`, that is in the row store rather than in the overlays
+    /// (memtables).
     pub(crate) fn flushed_through(&self, newest: u64) -> u64 {
         let first = self.overlays().find_map(Overlay::first_revision);
         first.map_or(newest, |first| newest.min(first - 1))
@@ -221,7 +224,8 @@ impl Layers {
         resolve_key_row(&*self.row_store, key, row, values)
     }
 
-    /// Returns the revision of the newest change in any layer. It grows while the active memtable is being written.
+    /// Returns the revision of the newest change in any layer. It grows while the active memtable is being
+    /// written.
     pub(crate) fn last_revision(&self) -> u64 {
         self.overlays().filter_map(Overlay::last_revision).fold(self.flushed_revision, u64::max)
     }
@@ -231,8 +235,8 @@ impl Layers {
         self.frozen.as_deref().into_iter().chain([&*self.active])
     }
 
-    /// Returns the revision of the newest clear (delete-all) at or below `revision`, or 0 if there is none. `revision`
-    /// must not be compacted, and `last` is the newest clear overall.
+    /// Returns the revision of the newest clear (delete-all) at or below `revision`, or 0 if there is none.
+    /// `revision` must not be compacted, and `last` is the newest clear overall.
     pub(crate) fn clear_at(&self, last: u64, revision: u64) -> Result<u64, StoreError> {
         let mut clear = last;
         while clear > revision {
@@ -251,7 +255,8 @@ impl Layers {
         Ok(ClearChange { revision, deleted: row.create_revision, previous: row.previous })
     }
 
-    /// Returns the newest change of `key` in the layers older than the active memtable, possibly without its value.
+    /// Returns the newest change of `key` in the layers older than the active memtable, possibly without its
+    /// value.
     pub(crate) fn newest_beneath(&self, key: &[u8]) -> Result<Option<KeyRow>, StoreError> {
         self.newest_frozen_or(key, || newest_in_row_store(&*self.row_store, key))
     }
@@ -281,8 +286,8 @@ pub(crate) fn newest_in_row_store(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// Converts a key's row into a complete change. Fetches the value from the history table if it is wanted and not stored
-/// inline.
+/// Converts a key's row into a complete change. Fetches the value from the history table if it is wanted and
+/// not stored inline.
 pub(crate) fn resolve_key_row(
     row_store: &dyn RowSnapshot,
     key: &[u8],
@@ -298,8 +303,8 @@ pub(crate) fn resolve_key_row(
         }
         (None, _) => match change_row(row_store, row.at(), key)? {
             Some(change) => change.value,
-            // After a clear (delete-all), the row store may drop the key's history before the key's row is removed
-            // (`RowStore::abandon`).
+            // After a clear (delete-all), the row store may drop the key's history before the key's row is
+            // removed (`RowStore::abandon`).
             None if is_being_cleared(row_store, row.revision)? => Bytes::new(),
             None => {
                 return Err(StoreError::corrupt(format!(
@@ -347,8 +352,8 @@ pub(crate) fn history_row(
     row_store.get(&row_key)?.map(|row| rows::decode(&row_key, row)).transpose()
 }
 
-/// Returns the history row of a change above the compacted revision. Garbage collection never removes such a row, so
-/// its absence means corruption.
+/// Returns the history row of a change above the compacted revision. Garbage collection never removes such a
+/// row, so its absence means corruption.
 pub(crate) fn retained_row(
     row_store: &dyn RowSnapshot,
     at: ChangeAt,
@@ -381,8 +386,8 @@ pub(crate) fn change_at(
     }))
 }
 
-/// Computes the `create_revision` and `version` of a memtable row. Calls `beneath` to read the older layers only if the
-/// put deferred these counters.
+/// Computes the `create_revision` and `version` of a memtable row. Calls `beneath` to read the older layers
+/// only if the put deferred these counters.
 pub(crate) fn resolve(
     revision: u64,
     row: &OverlayRow,

@@ -1,18 +1,19 @@
 //! The overlay (memtable): a sorted, in-memory table of the changes that have been applied but not flushed.
 //!
-//! One writer inserts, and any number of readers read it concurrently. Rows are never changed or removed, so a reader
-//! that ignores rows above its revision sees a constant state. The whole overlay is dropped after its flush.
+//! One writer inserts, and any number of readers read it concurrently. Rows are never changed or removed, so
+//! a reader that ignores rows above its revision sees a constant state. The whole overlay is dropped after
+//! its flush.
 //!
-//! A blind put must not read the row store, so it may defer its counters ([`Counters::Deferred`]). Readers compute them
-//! on demand, and the flush stores them. A flush moves the rows beneath an overlay into the row store, but does not
-//! change their content, so the result is always the same.
+//! A blind put must not read the row store, so it may defer its counters ([`Counters::Deferred`]). Readers
+//! compute them on demand, and the flush stores them. A flush moves the rows beneath an overlay into the row
+//! store, but does not change their content, so the result is always the same.
 //!
-//! Each key has a chain of its changes, newest first. A hash map finds the chain of one key, and a skip list orders the
-//! chains for range scans. Overwriting a key only extends its chain. A separate list keeps all changes in revision
-//! order for watches.
+//! Each key has a chain of its changes, newest first. A hash map finds the chain of one key, and a skip list
+//! orders the chains for range scans. Overwriting a key only extends its chain. A separate list keeps all
+//! changes in revision order for watches.
 //!
-//! Keys and values are copied into the overlay's own arena, so that a small value does not keep a large network buffer
-//! alive, and the overlay's size in bytes is accurate.
+//! Keys and values are copied into the overlay's own arena, so that a small value does not keep a large
+//! network buffer alive, and the overlay's size in bytes is accurate.
 
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -46,8 +47,8 @@ pub(crate) struct Overlay {
     index: RwLock<HashMap<Bytes, Chain>>,
     /// The keys in order, for range scans.
     keys: SkipMap<Bytes, Chain>,
-    /// For each key, the position of the newest link in its version [`Chain`]. The position is updated after the link
-    /// has been pushed.
+    /// For each key, the position of the newest link in its version [`Chain`]. The position is updated after
+    /// the link has been pushed.
     chains: boxcar::Vec<AtomicUsize>,
     /// The links of all version chains. Each link is boxed, because the vector doubles its capacity.
     links: boxcar::Vec<Box<Link>>,
@@ -72,8 +73,8 @@ struct Link {
     depth: usize,
     /// The position of the next older link in the version chain.
     older: usize,
-    /// The position of an older link, chosen so that any revision is found in logarithmic time. Two jumps of equal
-    /// length are followed by one that spans both (skew-binary jump pointers).
+    /// The position of an older link, chosen so that any revision is found in logarithmic time. Two jumps of
+    /// equal length are followed by one that spans both (skew-binary jump pointers).
     jump: usize,
     row: OverlayRow,
 }
@@ -117,7 +118,8 @@ pub(crate) struct OverlayRow {
     /// Whether the key was deleted; otherwise it was set.
     pub(crate) deleted: bool,
     pub(crate) counters: Counters,
-    /// The key's previous change, even if it is a deletion. `None` if it is in a lower layer and was not looked up.
+    /// The key's previous change, even if it is a deletion. `None` if it is in a lower layer and was not
+    /// looked up.
     pub(crate) previous: Option<ChangeAt>,
     /// Whether other keys changed at the same revision.
     pub(crate) shared: bool,
@@ -134,14 +136,15 @@ pub(crate) struct OverlayRow {
 pub(crate) enum Counters {
     /// `create_revision` and `version` were computed when the change was applied.
     Known { create_revision: u64, version: u64 },
-    /// `create_revision` and `version` depend on the older layers. This memtable has `delta` puts to the key, starting
-    /// at revision `first`. If the key exists in an older layer, above the clear (delete-all) at `floor`, its counters
-    /// continue. Otherwise, the key was created at `first`.
+    /// `create_revision` and `version` depend on the older layers. This memtable has `delta` puts to the key,
+    /// starting at revision `first`. If the key exists in an older layer, above the clear (delete-all) at
+    /// `floor`, its counters continue. Otherwise, the key was created at `first`.
     Deferred {
         first: u64,
         delta: u64,
         floor: u64,
-        /// Whether this put increased the store's key count, on the unchecked assumption that its key did not exist.
+        /// Whether this put increased the store's key count, on the unchecked assumption that its key did not
+        /// exist.
         guessed_new: bool,
     },
 }
@@ -154,8 +157,8 @@ impl OverlayRow {
 }
 
 impl Overlay {
-    /// Creates an empty overlay with space for as many keys as this one has, because growing a hash map moves every
-    /// entry.
+    /// Creates an empty overlay with space for as many keys as this one has, because growing a hash map moves
+    /// every entry.
     pub(crate) fn successor(&self) -> Overlay {
         Overlay { index: RwLock::new(HashMap::with_capacity(self.keys.len())), ..Overlay::default() }
     }
@@ -204,8 +207,8 @@ impl Overlay {
         self.stamps.iter().filter_map(|(_, stamp)| stamp.as_ref())
     }
 
-    /// Returns the clears (delete-all) and the changes to a key range above `after`, in revision order. The result may
-    /// include changes to other keys, and changes that are added concurrently.
+    /// Returns the clears (delete-all) and the changes to a key range above `after`, in revision order. The
+    /// result may include changes to other keys, and changes that are added concurrently.
     pub(crate) fn changes_for(
         &self,
         keys: KeyRange<'_>,
@@ -217,8 +220,8 @@ impl Overlay {
         sparse.into_iter().flatten().chain(all).map_while(|position| self.order.get(position))
     }
 
-    /// Returns the positions in `order`, from `first` on, of the clears and the changes to a key range. Returns `None`
-    /// if finding them would visit more than [`SPARSE_CHANGES_MAX`] keys and changes.
+    /// Returns the positions in `order`, from `first` on, of the clears and the changes to a key range.
+    /// Returns `None` if finding them would visit more than [`SPARSE_CHANGES_MAX`] keys and changes.
     fn sparse_positions(&self, keys: KeyRange<'_>, first: usize) -> Option<Vec<usize>> {
         let clears = (0..self.clears.count()).rev().filter_map(|clear| self.clears.get(clear).copied());
         let mut positions: Vec<usize> = clears.take_while(|position| *position >= first).collect();
@@ -270,7 +273,8 @@ impl Overlay {
         Some((link.revision, &link.row))
     }
 
-    /// Returns the keys in a range that have a change at or below `revision`, in order, each with its newest such change.
+    /// Returns the keys in a range that have a change at or below `revision`, in order, each with its newest
+    /// such change.
     pub(crate) fn scan(&self, keys: KeyRange<'_>, revision: u64) -> OverlayScan<'_> {
         Box::new(self.entries_in(keys).filter_map(move |entry| {
             let link = self.link_at(*entry.value(), revision)?;

@@ -1,7 +1,7 @@
 //! The revision at which a read sees the keyspace.
 
-/// The point in history that a read sees. A key exists if its newest change at or below `revision` is a put above
-/// `clear`.
+/// The point in history that a read sees. A key exists if its newest change at or below `revision` is a put
+/// above `clear`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadPoint {
     pub(crate) revision: u64,

@@ -1,8 +1,8 @@
-//! A snapshot of the row store with a cache of key rows. An uncached lookup must read, verify and search several
-//! blocks.
+//! A snapshot of the row store with a cache of key rows. An uncached lookup must read, verify and search
+//! several blocks.
 //!
-//! Only a flush changes rows, and each flush creates a new snapshot with an empty cache. So the cache is never stale
-//! and needs no invalidation.
+//! Only a flush changes rows, and each flush creates a new snapshot with an empty cache. So the cache is
+//! never stale and needs no invalidation.
 
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
@@ -16,21 +16,23 @@ use crate::error::{RowStoreError, StoreError};
 use crate::format::rows::{self, KeyRow, TABLE_KEYS};
 use crate::row_store::{RowIter, RowSnapshot};
 
-/// The approximate memory limit of one row cache. Two caches can exist at once, because a replaced cache is freed only
-/// once its readers are gone.
+/// The approximate memory limit of one row cache. Two caches can exist at once, because a replaced cache is
+/// freed only once its readers are gone.
 const BYTES_MAX: u64 = 7 << 20;
 /// The approximate memory overhead of a cached row.
 const ROW_BYTES: usize = 260;
 /// The initial capacity of the row cache, in rows.
 const ROWS_EXPECTED: usize = 1024;
 
-/// A row store snapshot with a cache. Only [`CachedRows::get_cached`] uses the cache, so scans do not pollute it.
+/// A row store snapshot with a cache. Only [`CachedRows::get_cached`] uses the cache, so scans do not pollute
+/// it.
 pub(crate) struct CachedRows {
     row_store: Arc<dyn RowSnapshot>,
     cache: RowCache,
 }
 
-/// Key rows by key, with `None` for an absent row. Created on first use, because many snapshots are never read.
+/// Key rows by key, with `None` for an absent row. Created on first use, because many snapshots are never
+/// read.
 pub(crate) type RowCache = Arc<OnceLock<Cache<Bytes, Option<KeyRow>, Weight>>>;
 
 #[derive(Clone)]
@@ -47,7 +49,8 @@ impl CachedRows {
         Arc::new(CachedRows { row_store, cache: RowCache::default() })
     }
 
-    /// Moves the row cache to a newer row store snapshot, which must contain the same rows as the current one.
+    /// Moves the row cache to a newer row store snapshot, which must contain the same rows as the current
+    /// one.
     pub(crate) fn renewed(&self, row_store: Arc<dyn RowSnapshot>) -> Arc<CachedRows> {
         Arc::new(CachedRows { row_store, cache: self.cache() })
     }
@@ -60,7 +63,8 @@ impl CachedRows {
         }
         let row_key = rows::row_key(TABLE_KEYS, key);
         let row = self.get(&row_key)?;
-        // If the row is a slice of a table block, copy it. Otherwise the cache would keep the whole block in memory.
+        // If the row is a slice of a table block, copy it. Otherwise the cache would keep the whole block in
+        // memory.
         let row = row.map(|row| if row.is_unique() { row } else { Bytes::copy_from_slice(&row) });
         let row = row.map(|row| rows::decode(&row_key, row)).transpose()?;
         cache.insert(row_key.slice(1..), row.clone());
@@ -78,8 +82,8 @@ impl CachedRows {
         Arc::clone(&self.row_store)
     }
 
-    /// Returns the row cache, so that the flush thread can free it. Freeing the cache is too slow for the thread that
-    /// applies log entries.
+    /// Returns the row cache, so that the flush thread can free it. Freeing the cache is too slow for the
+    /// thread that applies log entries.
     pub(crate) fn cache(&self) -> RowCache {
         Arc::clone(&self.cache)
     }
@@ -118,7 +122,8 @@ mod tests {
     use crate::mvcc::overlay::{Counters, Overlay, OverlayRow};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// A snapshot that counts reads. Every key that does not end in `x` has a row, and all rows share one block.
+    /// A snapshot that counts reads. Every key that does not end in `x` has a row, and all rows share one
+    /// block.
     struct Counting {
         reads: AtomicUsize,
         block: Bytes,
@@ -175,8 +180,8 @@ mod tests {
         assert_eq!([waits(), waits()], [true, false]);
     }
 
-    /// A put that does not read the previous value defers the key's version counters, so a read also needs the key's
-    /// flushed row.
+    /// A put that does not read the previous value defers the key's version counters, so a read also needs
+    /// the key's flushed row.
     #[test]
     fn resolving_deferred_counters_uses_the_cache() {
         let overlay = || {

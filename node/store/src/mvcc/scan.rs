@@ -19,8 +19,8 @@ pub(crate) type ScanItem = Result<(Bytes, Resolved), StoreError>;
 /// A key that a scan has visited, with its newest change if it exists.
 type Step = (Bytes, Option<Resolved>);
 
-/// An ascending scan over the keys that exist at a revision. It merges the memtables and the row store, and the newest
-/// layer wins.
+/// An ascending scan over the keys that exist at a revision. It merges the memtables and the row store, and
+/// the newest layer wins.
 pub(crate) struct ForwardScan<'a> {
     layers: &'a Layers,
     read_point: ReadPoint,
@@ -72,7 +72,8 @@ impl<'a> ForwardScan<'a> {
         Ok(Some((key, change.filter(|change| change.is_live(clear)))))
     }
 
-    /// Advances all layers past the lowest remaining key, and returns that key's entry in the newest layer that has it.
+    /// Advances all layers past the lowest remaining key, and returns that key's entry in the newest layer
+    /// that has it.
     fn next_newest(&mut self) -> Result<Option<Newest<'a>>, StoreError> {
         if let Some(Err(error)) = self.row_store.next_if(Result::is_err) {
             return Err(error.into());
@@ -157,8 +158,8 @@ impl<'a> ReverseScan<'a> {
     }
 }
 
-/// Scans the key table of the row store. The key index narrows the range, which skips the deleted keys at both ends,
-/// including the tombstones that the row store hides.
+/// Scans the key table of the row store. The key index narrows the range, which skips the deleted keys at
+/// both ends, including the tombstones that the row store hides.
 fn flushed_rows(
     layers: &Layers,
     read_point: ReadPoint,

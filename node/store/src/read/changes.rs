@@ -1,8 +1,8 @@
 //! The sequence of changes, read in pages for watchers.
 //!
-//! Changes come from three sources, oldest first: the row store's history table, the frozen overlay (memtable) and the
-//! active overlay. A reader of a few keys finds their changes through each source's index, so its cost does not grow
-//! with the changes to other keys.
+//! Changes come from three sources, oldest first: the row store's history table, the frozen overlay
+//! (memtable) and the active overlay. A reader of a few keys finds their changes through each source's index,
+//! so its cost does not grow with the changes to other keys.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -19,7 +19,8 @@ use crate::mvcc::layers::{self, Layers, Values};
 use crate::mvcc::overlay::{Ordered, Overlay};
 use crate::row_store::RowSnapshot;
 
-/// Searching a segment of the history index counts as visiting this many changes, because it may have to be loaded.
+/// Searching a segment of the history index counts as visiting this many changes, because it may have to be
+/// loaded.
 const SEGMENT_ROWS: usize = 16;
 
 /// A change in the store's history: a put, a deletion, or the deletion of all keys.
@@ -31,8 +32,8 @@ pub struct Change {
     pub what: Changed,
     /// The key's previous change, if known. Pass it to [`View::value_before`].
     pub before: Option<Before>,
-    /// The number of the operation that made the change, if it was part of [`EtcdTxn`](crate::command::EtcdTxn). The changes of
-    /// one revision are sorted by key, not by operation.
+    /// The number of the operation that made the change, if it was part of
+    /// [`EtcdTxn`](crate::command::EtcdTxn). The changes of one revision are sorted by key, not by operation.
     pub nth: u32,
 }
 
@@ -65,8 +66,8 @@ pub struct Changes {
 }
 
 impl View {
-    /// Returns the changes above revision `after` to the keys in a range. Stops after visiting about `rows_max` changes
-    /// or collecting about `bytes_max` bytes, but always completes the last revision.
+    /// Returns the changes above revision `after` to the keys in a range. Stops after visiting about
+    /// `rows_max` changes or collecting about `bytes_max` bytes, but always completes the last revision.
     pub fn changes(
         &self,
         after: u64,
@@ -91,9 +92,9 @@ impl View {
         Ok(ChangePage::new(after, keys, wanted, rows_max, bytes_max).read(self, last)?)
     }
 
-    /// Returns the changes above revision `after` to keys that match `wanted`, for watchers that are nearly caught up.
-    /// Unlike [`View::changes`], this succeeds even if `after` has been compacted, as long as all later changes are
-    /// still in memory.
+    /// Returns the changes above revision `after` to keys that match `wanted`, for watchers that are nearly
+    /// caught up. Unlike [`View::changes`], this succeeds even if `after` has been compacted, as long as all
+    /// later changes are still in memory.
     pub fn recent_changes(
         &self,
         after: u64,
@@ -146,7 +147,8 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
         is_full && revision > self.through
     }
 
-    /// Adds a change if its key is wanted. An empty key stands for a clear (delete-all), which is always wanted.
+    /// Adds a change if its key is wanted. An empty key stands for a clear (delete-all), which is always
+    /// wanted.
     fn add(
         &mut self,
         revision: u64,
@@ -192,7 +194,8 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
         Ok(true)
     }
 
-    /// Adds the remaining changes up to `flushed`, the row store's revision. Returns `false` if the page is full.
+    /// Adds the remaining changes up to `flushed`, the row store's revision. Returns `false` if the page is
+    /// full.
     fn add_flushed(&mut self, layers: &Layers, flushed: u64) -> Result<bool, StoreError> {
         let row_store = &*layers.row_store;
         if self.keys == ALL_KEYS && self.through < flushed {
@@ -219,7 +222,8 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
         Ok(true)
     }
 
-    /// Adds the remaining changes up to `last` by scanning the history table. Returns `false` if the page is full.
+    /// Adds the remaining changes up to `last` by scanning the history table. Returns `false` if the page is
+    /// full.
     fn add_scanned(&mut self, row_store: &dyn RowSnapshot, last: u64) -> Result<bool, StoreError> {
         let start = rows::number_key(TABLE_HISTORY, self.through + 1);
         let end = rows::number_key(TABLE_HISTORY, last + 1);
@@ -234,7 +238,8 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
         Ok(true)
     }
 
-    /// Adds a segment's remaining changes up to `last` by looking up their rows. Returns `false` if the page is full.
+    /// Adds a segment's remaining changes up to `last` by looking up their rows. Returns `false` if the page
+    /// is full.
     fn add_indexed(
         &mut self,
         row_store: &dyn RowSnapshot,

@@ -1,5 +1,5 @@
-//! Authorization of a request's [indirect effects](crate::access::effects) through leases and locks, by the node that
-//! receives the request. Only clusters below [`EFFECTS_LEVEL`] need it.
+//! Authorization of a request's [indirect effects](crate::access::effects) through leases and locks, by the
+//! node that receives the request. Only clusters below [`EFFECTS_LEVEL`] need it.
 
 use super::view::View;
 use crate::access::effects::Effects;
@@ -13,14 +13,15 @@ impl View {
         Effects::new(&self.state.table, self.access(), &self.state.position, caller).check(operation)
     }
 
-    /// Fails if the owner of a lease may no longer write its keys or hold its locks. Renewing it would then keep them from others.
+    /// Fails if the owner of a lease may no longer write its keys or hold its locks. Renewing it would then
+    /// keep them from others.
     pub fn check_renewal(&self, caller: Option<&Caller>, lease: u64) -> Result<(), Forbidden> {
         Effects::new(&self.state.table, self.access(), &self.state.position, caller).check_renewal(lease)
     }
 
     /// Returns whether an operation that passed [`View::check_effects`] needs the cluster at feature level
-    /// [`EFFECTS_LEVEL`], because only then does the store correctly authorize its indirect effects through leases,
-    /// locks and sessions.
+    /// [`EFFECTS_LEVEL`], because only then does the store correctly authorize its indirect effects through
+    /// leases, locks and sessions.
     pub fn needs_effects_level(&self, caller: Option<&Caller>, operation: &Operation) -> bool {
         let (table, access, position) = (&self.state.table, self.access(), &self.state.position);
         if position.level() >= EFFECTS_LEVEL {
@@ -29,8 +30,8 @@ impl View {
         let effects = Effects::new(table, access, position, caller);
         let may_write = |over| effects.rights.check(Permission::Write, over).is_ok();
         match operation {
-            // Below `EFFECTS_LEVEL`, a lock request records only the caller's name, which identifies the access token
-            // only while the caller has just one.
+            // Below `EFFECTS_LEVEL`, a lock request records only the caller's name, which identifies the
+            // access token only while the caller has just one.
             Operation::AcquireLock(acquire) if acquire.wait_ms > 0 && !access.anonymous().is_admin() => {
                 caller.is_some_and(|caller| {
                     let is_other = |id: &str| !caller.token.is_empty() && id != caller.token;
@@ -38,8 +39,8 @@ impl View {
                 })
             }
             Operation::AddToken(add) if !access.anonymous().is_admin() => table.is_waiting(&add.name),
-            // Until the lock's release is applied, the holder can attach keys to its lease, and a lock waiter can
-            // become the holder.
+            // Until the lock's release is applied, the holder can attach keys to its lease, and a lock waiter
+            // can become the holder.
             Operation::ReleaseLock(release) => {
                 table.request(&release.name, release.token).is_some_and(|request| {
                     let may_delete_more = if request.owns_lease(release.token) {

@@ -1,8 +1,9 @@
 //! Execution of [`EtcdTxn`], the general transactions behind etcd's API.
 //!
-//! The first pass evaluates all comparisons against the state before the transaction, and plans the operations to run. The
-//! second pass runs them in order and buffers their writes. Execution never changes the store: the write path commits
-//! the buffered writes, and read-only operations run on a published view without going through the log ([`View::run`]).
+//! The first pass evaluates all comparisons against the state before the transaction, and plans the
+//! operations to run. The second pass runs them in order and buffers their writes. Execution never changes
+//! the store: the write path commits the buffered writes, and read-only operations run on a published view
+//! without going through the log ([`View::run`]).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -24,13 +25,13 @@ use crate::mvcc::layers::Values;
 pub(super) const PAGE_KEYS: usize = 1_000;
 /// The approximate number of bytes that a scan reads at once.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
-/// The memory limit for the keys that a transaction writes, or reads after a write. Every node needs this memory at the
-/// same time, and again when it replays the log.
+/// The memory limit for the keys that a transaction writes, or reads after a write. Every node needs this
+/// memory at the same time, and again when it replays the log.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// The memory overhead of each key that a transaction buffers.
 const BUFFERED_KEY_BYTES: usize = 256;
-/// A transaction in the Raft log may not start another range after scanning this many keys. That is about a second of
-/// work, during which all later entries wait.
+/// A transaction in the Raft log may not start another range after scanning this many keys. That is about a
+/// second of work, during which all later entries wait.
 const SCANNED_KEYS_MAX: u64 = 1_000_000;
 
 /// Returns an upper bound on the size of an item in a reply.
@@ -76,8 +77,8 @@ pub(crate) struct Write {
 }
 
 impl View {
-    /// Runs the operations of a log entry, and returns their results and their uncommitted writes. `has_lease` tells whether the
-    /// caller may attach keys to a lease.
+    /// Runs the operations of a log entry, and returns their results and their uncommitted writes.
+    /// `has_lease` tells whether the caller may attach keys to a lease.
     pub(crate) fn run_logged(
         &self,
         steps: &[EtcdOp],
@@ -102,7 +103,8 @@ impl View {
         self.compacted_revision() + 1
     }
 
-    /// Checks that operations can read at a revision. 0 stands for the newest revision, which is always readable.
+    /// Checks that operations can read at a revision. 0 stands for the newest revision, which is always
+    /// readable.
     pub fn check_revision(&self, revision: u64) -> Result<(), RejectReason> {
         if revision > self.revision() {
             return Err(RejectReason::Future);
@@ -114,7 +116,8 @@ impl View {
     }
 }
 
-/// An operation that will run. For a conditional, this holds the outcome and the operations of the chosen branch.
+/// An operation that will run. For a conditional, this holds the outcome and the operations of the chosen
+/// branch.
 enum PlannedStep<'a> {
     Read(&'a Select),
     Put(&'a EtcdPut),
@@ -188,10 +191,11 @@ struct Executor<'a> {
     steps: u32,
     /// The number of bytes that the transaction's results may still take.
     bytes_left: usize,
-    /// The number of keys that the transaction may still scan. This is checked only when a range starts, so the last
-    /// range may exceed it.
+    /// The number of keys that the transaction may still scan. This is checked only when a range starts, so
+    /// the last range may exceed it.
     keys_left: u64,
-    /// The memory limit for the items that one range read collects before it sorts them and applies its limit.
+    /// The memory limit for the items that one range read collects before it sorts them and applies its
+    /// limit.
     collected_bytes_max: usize,
 }
 
@@ -209,7 +213,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Evaluates all conditionals, and validates the chosen operations in order against the state before the transaction.
+    /// Evaluates all conditionals, and validates the chosen operations in order against the state before the
+    /// transaction.
     fn plan<'s>(
         &mut self,
         steps: &'s [EtcdOp],
@@ -251,7 +256,8 @@ impl<'a> Executor<'a> {
         })
     }
 
-    /// Returns whether a comparison holds for every key in its range. An empty range is compared as one absent key.
+    /// Returns whether a comparison holds for every key in its range. An empty range is compared as one
+    /// absent key.
     fn holds(&mut self, comparison: &Comparison) -> Result<bool, EtcdTxnError> {
         let Comparison { span, given, .. } = comparison;
         let Some(given) = given else { return Ok(false) };
@@ -286,8 +292,8 @@ impl<'a> Executor<'a> {
         Ok(Pages { view: self.before, revision, left: bounds(span) })
     }
 
-    /// Charges scanned keys to the transaction's budget. The count must be the same on every node, regardless of caches
-    /// and flushes.
+    /// Charges scanned keys to the transaction's budget. The count must be the same on every node, regardless
+    /// of caches and flushes.
     fn charge_keys(&mut self, keys: u64) {
         self.keys_left = self.keys_left.saturating_sub(keys);
     }
@@ -340,8 +346,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Builds a result item and charges it to the result size budget. Bytes from the command are copied, so that the
-    /// result does not keep the command in memory.
+    /// Builds a result item and charges it to the result size budget. Bytes from the command are copied, so
+    /// that the result does not keep the command in memory.
     fn item(&mut self, key: &[u8], mut value: Value) -> Result<TxnItem, EtcdTxnError> {
         let left = self.bytes_left.checked_sub(item_bytes(key, &value));
         self.bytes_left = left.ok_or(EtcdTxnError::RejectReason(RejectReason::TooLarge))?;
@@ -450,8 +456,8 @@ impl<'a> Executor<'a> {
         selector.count = self.count(&select.span, revision, selector.count, pages)?;
         self.charge_keys(selector.count);
         if let Some((last, _)) = selector.last_of_page() {
-            // Cache the key count of the rest of the range, because the client will probably request the next page of
-            // results.
+            // Cache the key count of the rest of the range, because the client will probably request the next
+            // page of results.
             let next = Span { start: [last, &b"\0"[..]].concat().into(), end: select.span.end.clone() };
             self.before.state.counts.insert(next, revision, selector.count - selector.limit as u64);
         }
@@ -542,8 +548,8 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// Drops the collected items that sort beyond the range read's limit, once they make up more than half of the
-    /// collected items.
+    /// Drops the collected items that sort beyond the range read's limit, once they make up more than half of
+    /// the collected items.
     fn prune(&mut self) {
         if self.items.len() / 2 > self.limit {
             self.sort();
@@ -615,7 +621,8 @@ pub(super) fn passes_filter(select: &Select, value: &Value) -> bool {
         && (select.created_to == 0 || created <= select.created_to)
 }
 
-/// The reference model shares this module's comparisons and sorting, so model-based tests cannot find a bug in them.
+/// The reference model shares this module's comparisons and sorting, so model-based tests cannot find a bug
+/// in them.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -629,8 +636,8 @@ mod tests {
     fn comparisons_match_their_truth_table() {
         let present = value("b", 5, 3, 2);
         let own = lease_id(7);
-        // Each test case has a comparison's operand, and how an existing key and an absent key compare with that
-        // operand.
+        // Each test case has a comparison's operand, and how an existing key and an absent key compare with
+        // that operand.
         let table = [
             (CompareTarget::Version(2), Some(0), Some(-1)),
             (CompareTarget::Version(-1), Some(1), Some(1)),
@@ -691,8 +698,8 @@ mod tests {
             (select(SortBy::Created, down, 4), "dbca", false),
             (select(SortBy::Revision, up, 2), "dc", true),
             (select(SortBy::Value, up, 0), "bdca", false),
-            // If a range request names a sort field but no direction, only the `limit + 1` lowest keys are read and
-            // then sorted by that field.
+            // If a range request names a sort field but no direction, only the `limit + 1` lowest keys are
+            // read and then sorted by that field.
             (select(SortBy::Revision, unsaid, 1), "b", true),
             (Select { revision_from: 7, revision_to: 8, ..select(SortBy::Key, unsaid, 1) }, "b", true),
             (Select { created_from: 2, created_to: 4, ..Select::default() }, "bc", false),

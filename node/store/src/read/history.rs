@@ -1,7 +1,7 @@
 //! Historical reads (MVCC): the state at an earlier revision.
 //!
-//! A read at a compacted revision fails, because only some of that revision's rows still exist. These methods may read
-//! the disk, so do not call them on a thread that must not block.
+//! A read at a compacted revision fails, because only some of that revision's rows still exist. These methods
+//! may read the disk, so do not call them on a thread that must not block.
 
 use std::ops::Bound;
 
@@ -78,8 +78,8 @@ impl View {
         Ok(found.filter(|row| row.is_live(read_point.clear)).map(Resolved::into_value))
     }
 
-    /// Returns the value that a key had before its change at `revision`. Without `before`, this searches back from the
-    /// key's newest change.
+    /// Returns the value that a key had before its change at `revision`. Without `before`, this searches back
+    /// from the key's newest change.
     pub fn value_before(
         &self,
         key: &[u8],
@@ -92,9 +92,9 @@ impl View {
         Ok(found.filter(|row| row.is_live(read_point.clear)).map(Resolved::into_value))
     }
 
-    /// Returns the keys and values at a revision, up to `limit` keys and `bytes_max` bytes. The last item may exceed
-    /// `bytes_max`. To continue, use `Bound::Excluded` of the last key as the start or, in descending order, as the
-    /// end.
+    /// Returns the keys and values at a revision, up to `limit` keys and `bytes_max` bytes. The last item may
+    /// exceed `bytes_max`. To continue, use `Bound::Excluded` of the last key as the start or, in descending
+    /// order, as the end.
     pub fn page_at(
         &self,
         revision: u64,
@@ -119,8 +119,8 @@ impl View {
         if revision <= self.state.layers.flushed_through(self.revision()) {
             return self.get_at(key, revision - 1);
         }
-        // The previous revision may be compacted, but can still be read: a value older than the memtables is the key's
-        // newest change in the row store, which is kept for every live key.
+        // The previous revision may be compacted, but can still be read: a value older than the memtables is
+        // the key's newest change in the row store, which is kept for every live key.
         Ok(self.value_at(key, self.read_point_unchecked(revision - 1)?)?)
     }
 

@@ -1,4 +1,5 @@
-//! Reads of leases and locks. They see the applied state, which may be slightly newer than the rest of the view.
+//! Reads of leases and locks. They see the applied state, which may be slightly newer than the rest of the
+//! view.
 
 use std::ops::Bound;
 
@@ -29,7 +30,8 @@ pub struct LockInfo {
     pub lease: u64,
     /// The time to live of the lock request's lease, in milliseconds of cluster time.
     pub ttl_ms: u64,
-    /// The key that is set while the request holds the lock, and its value. The key is empty if there is none.
+    /// The key that is set while the request holds the lock, and its value. The key is empty if there is
+    /// none.
     pub shown: (Bytes, Bytes),
     /// The lock holder's description of itself, or else the caller's name. Empty if both are unknown.
     pub holder: String,
@@ -106,7 +108,8 @@ impl View {
         }
     }
 
-    /// Returns up to `at_most` locks whose names sort after `name`, in order, with the fencing tokens of their holders.
+    /// Returns up to `at_most` locks whose names sort after `name`, in order, with the fencing tokens of
+    /// their holders.
     pub fn locks_above(&self, name: &[u8], at_most: usize) -> Vec<(Bytes, u64)> {
         let mut locks: Vec<(Bytes, u64)> = Vec::new();
         let mut above = Bytes::copy_from_slice(name);

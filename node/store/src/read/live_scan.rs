@@ -145,7 +145,8 @@ impl Iterator for LiveScan<'_> {
 }
 
 impl View {
-    /// Returns whether [`View::index_keys`] should run, as after a restart or a snapshot. Flushes keep the index current.
+    /// Returns whether [`View::index_keys`] should run, as after a restart or a snapshot. Flushes keep the
+    /// index current.
     pub fn needs_key_index(&self) -> bool {
         self.damage().is_none()
             && self.state.layers.keys.needs_building(&self.state.layers, self.stats().live_keys)

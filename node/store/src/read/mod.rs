@@ -1,4 +1,5 @@
-//! The read path. [`view`] defines the published state, and each of the other modules adds one kind of read to it.
+//! The read path. [`view`] defines the published state, and each of the other modules adds one kind of read
+//! to it.
 
 pub(crate) mod view;
 

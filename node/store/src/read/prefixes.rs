@@ -65,8 +65,8 @@ impl View {
         self.state.layers.sweep.journals.get(&kept.id).map_or(0, |journal| journal.bytes)
     }
 
-    /// Returns a view for reading the history of `keys`, and of no other keys. If one rule keeps the history of them all, the
-    /// view's compacted revision is that rule's floor.
+    /// Returns a view for reading the history of `keys`, and of no other keys. If one rule keeps the history
+    /// of them all, the view's compacted revision is that rule's floor.
     pub fn with_kept_history(self, (start, end): KeyRange<'_>) -> View {
         let (Bound::Included(start) | Bound::Excluded(start)) = start else { return self };
         let Some((prefix, kept)) = self.prefix_rules().keeping(start) else { return self };
@@ -86,7 +86,8 @@ impl View {
         View { state: Arc::new(state) }
     }
 
-    /// Returns a view for reading `keys` at one revision, which may be in their [kept history](View::with_kept_history).
+    /// Returns a view for reading `keys` at one revision, which may be in their
+    /// [kept history](View::with_kept_history).
     pub fn reaching(self, revision: u64, keys: KeyRange<'_>) -> View {
         if revision < self.compacted_revision() { self.with_kept_history(keys) } else { self }
     }
@@ -99,8 +100,8 @@ impl View {
         Ok([common, first, kept.floor_ms].into_iter().flatten().min())
     }
 
-    /// Returns a revision of the kept history that has the prefix as it was at a time before the timeline. Returns `None` if a
-    /// missing or descending time makes that uncertain.
+    /// Returns a revision of the kept history that has the prefix as it was at a time before the timeline.
+    /// Returns `None` if a missing or descending time makes that uncertain.
     pub(super) fn kept_revision_at(
         &self,
         kept: KeptHistory,
@@ -120,7 +121,8 @@ impl View {
         Ok(found)
     }
 
-    /// Returns the stamps of the revisions between the floor and the timeline that may have changed the prefix.
+    /// Returns the stamps of the revisions between the floor and the timeline that may have changed the
+    /// prefix.
     fn kept_stamps(&self, kept: KeptHistory) -> impl Iterator<Item = Result<Option<Stamp>, StoreError>> {
         let last = self.position().timeline.map_or(self.revision(), |times| times.first_revision - 1);
         let (layers, mut block) = (&self.state.layers, Vec::new());

@@ -18,7 +18,8 @@ const STREAMED_PAGE_BYTES: usize = 256 << 10;
 
 /// Returns the same items as [`View::run`] does for a [`Select`], one page at a time.
 ///
-/// The cursor pins its view, so later writes and compactions do not affect it. A clone returns the same pages.
+/// The cursor pins its view, so later writes and compactions do not affect it. A clone returns the same
+/// pages.
 #[derive(Clone)]
 pub struct RangeCursor {
     view: View,
@@ -34,8 +35,8 @@ pub struct RangeCursor {
 }
 
 impl RangeCursor {
-    /// Creates a cursor. Returns `None` unless `select` reads the items of a non-empty range in ascending or descending
-    /// key order.
+    /// Creates a cursor. Returns `None` unless `select` reads the items of a non-empty range in ascending or
+    /// descending key order.
     pub fn new(view: &View, select: Select) -> Option<RangeCursor> {
         if select.sort_by() != SortBy::Key || select.count_only {
             return None;
@@ -77,13 +78,14 @@ impl RangeCursor {
         lengths.get(lengths.len() / 2).map_or(0, |median| median * keys as u64)
     }
 
-    /// Returns the number of items in the remaining pages, given that the rest of the range has `keys` keys. Returns
-    /// `None` if that depends on the filters.
+    /// Returns the number of items in the remaining pages, given that the rest of the range has `keys` keys.
+    /// Returns `None` if that depends on the filters.
     pub fn items_among(&self, keys: usize) -> Option<usize> {
         (!has_filter(&self.select)).then(|| keys.min(self.items_left))
     }
 
-    /// Returns the next page, or `None` after the last one. A page is empty if all of its keys are deleted or filtered out.
+    /// Returns the next page, or `None` after the last one. A page is empty if all of its keys are deleted or
+    /// filtered out.
     pub fn next_page(&mut self) -> Result<Option<Vec<(Bytes, Value)>>, EtcdTxnError> {
         if self.is_finished {
             return Ok(None);

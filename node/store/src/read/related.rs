@@ -1,7 +1,8 @@
-//! Recognizing the other batches of an operation from the shape of the history, which does not record operations.
+//! Recognizing the other batches of an operation from the shape of the history, which does not record
+//! operations.
 //!
-//! Prefix deletions, imports and reverts write full batches in key order, and then a last one. So a revision continues a full one
-//! if it has the same author, follows within seconds, and has later keys.
+//! Prefix deletions, imports and reverts write full batches in key order, and then a last one. So a revision
+//! continues a full one if it has the same author, follows within seconds, and has later keys.
 
 use std::ops::RangeInclusive;
 
@@ -65,8 +66,8 @@ impl Batch {
 }
 
 impl View {
-    /// Returns the revisions around the ranges of a set that look like batches of the same operation on `keys`. The result may
-    /// include revisions of the set.
+    /// Returns the revisions around the ranges of a set that look like batches of the same operation on
+    /// `keys`. The result may include revisions of the set.
     pub fn related_revisions(
         &self,
         set: &[RangeInclusive<u64>],

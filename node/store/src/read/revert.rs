@@ -1,9 +1,10 @@
 //! Planning the revert of a set of revisions, in batches that each fit into one write.
 //!
-//! A key is reverted if it is still as its last change in the set left it. Later changes that cancel each other do not count, so
-//! reverts work like a stack. The key returns to its state before the *run* that ends with that change: the changes of the key that
-//! are in the set and follow each other. So a write by another client stays, whether it came later or in between. The set is read
-//! from old to new, and a key is handled at the first change of its last run.
+//! A key is reverted if it is still as its last change in the set left it. Later changes that cancel each
+//! other do not count, so reverts work like a stack. The key returns to its state before the *run* that ends
+//! with that change: the changes of the key that are in the set and follow each other. So a write by another
+//! client stays, whether it came later or in between. The set is read from old to new, and a key is handled
+//! at the first change of its last run.
 //!
 //! A batch is computed from the current state alone, so a revert can be interrupted and repeated.
 
@@ -40,7 +41,8 @@ pub struct Revert<'a> {
     pub only: Option<u64>,
     /// The keys.
     pub keys: KeyRange<'a>,
-    /// Whether to revert the keys that are otherwise left alone as [`RevertAction::Leased`]. They keep their current lease, if any.
+    /// Whether to revert the keys that are otherwise left alone as [`RevertAction::Leased`]. They keep their
+    /// current lease, if any.
     pub include_leased: bool,
 }
 
@@ -60,16 +62,16 @@ pub enum RevertAction {
     },
     /// The key is left alone, because it was changed again.
     ChangedSince,
-    /// The key is left alone, because it was created, deleted or handed over with a lease. It may stand for a lock or a live
-    /// process.
+    /// The key is left alone, because it was created, deleted or handed over with a lease. It may stand for a
+    /// lock or a live process.
     Leased,
 }
 
 /// The place at which a batch begins. The default is the start of the revert.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RevertPosition {
-    /// The oldest revision that has changed one of the keys, or 0 if none was found yet. The revert needs the history from
-    /// there on.
+    /// The oldest revision that has changed one of the keys, or 0 if none was found yet. The revert needs the
+    /// history from there on.
     pub oldest: u64,
     /// The next revision to handle.
     pub revision: u64,
@@ -82,8 +84,8 @@ pub struct RevertPosition {
 pub struct RevertBatch {
     /// The keys, in the order of the history.
     pub keys: Vec<(Bytes, RevertAction)>,
-    /// The write that reverts the keys, unless one of them changes first. Below [`BULK_LEVEL`], it is a transaction, or a put
-    /// that keeps a lease.
+    /// The write that reverts the keys, unless one of them changes first. Below [`BULK_LEVEL`], it is a
+    /// transaction, or a put that keeps a lease.
     pub write: Option<Operation>,
     /// The approximate space that the write takes in the store.
     pub stored_bytes: u64,
@@ -182,7 +184,8 @@ impl Planner<'_> {
         Ok(None)
     }
 
-    /// Returns the first of `revisions` that may have changed the keys, and the last revision that was searched.
+    /// Returns the first of `revisions` that may have changed the keys, and the last revision that was
+    /// searched.
     fn search(&mut self, revisions: RangeInclusive<u64>) -> Result<(Vec<u64>, u64), HistoryError> {
         let (after, last) = (revisions.start() - 1, *revisions.end());
         let size = page_size(SEARCH_CHANGES);
@@ -193,7 +196,8 @@ impl Planner<'_> {
         Ok((found, page.through))
     }
 
-    /// Handles the change of `key` at `revision`, which replaced `before`. Returns `false` if the batch has no room for it.
+    /// Handles the change of `key` at `revision`, which replaced `before`. Returns `false` if the batch has
+    /// no room for it.
     fn add(&mut self, revision: u64, key: &Bytes, mut before: Version) -> Result<bool, HistoryError> {
         let (view, revert) = (self.view, self.revert);
         if self.oldest == 0 {
@@ -239,7 +243,8 @@ impl Planner<'_> {
         Ok(true)
     }
 
-    /// Returns the action that takes a key from `now` back to `before`, or `None` if there is nothing to change.
+    /// Returns the action that takes a key from `now` back to `before`, or `None` if there is nothing to
+    /// change.
     fn choose(&self, before: Option<&Value>, now: Option<&Value>) -> Option<RevertAction> {
         let (action, involves_lease) = match (before, now) {
             (None, None) => return None,
@@ -261,7 +266,8 @@ impl Planner<'_> {
         Some(if involves_lease && !self.revert.include_leased { RevertAction::Leased } else { action })
     }
 
-    /// Returns the version of a key after its last change in the set, given its newest version. It must have such a change.
+    /// Returns the version of a key after its last change in the set, given its newest version. It must have
+    /// such a change.
     fn last_in_set(&mut self, key: &[u8], mut version: Version) -> Result<Version, HistoryError> {
         let ranges = self.revert.revisions;
         loop {
@@ -287,8 +293,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Adds the write that turns `now` into `before`. Returns `false` if it needs another batch, because a transaction cannot keep a
-    /// key's lease.
+    /// Adds the write that turns `now` into `before`. Returns `false` if it needs another batch, because a
+    /// transaction cannot keep a key's lease.
     fn add_write(&mut self, key: &Bytes, before: Option<Value>, now: Option<Value>) -> bool {
         let (key, revision) = (key.clone(), now.as_ref().map_or(0, |now| now.revision));
         let stored_bytes = before.as_ref().map_or(0, |before| {

@@ -1,11 +1,12 @@
 //! Point-in-time recovery: a copy of a state whose keys are as they were at an earlier revision.
 //!
-//! The keys keep their revisions and versions. Everything else stays as it is, including the store's revision, so that no
-//! revision or fencing token is used twice. The copy has no history, and counts the use of its quotas again.
+//! The keys keep their revisions and versions. Everything else stays as it is, including the store's
+//! revision, so that no revision or fencing token is used twice. The copy has no history, and counts the use
+//! of its quotas again.
 //!
-//! A key with a lease may stand for a lock, which must not return to an earlier holder. So a leased key that was created after the
-//! revision stays, unless it has replaced a permanent one. A deleted one comes back only after a clear or a deletion of
-//! many keys, and never if it belongs to an etcd lock.
+//! A key with a lease may stand for a lock, which must not return to an earlier holder. So a leased key that
+//! was created after the revision stays, unless it has replaced a permanent one. A deleted one comes back
+//! only after a clear or a deletion of many keys, and never if it belongs to an etcd lock.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -59,7 +60,8 @@ impl CopiedKeys {
     }
 }
 
-/// Returns whether a key is a place in the queue of an etcd lock or election, whose name ends with its lease in hexadecimal.
+/// Returns whether a key is a place in the queue of an etcd lock or election, whose name ends with its lease
+/// in hexadecimal.
 fn is_etcd_lock(key: &[u8], lease: u64) -> bool {
     let id = lease.cast_signed();
     key.ends_with(format!("/{}{:x}", if id < 0 { "-" } else { "" }, id.unsigned_abs()).as_bytes())

@@ -12,7 +12,8 @@ impl View {
         self.stamp_via(revision, &mut Vec::new())
     }
 
-    /// Returns the newest revision with a time up to `unix_ms`, or `None` if the [`Timeline`](crate::Timeline) starts later.
+    /// Returns the newest revision with a time up to `unix_ms`, or `None` if the
+    /// [`Timeline`](crate::Timeline) starts later.
     pub fn revision_at(&self, unix_ms: u64) -> Result<Option<Stamp>, StoreError> {
         let Some(timeline) = self.position().timeline else { return Ok(None) };
         if let Some(kept) = self.state.kept.filter(|_| unix_ms < timeline.first_ms) {
@@ -33,11 +34,13 @@ impl View {
         Ok(found)
     }
 
-    /// Returns whether a wrong clock may have made [`View::revision_at`] choose `found`. `now_ms` is the reader's clock.
+    /// Returns whether a wrong clock may have made [`View::revision_at`] choose `found`. `now_ms` is the
+    /// reader's clock.
     pub fn is_in_doubt(&self, found: &Stamp, now_ms: u64) -> Result<bool, StoreError> {
         let Some(timeline) = self.position().timeline else { return Ok(false) };
         let next_ms = self.stamp(found.revision + 1)?.map(|next| next.unix_ms);
-        // If no clock has come back to the time before a large step, that time was the wrong one. It is not in the timeline.
+        // If no clock has come back to the time before a large step, that time was the wrong one. It is not
+        // in the timeline.
         let doubt = timeline.doubt.filter(|doubt| doubt.until_ms <= timeline.last_ms.max(now_ms));
         let overlaps = doubt.is_some_and(|doubt| {
             found.unix_ms <= doubt.until_ms && next_ms.is_none_or(|next_ms| next_ms > doubt.from_ms)

@@ -47,8 +47,8 @@ pub struct Summaries {
 }
 
 impl View {
-    /// Summarizes the revisions above `after` and up to `last` that changed `keys`. Returns up to `limit` summaries that
-    /// `wanted` accepts.
+    /// Summarizes the revisions above `after` and up to `last` that changed `keys`. Returns up to `limit`
+    /// summaries that `wanted` accepts.
     pub fn summaries(
         &self,
         after: u64,
@@ -81,7 +81,8 @@ impl View {
                     break 'page;
                 }
             }
-            // Millions of revisions may lie between two changes of a kept prefix, and skipping them costs nothing.
+            // Millions of revisions may lie between two changes of a kept prefix, and skipping them costs
+            // nothing.
             let width_max =
                 if from < self.state.layers.sweep.swept { u64::MAX } else { WINDOW_CHANGES as u64 };
             (last, width) = (from, (2 * width).min(width_max));

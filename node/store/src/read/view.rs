@@ -1,7 +1,8 @@
 //! Published states of the store. Any thread can read them without waiting for the writer.
 //!
-//! A [`View`] never changes: it ignores overlay (memtable) rows above its revision, and holds the matching snapshot of
-//! the row store. Holding a view keeps those overlays in memory and that snapshot's files on disk.
+//! A [`View`] never changes: it ignores overlay (memtable) rows above its revision, and holds the matching
+//! snapshot of the row store. Holding a view keeps those overlays in memory and that snapshot's files on
+//! disk.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -45,8 +46,8 @@ pub struct Stats {
     pub leased_keys: u64,
     /// The number of held and waiting requests in all lock queues.
     pub lock_places: u64,
-    /// The number of keys. This is an estimate between flushes, because most puts do not check whether their key
-    /// existed.
+    /// The number of keys. This is an estimate between flushes, because most puts do not check whether their
+    /// key existed.
     pub live_keys: u64,
     /// The number of flushes since the store was opened.
     pub flushes: u64,
@@ -83,8 +84,8 @@ impl Reader {
         View { state: self.published.load_full() }
     }
 
-    /// Returns the index of the last published log entry that changed roles or tokens ([`Position::access`]). This is
-    /// cheaper than taking a view.
+    /// Returns the index of the last published log entry that changed roles or tokens ([`Position::access`]).
+    /// This is cheaper than taking a view.
     pub fn access_changed_at(&self) -> u64 {
         self.published.load().position.access
     }
@@ -127,13 +128,14 @@ impl View {
         &self.state.access
     }
 
-    /// Returns a description of the damaged file, if one has been found. A damaged store applies no more entries.
+    /// Returns a description of the damaged file, if one has been found. A damaged store applies no more
+    /// entries.
     pub fn damage(&self) -> Option<&str> {
         self.state.layers.row_store.damage()
     }
 
-    /// Returns the size of the files and the overlays (memtables) of this state. A flush moves rows from the latter to the
-    /// former, so separate measurements would count them twice or not at all.
+    /// Returns the size of the files and the overlays (memtables) of this state. A flush moves rows from the
+    /// latter to the former, so separate measurements would count them twice or not at all.
     pub fn size_bytes(&self) -> u64 {
         self.state.layers.row_store.size_bytes() + self.state.stats.overlay_bytes
     }
@@ -169,9 +171,9 @@ impl View {
         Ok(found.filter(|row| row.is_live(self.state.position.last_clear)).map(Resolved::into_value))
     }
 
-    /// Returns the keys and values from `start` to `end` in ascending order, up to `limit` keys and `bytes_max` bytes.
-    /// The last item may exceed `bytes_max`. While [`Page::more`] is true, continue with `Bound::Excluded` of the last
-    /// key.
+    /// Returns the keys and values from `start` to `end` in ascending order, up to `limit` keys and
+    /// `bytes_max` bytes. The last item may exceed `bytes_max`. While [`Page::more`] is true, continue with
+    /// `Bound::Excluded` of the last key.
     pub fn range(
         &self,
         start: Bound<&[u8]>,
@@ -182,7 +184,8 @@ impl View {
         Page::collect(self.scan(start, end, Values::Wanted)?, limit, bytes_max)
     }
 
-    /// Returns one page of the keys from `start` to `end`, without reading their values. The values are left empty.
+    /// Returns one page of the keys from `start` to `end`, without reading their values. The values are left
+    /// empty.
     pub fn keys(
         &self,
         start: Bound<&[u8]>,

@@ -1,8 +1,8 @@
 //! An in-memory [`RowStore`] for the simulator and for tests.
 //!
-//! It keeps two images: the visible rows and the durable rows. [`MemoryRows::crash`] reverts to the durable image, so
-//! anything ingested but not persisted is lost. Images share their leaves (copy-on-write), so an ingestion copies only
-//! the leaves that it changes.
+//! It keeps two images: the visible rows and the durable rows. [`MemoryRows::crash`] reverts to the durable
+//! image, so anything ingested but not persisted is lost. Images share their leaves (copy-on-write), so an
+//! ingestion copies only the leaves that it changes.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -20,8 +20,8 @@ const LEAF_ROWS_MAX: usize = 64;
 
 type Leaf = BTreeMap<Bytes, Bytes>;
 
-/// Rows in copy-on-write leaves. Each leaf is indexed by a separator key, which is at most its first row and above all
-/// rows of the previous leaf. The first leaf always has the empty separator.
+/// Rows in copy-on-write leaves. Each leaf is indexed by a separator key, which is at most its first row and
+/// above all rows of the previous leaf. The first leaf always has the empty separator.
 #[derive(Clone)]
 struct Image {
     leaves: BTreeMap<Bytes, Arc<Leaf>>,
@@ -113,8 +113,8 @@ struct Images {
     durable: Arc<Image>,
     /// Stands in for the files on disk, so that tests can see whether a snapshot still pins them.
     files: Arc<()>,
-    /// The number of calls of `ingest`, `persist` and `finish` that succeed before they start to fail; `None`: all
-    /// succeed.
+    /// The number of calls of `ingest`, `persist` and `finish` that succeed before they start to fail;
+    /// `None`: all succeed.
     calls_before_failure: Option<u64>,
     /// The simulated disk is full.
     is_full: bool,
@@ -171,7 +171,8 @@ impl MemoryRows {
         MemoryRows { images: Arc::new(Mutex::new(images)) }
     }
 
-    /// Discards all rows that were not persisted, as a power failure would. Also cancels any injected failure.
+    /// Discards all rows that were not persisted, as a power failure would. Also cancels any injected
+    /// failure.
     pub fn crash(&self) {
         let mut images = self.lock();
         images.visible = images.durable.clone();
@@ -184,7 +185,8 @@ impl MemoryRows {
         self.lock().calls_before_failure = Some(calls);
     }
 
-    /// Makes reads fail for the keys that start with `table`, until the rows are replaced. Has no effect on damaged rows.
+    /// Makes reads fail for the keys that start with `table`, until the rows are replaced. Has no effect on
+    /// damaged rows.
     pub fn corrupt(&self, table: u8) {
         self.lock().rot.table.get_or_init(|| table);
     }
@@ -215,8 +217,8 @@ impl MemoryRows {
         self.lock().is_full = is_full;
     }
 
-    /// Simulates a compaction, which replaces the files but not the rows. The returned reference is alive while a
-    /// snapshot pins the old files.
+    /// Simulates a compaction, which replaces the files but not the rows. The returned reference is alive
+    /// while a snapshot pins the old files.
     pub fn compact(&self) -> Weak<()> {
         Arc::downgrade(&std::mem::take(&mut self.lock().files))
     }
@@ -227,8 +229,8 @@ impl MemoryRows {
     }
 
     fn lock(&self) -> MutexGuard<'_, Images> {
-        // The visible and durable rows are always replaced as a whole, so they are valid even after a panic under the
-        // lock.
+        // The visible and durable rows are always replaced as a whole, so they are valid even after a panic
+        // under the lock.
         self.images.lock()
     }
 }
@@ -267,7 +269,8 @@ impl RowStore for MemoryRows {
     }
 
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
-        // Collect the rows before taking the lock, because their iterator may read a snapshot of this row store.
+        // Collect the rows before taking the lock, because their iterator may read a snapshot of this row
+        // store.
         let rows: Vec<Change> = rows.collect();
         if let Some(pair) = rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
             panic!("ingested rows are not in ascending order: {:?} before {:?}", pair[0].0, pair[1].0);
@@ -364,8 +367,8 @@ impl RowSnapshot for MemorySnapshot {
     }
 }
 
-/// A scan that owns the rows it reads. It cannot also borrow an iterator over them, so it searches for each row from
-/// the previous one.
+/// A scan that owns the rows it reads. It cannot also borrow an iterator over them, so it searches for each
+/// row from the previous one.
 struct MemoryScan {
     image: Arc<Image>,
     start: Bound<Bytes>,
@@ -383,7 +386,8 @@ impl MemoryScan {
         }
     }
 
-    /// Returns whether a range's bounds cross (its start is after its end), which would make `BTreeMap::range` panic.
+    /// Returns whether a range's bounds cross (its start is after its end), which would make
+    /// `BTreeMap::range` panic.
     fn is_empty(&self) -> bool {
         match (&self.start, &self.end) {
             (Bound::Included(start), Bound::Included(end)) => start > end,

@@ -1,11 +1,13 @@
 //! Samples of the revision over time, for compaction by age.
 //!
-//! The leader uses them only to propose compactions, so they are neither replicated nor persisted. After a restart, the
-//! current revision counts as new, and older history is kept for up to the full retention time again.
+//! The leader uses them only to propose compactions, so they are neither replicated nor persisted. After a
+//! restart, the current revision counts as new, and older history is kept for up to the full retention time
+//! again.
 
 use std::collections::VecDeque;
 
-/// The number of revision samples per history retention period. It determines how precisely the age limit is kept.
+/// The number of revision samples per history retention period. It determines how precisely the age limit is
+/// kept.
 const SAMPLES: u64 = 32;
 
 /// Samples of the revision over time. Empty if history has no age limit.

@@ -28,7 +28,8 @@ use crate::tables::space::Table;
 use crate::tables::system_rows::SystemTables;
 
 impl Reply {
-    /// Returns whether the reply is recorded for retries. A rejected request is evaluated again on every attempt.
+    /// Returns whether the reply is recorded for retries. A rejected request is evaluated again on every
+    /// attempt.
     pub(crate) fn is_recorded(&self) -> bool {
         self.result.as_ref().is_some_and(|result| !result.is_rejection())
     }
@@ -59,8 +60,8 @@ impl Store {
         Effects::new(&self.leases.table, &self.access, &self.position, caller).check(operation).err()
     }
 
-    /// Returns whether the cluster has reached [`EFFECTS_LEVEL`], the feature level from which a command's indirect
-    /// effects are authorized.
+    /// Returns whether the cluster has reached [`EFFECTS_LEVEL`], the feature level from which a command's
+    /// indirect effects are authorized.
     pub(crate) fn checks_effects(&self) -> bool {
         self.position.level() >= EFFECTS_LEVEL
     }
@@ -135,7 +136,8 @@ impl Store {
         self.layers.newest(key, u64::MAX, values)
     }
 
-    /// Returns the newest change of a key that is about to get a value of length `after`, and adds the difference to `growth`.
+    /// Returns the newest change of a key that is about to get a value of length `after`, and adds the
+    /// difference to `growth`.
     pub(super) fn read_to_change(
         &self,
         key: &[u8],
@@ -225,8 +227,8 @@ impl Store {
             Counters::Known { create_revision, version } => {
                 (Counters::Known { create_revision, version: version + 1 }, 0)
             }
-            // If the key's `create_revision` and `version` have not been computed yet, leave them deferred; the caller
-            // of this closure updates them.
+            // If the key's `create_revision` and `version` have not been computed yet, leave them deferred;
+            // the caller of this closure updates them.
             deferred @ Counters::Deferred { .. } => (deferred, 0),
         };
         let (counters, previous, delta) =
@@ -288,7 +290,8 @@ impl Store {
         self.insert_at(revision, key, row);
     }
 
-    /// Attaches a key that was set at `revision` to `lease`. A lease of 0 detaches the key, as a deletion does.
+    /// Attaches a key that was set at `revision` to `lease`. A lease of 0 detaches the key, as a deletion
+    /// does.
     pub(crate) fn update_attachment(&mut self, revision: u64, key: &bytes::Bytes, lease: u64) {
         if lease != 0 || !self.leases.has_no_keys() {
             let last_clear = self.position.last_clear;
@@ -297,8 +300,9 @@ impl Store {
         }
     }
 
-    /// Adds a change at the current or the next revision. The caller must have updated the key's lease. The changes of
-    /// one revision must arrive in key order, as on disk, so that an interrupted watch can resume among them.
+    /// Adds a change at the current or the next revision. The caller must have updated the key's lease. The
+    /// changes of one revision must arrive in key order, as on disk, so that an interrupted watch can resume
+    /// among them.
     pub(crate) fn insert_at(&mut self, revision: u64, key: bytes::Bytes, row: OverlayRow) {
         self.position.revision = revision;
         self.active.changes += 1;
@@ -342,8 +346,8 @@ impl Store {
         Ok(CommandResult::Delete(DeleteDone { deleted: true, revision, previous }))
     }
 
-    /// Deletes all keys by writing one marker that hides all older changes. Counting the deleted keys needs one lookup
-    /// for each key that was set without a read (a blind put) since the last flush.
+    /// Deletes all keys by writing one marker that hides all older changes. Counting the deleted keys needs
+    /// one lookup for each key that was set without a read (a blind put) since the last flush.
     fn clear(&mut self) -> Result<CommandResult, StoreError> {
         let deleted = self.count_live_keys()?;
         if deleted > 0 {
@@ -370,8 +374,8 @@ impl Store {
         if key_count.has_clear() {
             return Ok(key_count.apply_to(0, 0));
         }
-        // Neither memtable contains a clear (delete-all), so the same last clear applies to all keys that were assumed
-        // to be new.
+        // Neither memtable contains a clear (delete-all), so the same last clear applies to all keys that
+        // were assumed to be new.
         let floor = self.position.last_clear;
         let beneath = match &self.frozen {
             None => self.durable.live_keys,
@@ -396,7 +400,8 @@ impl Store {
             frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
             row_store: &*self.layers.row_store,
         };
-        // The log entry's index becomes the session's number, because it is unique and the same on every node.
+        // The log entry's index becomes the session's number, because it is unique and the same on every
+        // node.
         let opened =
             self.sessions.open_session(&mut system, self.position.time_ms, index, claimant, has_quota)?;
         Ok(if opened {

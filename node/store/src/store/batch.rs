@@ -1,7 +1,8 @@
-//! Write batches: changes to several keys at one revision, made by transactions, range deletions and lease expiry.
+//! Write batches: changes to several keys at one revision, made by transactions, range deletions and lease
+//! expiry.
 //!
-//! Changes are staged by key, so that each key changes once, and are then written together. Deleting an absent key is
-//! not a change. A batch without changes does not increase the revision.
+//! Changes are staged by key, so that each key changes once, and are then written together. Deleting an
+//! absent key is not a change. A batch without changes does not increase the revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,8 +57,8 @@ struct Effective {
     is_live: bool,
 }
 
-/// Borrows a store's system tables and its leases at the same time, which a method cannot do without borrowing the
-/// whole store.
+/// Borrows a store's system tables and its leases at the same time, which a method cannot do without
+/// borrowing the whole store.
 macro_rules! system_tables_and_leases {
     ($store:expr) => {
         (
@@ -78,8 +79,8 @@ impl Store {
         self.write_in_order(staged.into_iter().map(|(key, change)| (key, change, 0)).collect())
     }
 
-    /// Writes changes at one revision. They must be sorted by key, and each carries the number of the operation that
-    /// made it.
+    /// Writes changes at one revision. They must be sorted by key, and each carries the number of the
+    /// operation that made it.
     pub(crate) fn write_in_order(
         &mut self,
         staged: Vec<(Bytes, Staged, u32)>,
@@ -97,8 +98,8 @@ impl Store {
         let shared = changes.len() > 1;
         let mut deleted = BTreeSet::new();
         let revision = self.position.revision + u64::from(!changes.is_empty());
-        // Attach keys to leases before detaching any, because a lease that exists only for a key is removed with its
-        // last key.
+        // Attach keys to leases before detaching any, because a lease that exists only for a key is removed
+        // with its last key.
         let leases = changes.iter().map(|change| (&change.key, change.staged.lease()));
         let leased = leases.clone().filter(|(_, lease)| *lease != 0);
         for (key, lease) in leased.chain(leases.filter(|(_, lease)| *lease == 0)) {

@@ -1,9 +1,9 @@
 //! The state digest: a hash chain over the effects of each command.
 //!
-//! Nodes that have applied the same entries have the same digest, regardless of when they flushed. If a node's results
-//! ever differ, for example because of a nondeterministic bug, its digest differs from then on. The digest covers
-//! index, time, caller, operation, key, value and reply. It does not cover rows, so the format on disk can change
-//! independently.
+//! Nodes that have applied the same entries have the same digest, regardless of when they flushed. If a
+//! node's results ever differ, for example because of a nondeterministic bug, its digest differs from then
+//! on. The digest covers index, time, caller, operation, key, value and reply. It does not cover rows, so the
+//! format on disk can change independently.
 
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -46,7 +46,8 @@ fn message(out: &mut Vec<u8>, tag: u8, message: &impl Message) {
     number(out, hash);
 }
 
-/// Hashes the fields of an operation that affect the state. The outcome of a condition is hashed as part of the reply.
+/// Hashes the fields of an operation that affect the state. The outcome of a condition is hashed as part of
+/// the reply.
 fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
     match operation {
         Operation::Put(put) => {
@@ -156,8 +157,8 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
     }
 }
 
-/// Hashes the previous value in a reply by its revisions, version and length. The value's bytes entered the state
-/// digest when it was set.
+/// Hashes the previous value in a reply by its revisions, version and length. The value's bytes entered the
+/// state digest when it was set.
 fn add_value(out: &mut Vec<u8>, value: Option<&Value>) {
     match value {
         None => out.push(0),

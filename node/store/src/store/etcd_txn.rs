@@ -1,5 +1,5 @@
-//! Applies etcd-style transactions: runs their operations on the applied state, and commits the buffered writes as one
-//! batch.
+//! Applies etcd-style transactions: runs their operations on the applied state, and commits the buffered
+//! writes as one batch.
 
 use bytes::Bytes;
 

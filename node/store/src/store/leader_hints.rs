@@ -11,11 +11,12 @@ use crate::position::{Hold, Position};
 pub struct LeaderHints {
     /// The feature level of the cluster.
     pub feature_level: u32,
-    /// The next deadline of a lease or waiting lock request, in milliseconds of cluster time. The leader should propose
-    /// an expiry at that time.
+    /// The next deadline of a lease or waiting lock request, in milliseconds of cluster time. The leader
+    /// should propose an expiry at that time.
     pub due_ms: Option<u64>,
-    /// The cluster time at which a recorded reply, a session or a hold on the history ends. Only a log entry ends them, so an
-    /// idle leader should propose an expiry then. It is 0 while expiries are needed to count the keys of a new quota.
+    /// The cluster time at which a recorded reply, a session or a hold on the history ends. Only a log entry
+    /// ends them, so an idle leader should propose an expiry then. It is 0 while expiries are needed to count
+    /// the keys of a new quota.
     pub cleanup_ms: Option<u64>,
     /// History has exceeded its limit: the leader should propose to compact up to this revision.
     pub wants_compaction: Option<u64>,
@@ -71,7 +72,8 @@ impl Store {
         self.position.hold.filter(|hold| self.position.time_ms < hold.until_ms)
     }
 
-    /// Returns the facts about the applied state that tell a leader when to propose an expiry or a compaction.
+    /// Returns the facts about the applied state that tell a leader when to propose an expiry or a
+    /// compaction.
     pub fn leader_hints(&self) -> LeaderHints {
         let Position { revision, compacted, .. } = self.position;
         let hold_ms = self.active_hold().map(|hold| hold.until_ms);
@@ -107,14 +109,15 @@ impl Store {
         self.allowed(by_count.max(self.ages.old(time_ms, self.config.history_age_ms)))
     }
 
-    /// Returns how far an automatic compaction towards `wanted` may go, or `None` if it would discard nothing.
+    /// Returns how far an automatic compaction towards `wanted` may go, or `None` if it would discard
+    /// nothing.
     fn allowed(&self, wanted: Option<u64>) -> Option<u64> {
         let limit = self.active_hold().map_or(u64::MAX, |hold| hold.revision.saturating_sub(1));
         wanted.map(|revision| revision.min(limit)).filter(|revision| *revision > self.position.compacted)
     }
 
-    /// Returns the oldest revision within `history_revisions`, if history exceeds that limit by a fifth. The limit is
-    /// suspended while a client compacts periodically.
+    /// Returns the oldest revision within `history_revisions`, if history exceeds that limit by a fifth. The
+    /// limit is suspended while a client compacts periodically.
     fn extra_history(&self) -> Option<u64> {
         let Position { revision, compacted, time_ms, client_compacts_until_ms, .. } = self.position;
         let kept = self.config.history_revisions;

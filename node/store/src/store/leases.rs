@@ -16,7 +16,8 @@ use crate::level::{SHARES_LEVEL, UNOWNED_LEASES_LEVEL};
 use crate::tables::deadlines::Due;
 use crate::tables::lease_table::{Lease, LeaseKind, LockRequest};
 
-/// From [`SHARES_LEVEL`], an expiry's limit applies to each owner, and all owners together get this multiple of it.
+/// From [`SHARES_LEVEL`], an expiry's limit applies to each owner, and all owners together get this multiple
+/// of it.
 const EXPIRY_SHARES: usize = 4;
 
 /// The work that an expiry may still do.
@@ -42,8 +43,8 @@ impl Store {
         CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms })
     }
 
-    /// Returns whether a caller may use a lease. The caller must be an administrator, own the lease, or, if the lease
-    /// has no owner yet, have write permission on all its keys.
+    /// Returns whether a caller may use a lease. The caller must be an administrator, own the lease, or, if
+    /// the lease has no owner yet, have write permission on all its keys.
     fn may_use(&self, number: u64, owner: &str, caller_name: &str) -> bool {
         if !owner.is_empty() && owner == caller_name {
             return true;
@@ -100,8 +101,8 @@ impl Store {
         Ok(CommandResult::LeaseRevoked(LeaseRevoked { lease, deleted, revision: self.position.revision }))
     }
 
-    /// Expires the leases and waiting lock requests that are due at the entry's timestamp, in deadline order. It passes over
-    /// an owner that has had its share, so a backlog delays no other owner.
+    /// Expires the leases and waiting lock requests that are due at the entry's timestamp, in deadline order.
+    /// It passes over an owner that has had its share, so a backlog delays no other owner.
     pub(crate) fn expire_due(&mut self, expire: &Expire) -> Result<CommandResult, StoreError> {
         let now_ms = self.position.time_ms;
         let limit = expire.limit as usize;
@@ -139,7 +140,8 @@ impl Store {
         Ok(CommandResult::Expired(Expired { ended, deleted, revision }))
     }
 
-    /// Ends a lease, releases its locks and deletes up to `key_budget` of its keys. Returns whether no keys are left.
+    /// Ends a lease, releases its locks and deletes up to `key_budget` of its keys. Returns whether no keys
+    /// are left.
     fn end_lease(&mut self, lease: u64, key_budget: &mut usize, staged: &mut Staging) -> bool {
         let last_clear = self.position.last_clear;
         let mut attached = self.leases.attached(lease, key_budget.saturating_add(1));
@@ -148,8 +150,8 @@ impl Store {
         *key_budget -= attached.len();
         for (key, revision) in attached {
             if revision > last_clear {
-                // Do not delete a key with the ending lease if a put in the same write batch detaches the key from that
-                // lease.
+                // Do not delete a key with the ending lease if a put in the same write batch detaches the key
+                // from that lease.
                 match staged.get(&key) {
                     Some(Staged::Put { lease: next, .. }) if *next != lease => {}
                     _ => drop(staged.insert(key, Staged::Delete)),
@@ -197,8 +199,8 @@ impl Store {
         if let (0, Some((token, _))) = (acquire.wait_ms, self.leases.holder(&acquire.name)) {
             return Ok(CommandResult::LockBusy(LockBusy { token }));
         }
-        // Store the access token's ID only from `EFFECTS_LEVEL` on. An older build would not store it, and the members
-        // would later disagree about the lock waiter's authorization.
+        // Store the access token's ID only from `EFFECTS_LEVEL` on. An older build would not store it, and
+        // the members would later disagree about the lock waiter's authorization.
         let token_id = if self.checks_effects() { token_id.to_owned() } else { String::new() };
         let request = LockRequest {
             ttl_ms,
@@ -258,8 +260,8 @@ impl Store {
         }
     }
 
-    /// Ends the lease that was created for a lock request. Removes the lease at once if its only key is the one that
-    /// the request set as lock holder.
+    /// Ends the lease that was created for a lock request. Removes the lease at once if its only key is the
+    /// one that the request set as lock holder.
     fn end_own_lease(&mut self, lease: u64, request: &LockRequest, staged: &mut Staging) {
         let last_clear = self.position.last_clear;
         let attached = self.leases.attached(lease, 2);
@@ -276,8 +278,8 @@ impl Store {
         }
     }
 
-    /// Returns whether the key that the lock request set as holder is still attached to the request's lease, taking
-    /// staged changes into account.
+    /// Returns whether the key that the lock request set as holder is still attached to the request's lease,
+    /// taking staged changes into account.
     fn owns_holder_key(&self, request: &LockRequest, staged: &Staging) -> bool {
         match staged.get(&request.key) {
             Some(Staged::Put { lease, .. }) => *lease == request.lease,

@@ -1,15 +1,16 @@
 //! The write path: [`Store`] applies log entries, returns their replies and publishes the resulting state.
 //!
-//! One thread owns the store. Entries arrive in index order, each with a timestamp; the store has no clock. The effect
-//! of an entry depends only on the entries before it. No reply or digest reveals when the store flushes, expires
-//! replies or removes old rows.
+//! One thread owns the store. Entries arrive in index order, each with a timestamp; the store has no clock.
+//! The effect of an entry depends only on the entries before it. No reply or digest reveals when the store
+//! flushes, expires replies or removes old rows.
 //!
-//! A change takes this path: [`Store::apply`] adds it to the active overlay (memtable), [`Store::publish`] makes it
-//! visible to readers, [`Store::maybe_rotate`] freezes the overlay, a [`FlushJob`] writes it to the row store on
-//! another thread, and [`Store::handle_flushed`] drops the overlay. Until then, the log must keep the entry.
+//! A change takes this path: [`Store::apply`] adds it to the active overlay (memtable), [`Store::publish`]
+//! makes it visible to readers, [`Store::maybe_rotate`] freezes the overlay, a [`FlushJob`] writes it to the
+//! row store on another thread, and [`Store::handle_flushed`] drops the overlay. Until then, the log must
+//! keep the entry.
 //!
-//! The indexes satisfy `durable <= published <= applied`, with one exception: a flush may finish before the entries it
-//! wrote have been published. Readers then keep using the older snapshot of the row store.
+//! The indexes satisfy `durable <= published <= applied`, with one exception: a flush may finish before the
+//! entries it wrote have been published. Readers then keep using the older snapshot of the row store.
 //!
 //! This file holds the store's life cycle. Its child modules implement the operations.
 
@@ -73,8 +74,8 @@ pub struct Store {
     active: Active,
     /// The overlay (memtable) being flushed.
     frozen: Option<Arc<Frozen>>,
-    /// The last overlay (memtable) that was flushed. Freeing its many rows takes milliseconds, so the next flush job
-    /// frees them.
+    /// The last overlay (memtable) that was flushed. Freeing its many rows takes milliseconds, so the next
+    /// flush job frees them.
     retired: Option<Retired>,
     /// See [`HistorySize::written_bytes`](crate::HistorySize::written_bytes).
     written_bytes: u64,
@@ -96,8 +97,8 @@ pub struct Store {
     scratch: Vec<u8>,
 }
 
-/// The overlay (memtable) is flushed once the log entries applied to it add up to this multiple of its maximum size,
-/// even if they added little to it.
+/// The overlay (memtable) is flushed once the log entries applied to it add up to this multiple of its
+/// maximum size, even if they added little to it.
 const LOG_TO_OVERLAY: usize = 2;
 
 /// The parts of the active overlay (memtable) that only the writer uses.
@@ -127,8 +128,8 @@ impl Store {
         Store::load(&*row_store.snapshot(), row_store, config)
     }
 
-    /// Loads the state like [`Store::open`]. If the rows are too damaged for that, returns an empty store that reports the
-    /// [damage](Store::damage) and can install a snapshot.
+    /// Loads the state like [`Store::open`]. If the rows are too damaged for that, returns an empty store
+    /// that reports the [damage](Store::damage) and can install a snapshot.
     pub fn open_for_repair(row_store: Arc<dyn RowStore>, config: StoreConfig) -> Result<Store, StoreError> {
         match Store::open(Arc::clone(&row_store), config.clone()) {
             Err(error) if error.is_damage() => {
@@ -221,8 +222,8 @@ impl Store {
         self.position.applied_index
     }
 
-    /// Returns the index of the last entry that is durable in the row store. The log may release entries up to this
-    /// index.
+    /// Returns the index of the last entry that is durable in the row store. The log may release entries up
+    /// to this index.
     pub fn durable_index(&self) -> u64 {
         self.durable.position.applied_index
     }
@@ -242,9 +243,9 @@ impl Store {
         self.position
     }
 
-    /// Returns a description of the damaged file, if one has been found. A damaged store may hold a half-applied entry, so it
-    /// starts no flush, and the caller must neither apply nor publish until it has installed a snapshot or
-    /// [resumed](Store::resume_from).
+    /// Returns a description of the damaged file, if one has been found. A damaged store may hold a
+    /// half-applied entry, so it starts no flush, and the caller must neither apply nor publish until it has
+    /// installed a snapshot or [resumed](Store::resume_from).
     pub fn damage(&self) -> Option<&str> {
         self.layers.row_store.damage()
     }
@@ -254,17 +255,17 @@ impl Store {
         Reader { published: Arc::clone(&self.published) }
     }
 
-    /// Applies a command. `index` must be [`Store::applied_index`] plus one. After an error, the store must no longer be
-    /// used, because the entry may be half applied.
+    /// Applies a command. `index` must be [`Store::applied_index`] plus one. After an error, the store must
+    /// no longer be used, because the entry may be half applied.
     pub fn apply(&mut self, index: u64, entry: &Bytes) -> Result<Reply, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         self.active.entry_bytes += entry.len();
         self.apply_decoded(index, time_ms, command)
     }
 
-    /// Applies a command only if that cannot block on the disk. This holds for a put that does not read the previous
-    /// value, a lease grant or keep-alive, and increments and etcd transactions on a few recently written keys. Otherwise, changes
-    /// nothing and returns `None`. See [`Store::apply`] for the other rules.
+    /// Applies a command only if that cannot block on the disk. This holds for a put that does not read the
+    /// previous value, a lease grant or keep-alive, and increments and etcd transactions on a few recently
+    /// written keys. Otherwise, changes nothing and returns `None`. See [`Store::apply`] for the other rules.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         let now_ms = self.position.time_ms.max(time_ms);
@@ -323,8 +324,8 @@ impl Store {
         Ok(reply)
     }
 
-    /// Skips over an entry that is not a command, such as a new leader's no-op or a membership change. `index` must be
-    /// [`Store::applied_index`] plus one.
+    /// Skips over an entry that is not a command, such as a new leader's no-op or a membership change.
+    /// `index` must be [`Store::applied_index`] plus one.
     pub fn apply_empty(&mut self, index: u64) {
         self.assert_next(index);
         self.position.applied_index = index;
@@ -406,13 +407,15 @@ impl Store {
         self.publish_state(self.applied_state());
     }
 
-    /// Returns the tokens of the lock requests that were queued, granted or removed since the last call, possibly with
-    /// duplicates. After a snapshot is installed, lock requests that are not listed may have changed too.
+    /// Returns the tokens of the lock requests that were queued, granted or removed since the last call,
+    /// possibly with duplicates. After a snapshot is installed, lock requests that are not listed may have
+    /// changed too.
     pub fn take_changed_lock_requests(&mut self) -> Vec<u64> {
         self.leases.take_changed_lock_requests()
     }
 
-    /// Publishes the current memtables and row store snapshot to readers, without advancing the published log position.
+    /// Publishes the current memtables and row store snapshot to readers, without advancing the published log
+    /// position.
     fn publish_again(&mut self) {
         let published = self.published.load_full();
         self.publish_state(Published { layers: self.layers.clone(), ..(*published).clone() });
@@ -469,14 +472,15 @@ impl Store {
         Arc::clone(&self.row_store)
     }
 
-    /// Freezes the overlay (memtable) if no flush is running and the overlay is full or old, or there are garbage rows
-    /// to remove.
+    /// Freezes the overlay (memtable) if no flush is running and the overlay is full or old, or there are
+    /// garbage rows to remove.
     ///
-    /// The caller must run the returned flush job on another thread, retry it while the disk is full, and pass its
-    /// result to [`Store::handle_flushed`]. Any other failure is fatal to the node.
+    /// The caller must run the returned flush job on another thread, retry it while the disk is full, and
+    /// pass its result to [`Store::handle_flushed`]. Any other failure is fatal to the node.
     pub fn maybe_rotate(&mut self) -> Option<FlushJob> {
         let full = self.active_bytes() >= self.config.overlay_bytes;
-        // Even log entries that change nothing stay in the log and in the leader's memory until a memtable flush.
+        // Even log entries that change nothing stay in the log and in the leader's memory until a memtable
+        // flush.
         let old = self.applied_index() - self.durable_index() >= self.config.overlay_entries
             || self.active.batches >= self.config.overlay_batches
             || self.active.entry_bytes >= LOG_TO_OVERLAY * self.config.overlay_bytes;
@@ -484,8 +488,9 @@ impl Store {
         if full || old || sweep { self.force_rotate() } else { None }
     }
 
-    /// Freezes the overlay (memtable) if a flush could remove rows that a compaction or clear (delete-all) has made
-    /// unreadable. With few writes, [`Store::maybe_rotate`] alone could delay their removal for a long time.
+    /// Freezes the overlay (memtable) if a flush could remove rows that a compaction or clear (delete-all)
+    /// has made unreadable. With few writes, [`Store::maybe_rotate`] alone could delay their removal for a
+    /// long time.
     pub fn rotate_to_sweep(&mut self) -> Option<FlushJob> {
         let (applied, durable) = (&self.position, &self.durable.position);
         let more = applied.compacted > durable.compacted
@@ -503,8 +508,8 @@ impl Store {
         let renew = || self.layers.row_store.renewed(self.row_store.snapshot());
         let renewed = match &self.frozen {
             None => Some(renew()),
-            // Do not renew the snapshot during a running flush: the row store may already contain the frozen memtable's
-            // rows, which would count twice.
+            // Do not renew the snapshot during a running flush: the row store may already contain the frozen
+            // memtable's rows, which would count twice.
             Some(frozen) => frozen.progress.if_waiting(renew),
         };
         if let Some(row_store) = renewed {
@@ -513,8 +518,8 @@ impl Store {
         }
     }
 
-    /// Freezes the overlay (memtable) for a flush, unless a flush is running or there is nothing to flush. Used at
-    /// shutdown and before a snapshot.
+    /// Freezes the overlay (memtable) for a flush, unless a flush is running or there is nothing to flush.
+    /// Used at shutdown and before a snapshot.
     pub fn force_rotate(&mut self) -> Option<FlushJob> {
         if self.frozen.is_some()
             || self.damage().is_some()
@@ -550,8 +555,8 @@ impl Store {
         })
     }
 
-    /// Returns whether the active overlay (memtable) is full while the frozen one is still being flushed. The caller
-    /// must then wait for the flush before it applies more entries.
+    /// Returns whether the active overlay (memtable) is full while the frozen one is still being flushed. The
+    /// caller must then wait for the flush before it applies more entries.
     pub fn must_wait(&self) -> bool {
         self.frozen.is_some() && self.active_bytes() >= self.config.overlay_bytes && self.damage().is_none()
     }
@@ -561,12 +566,12 @@ impl Store {
         self.frozen.is_some()
     }
 
-    /// Drops the flushed overlay (memtable). `index` is the return value of [`FlushJob::run`]. The result of a flush
-    /// that was cancelled by a snapshot is ignored.
+    /// Drops the flushed overlay (memtable). `index` is the return value of [`FlushJob::run`]. The result of
+    /// a flush that was cancelled by a snapshot is ignored.
     pub fn handle_flushed(&mut self, index: u64) -> Result<(), StoreError> {
         let expected = self.frozen.as_ref().map(|frozen| frozen.position.applied_index);
-        // A flush that only removes garbage has the same index as the previous flush, and a cancelled flush has a lower
-        // one.
+        // A flush that only removes garbage has the same index as the previous flush, and a cancelled flush
+        // has a lower one.
         if expected != Some(index) && index < self.durable_index() {
             return Ok(());
         }
@@ -584,8 +589,9 @@ impl Store {
         self.layers.frozen = None;
         self.layers.flushed_revision = self.durable.position.revision;
         self.layers.row_store = CachedRows::of(self.row_store.snapshot());
-        // A published state older than the flush needs the previous snapshot of the row store, because the new snapshot
-        // has only the newest change of each key. In that case, the next `publish` switches to the new snapshot.
+        // A published state older than the flush needs the previous snapshot of the row store, because the
+        // new snapshot has only the newest change of each key. In that case, the next `publish` switches to
+        // the new snapshot.
         if self.published.load().position.applied_index >= index {
             self.publish_again();
         }
@@ -614,8 +620,8 @@ impl Store {
         Ok(SnapshotSink::new(self.row_store.begin_replace()?))
     }
 
-    /// Replaces the whole state with a received snapshot, durably. The snapshot must be newer than the applied state.
-    /// Waits for a running flush, and cancels a flush that has not started.
+    /// Replaces the whole state with a received snapshot, durably. The snapshot must be newer than the
+    /// applied state. Waits for a running flush, and cancels a flush that has not started.
     pub fn install_snapshot(&mut self, staged: StagedSnapshot) -> Result<(), StoreError> {
         let (snapshot, applied) = (staged.index(), self.applied_index());
         if snapshot <= applied {
@@ -632,8 +638,8 @@ impl Store {
         Ok(())
     }
 
-    /// Replaces this store's state with that of `other`, which uses the same row store, and publishes it to this store's
-    /// readers.
+    /// Replaces this store's state with that of `other`, which uses the same row store, and publishes it to
+    /// this store's readers.
     ///
     /// # Panics
     /// If `other` is behind this store.

@@ -126,7 +126,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the reply that rejects a write for its quotas. Each change is a key and the length of its new value.
+    /// Returns the reply that rejects a write for its quotas. Each change is a key and the length of its new
+    /// value.
     pub(super) fn quota_rejection<'a>(
         &self,
         changes: impl IntoIterator<Item = (&'a Bytes, Option<usize>)>,
@@ -158,8 +159,9 @@ impl Store {
         enforced.filter_map(|(_, prefix, state)| Some((state.rule.max_bytes?, prefix))).min()
     }
 
-    /// Returns the reply that rejects a lock request for the quotas of its key. A handover cannot fail, so the key is checked when
-    /// the request is queued. Each request also stores its value, so those of one owner must fit into the quota together.
+    /// Returns the reply that rejects a lock request for the quotas of its key. A handover cannot fail, so
+    /// the key is checked when the request is queued. Each request also stores its value, so those of one
+    /// owner must fit into the quota together.
     pub(super) fn lock_quota_rejection(
         &self,
         request: &LockRequest,
@@ -174,8 +176,9 @@ impl Store {
         self.quota_rejection([(&request.key, Some(request.value.len()))])
     }
 
-    /// Returns the caller's limits for recording this operation's reply. Replies that have values take space in the store, so they are
-    /// limited by the smallest quota of the operation's keys, and by half of the caller's space in the table.
+    /// Returns the caller's limits for recording this operation's reply. Replies that have values take space
+    /// in the store, so they are limited by the smallest quota of the operation's keys, and by half of the
+    /// caller's space in the table.
     pub(super) fn reply_allowance(
         &self,
         operation: &Operation,

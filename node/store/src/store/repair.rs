@@ -1,7 +1,8 @@
 //! Repair of a damaged store without a snapshot.
 //!
-//! A failed read may leave half of an entry in memory, so a damaged store is never simply used again. These operations return
-//! a second store, which has its own readers. The caller replays the log into it and then calls [`Store::resume_from`].
+//! A failed read may leave half of an entry in memory, so a damaged store is never simply used again. These
+//! operations return a second store, which has its own readers. The caller replays the log into it and then
+//! calls [`Store::resume_from`].
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use crate::error::StoreError;
 use crate::row_store::memory::MemoryRows;
 
 impl Store {
-    /// Returns whether a flush may still change the row store, in which case the store cannot be repaired yet.
+    /// Returns whether a flush may still change the row store, in which case the store cannot be repaired
+    /// yet.
     pub fn has_pending_flush(&self) -> bool {
         self.frozen.as_ref().is_some_and(|frozen| !frozen.progress.has_failed())
     }
@@ -22,7 +24,8 @@ impl Store {
         Store::open(Arc::clone(&self.row_store), self.config.clone())
     }
 
-    /// Returns an empty store in memory with the settings of this one, into which a complete log can be replayed.
+    /// Returns an empty store in memory with the settings of this one, into which a complete log can be
+    /// replayed.
     pub fn empty_copy(&self) -> Result<Store, StoreError> {
         Store::open(Arc::new(MemoryRows::new()), self.config.clone())
     }

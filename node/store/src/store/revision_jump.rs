@@ -1,20 +1,22 @@
 //! The revision jump: continuing a restored or copied state as a new cluster.
 //!
-//! The original cluster may have acknowledged writes beyond this state, and so may any cluster that was restored from it or from
-//! a relative. None of their revisions and indexes, which are also fencing tokens, may be used again. The new cluster therefore
-//! starts at a number that depends only on the wall clock, and that grows faster than any cluster writes. Adding a margin to the
-//! state's own numbers would put a cluster ahead of the clock, where the next restore could not get past it.
+//! The original cluster may have acknowledged writes beyond this state, and so may any cluster that was
+//! restored from it or from a relative. None of their revisions and indexes, which are also fencing tokens,
+//! may be used again. The new cluster therefore starts at a number that depends only on the wall clock, and
+//! that grows faster than any cluster writes. Adding a margin to the state's own numbers would put a cluster
+//! ahead of the clock, where the next restore could not get past it.
 //!
-//! Keys keep their revisions, replies and sessions are kept, and leases restart with their full TTL. All history, even
-//! that of kept prefixes, is compacted, so that watchers of the old cluster are told to read again.
+//! Keys keep their revisions, replies and sessions are kept, and leases restart with their full TTL. All
+//! history, even that of kept prefixes, is compacted, so that watchers of the old cluster are told to read
+//! again.
 
 use super::Store;
 use super::batch::system_tables_and_leases;
 use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::position::Position;
 
-/// The minimum increase of a number that was not derived from the clock. It exceeds any progress that the original cluster can
-/// have made beyond the restored state.
+/// The minimum increase of a number that was not derived from the clock. It exceeds any progress that the
+/// original cluster can have made beyond the restored state.
 pub const REVISION_JUMP_MIN: u64 = 1_000_000_000_000;
 /// The starting point of a new cluster grows by this much per millisecond of wall-clock time.
 const NUMBERS_PER_MS: u64 = 1_000;
@@ -36,13 +38,13 @@ pub struct RevisionJump {
 }
 
 impl RevisionJump {
-    /// Computes the index and revision at which a new cluster continues a state. `now_ms` is in milliseconds since the
-    /// Unix epoch. Returns `None` if either number would reach 2^53.
+    /// Computes the index and revision at which a new cluster continues a state. `now_ms` is in milliseconds
+    /// since the Unix epoch. Returns `None` if either number would reach 2^53.
     pub fn of(applied_index: u64, revision: u64, now_ms: u64) -> Option<RevisionJump> {
         let elapsed = numbers_since_epoch(now_ms).unwrap_or(0);
         let next = |number: u64| {
-            // A number is ahead of the clock after a restore under a wrong clock, or in an import. Two restores of that state
-            // must still differ.
+            // A number is ahead of the clock after a restore under a wrong clock, or in an import. Two
+            // restores of that state must still differ.
             let is_ahead = number >= FIRST_NUMBER + elapsed;
             let next = if is_ahead { number.checked_add(REVISION_JUMP_MIN)? } else { FIRST_NUMBER };
             next.checked_add(elapsed).filter(|next| *next < NUMBER_MAX)
@@ -57,21 +59,22 @@ impl RevisionJump {
             || state.timeline.is_some_and(|times| times.last_ms > now_ms)
     }
 
-    /// Returns a number that is higher for a later cluster than for the one that it continues, given a log index of each.
-    /// It is 0 for a cluster that was never restored or recovered.
+    /// Returns a number that is higher for a later cluster than for the one that it continues, given a log
+    /// index of each. It is 0 for a cluster that was never restored or recovered.
     pub fn generation(index: u64) -> u64 {
         if index < FIRST_NUMBER { index / REVISION_JUMP_MIN } else { index / NUMBERS_PER_MS }
     }
 }
 
-/// Returns how far the starting point has grown by `now_ms`, or `None` if that time is before the epoch or so far in the future
-/// that it would use up half of the numbers.
+/// Returns how far the starting point has grown by `now_ms`, or `None` if that time is before the epoch or so
+/// far in the future that it would use up half of the numbers.
 fn numbers_since_epoch(now_ms: u64) -> Option<u64> {
     now_ms.checked_sub(EPOCH_MS)?.checked_mul(NUMBERS_PER_MS).filter(|numbers| *numbers < NUMBER_MAX / 2)
 }
 
 impl Store {
-    /// Computes the index and revision at which a new cluster would continue the applied state ([`RevisionJump::of`]).
+    /// Computes the index and revision at which a new cluster would continue the applied state
+    /// ([`RevisionJump::of`]).
     pub fn revision_jump(&self, now_ms: u64) -> Option<RevisionJump> {
         RevisionJump::of(self.position.applied_index, self.position.revision, now_ms)
     }

@@ -1,8 +1,9 @@
 //! Recording the time and the author of each revision.
 //!
-//! The time is the leader's wall clock, but never less than the previous revision's, so that a binary search finds the
-//! revision for a time. After a large step back, one of the two times must be wrong. The [`Timeline`] then starts again,
-//! so that a clock that was once far ahead does not freeze all later times. Either way, the timeline records the period in doubt.
+//! The time is the leader's wall clock, but never less than the previous revision's, so that a binary search
+//! finds the revision for a time. After a large step back, one of the two times must be wrong. The
+//! [`Timeline`] then starts again, so that a clock that was once far ahead does not freeze all later times.
+//! Either way, the timeline records the period in doubt.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Transactions of the HTTP API. Conditions and reads see the state before the transaction, and all writes happen at
-//! one revision.
+//! Transactions of the HTTP API. Conditions and reads see the state before the transaction, and all writes
+//! happen at one revision.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -110,8 +110,8 @@ impl Store {
         Ok(value_matches(test, value.as_ref()))
     }
 
-    /// Executes the reads of a transaction's branch. Returns their results by position, or an error if the reply would
-    /// be too large.
+    /// Executes the reads of a transaction's branch. Returns their results by position, or an error if the
+    /// reply would be too large.
     fn read(
         &self,
         branch: &str,
@@ -186,15 +186,16 @@ mod tests {
     use super::*;
     use crate::command::{TxnPut, TxnValue};
 
-    /// The reference model also calls `value_matches`, so model-based tests cannot find a bug in that function.
+    /// The reference model also calls `value_matches`, so model-based tests cannot find a bug in that
+    /// function.
     #[test]
     fn value_tests_match_their_truth_table() {
         let json =
             Value { value: "1".into(), revision: 7, create_revision: 5, version: 2, ..Value::default() };
         let raw = Value { content_type: Some("x/y".into()), ..json.clone() };
         let is = |value: &'static str, json| TxnTest::Value(TxnValue { value: value.into(), json });
-        // Each row has a condition's test, and whether it holds for a JSON value, for a raw value, and for an absent
-        // key.
+        // Each row has a condition's test, and whether it holds for a JSON value, for a raw value, and for an
+        // absent key.
         let table = [
             (TxnTest::Revision(7), [true, true, false]),
             (TxnTest::Revision(6), [false, false, false]),

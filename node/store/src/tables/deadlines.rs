@@ -1,4 +1,5 @@
-//! The deadlines of leases and lock waits, in one queue for each owner, so that expiry can pass over an owner's backlog.
+//! The deadlines of leases and lock waits, in one queue for each owner, so that expiry can pass over an
+//! owner's backlog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

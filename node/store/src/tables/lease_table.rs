@@ -1,8 +1,8 @@
 //! The concurrent table of leases and lock queues, which readers access while the single writer changes it.
 //!
-//! Leases are in a hash map, because every renewal looks one up. Its lock is held for one lookup at a time. The rest consists of
-//! lock-free skip lists. Replacing an entry there would make it disappear for a moment, so all mutable fields are atomics that are
-//! updated in place.
+//! Leases are in a hash map, because every renewal looks one up. Its lock is held for one lookup at a time.
+//! The rest consists of lock-free skip lists. Replacing an entry there would make it disappear for a moment,
+//! so all mutable fields are atomics that are updated in place.
 //!
 //! Never iterate with the skip list's own `range`: it keeps every entry that it passes from being freed. Use
 //! [`entries_from`].
@@ -47,7 +47,8 @@ pub(crate) struct Lease {
     /// The name of the caller that owns the lease, or empty if the lease has no owner yet.
     #[prost(string, tag = "5")]
     pub(crate) owner: String,
-    /// Whether the lease never gets an owner. etcd records none, so any of the callers of an imported lease may be its holder.
+    /// Whether the lease never gets an owner. etcd records none, so any of the callers of an imported lease
+    /// may be its holder.
     #[prost(bool, tag = "6")]
     pub(crate) is_shared: bool,
 }
@@ -77,12 +78,12 @@ pub(crate) struct LockRequest {
     /// The lock holder's description of itself. May be empty.
     #[prost(string, tag = "9")]
     pub(crate) holder: String,
-    /// The time at which the lock was granted, in milliseconds of cluster time. 0 if the request is waiting or the time
-    /// was not recorded.
+    /// The time at which the lock was granted, in milliseconds of cluster time. 0 if the request is waiting
+    /// or the time was not recorded.
     #[prost(uint64, tag = "10")]
     pub(crate) held_since_ms: u64,
-    /// The ID of the access token that the caller presented when it requested the lock; empty if there was none, or if
-    /// the feature level was below [`crate::EFFECTS_LEVEL`].
+    /// The ID of the access token that the caller presented when it requested the lock; empty if there was
+    /// none, or if the feature level was below [`crate::EFFECTS_LEVEL`].
     #[prost(string, tag = "11")]
     pub(crate) token_id: String,
 }
@@ -281,7 +282,8 @@ impl LeaseTable {
         self.requests.get(&(name.clone(), token)).map(|entry| entry.value().request())
     }
 
-    /// Returns the fencing token and lock name of each lock request that is attached to a lease, in token order.
+    /// Returns the fencing token and lock name of each lock request that is attached to a lease, in token
+    /// order.
     pub(crate) fn requests_of(&self, lease: u64) -> impl Iterator<Item = (u64, Bytes)> + '_ {
         let all = entries_from(&self.by_lease, Bound::Included((lease, 0)));
         all.take_while(move |entry| entry.key().0 == lease)

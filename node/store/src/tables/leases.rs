@@ -1,13 +1,15 @@
 //! The writer's bookkeeping for leases, their keys and lock queues.
 //!
-//! All of this state is in memory, bounded by `StoreConfig`, and is persisted in the system tables. Readers share a
-//! part of it ([`LeaseTable`]). This module never changes keys: the write path deletes the keys of an expired lease.
+//! All of this state is in memory, bounded by `StoreConfig`, and is persisted in the system tables. Readers
+//! share a part of it ([`LeaseTable`]). This module never changes keys: the write path deletes the keys of an
+//! expired lease.
 //!
 //! Invariants:
 //! - `order` contains each lease and each waiting request once, under its deadline.
 //! - A key is attached to at most one lease, and `lease_of` is the inverse of `table.keys`.
 //! - Only the first request in a queue holds the lock.
-//! - An attachment at or below the last clear is *stale*, because a clear deletes keys without detaching them.
+//! - An attachment at or below the last clear is *stale*, because a clear deletes keys without detaching
+//!   them.
 
 use std::collections::HashMap;
 use std::ops::Bound;
@@ -136,8 +138,8 @@ impl Leases {
         self.table.lease(number).filter(|lease| !lease.ended)
     }
 
-    /// Returns a lease if keys and locks can be attached to it. This excludes a lease that was created for a single
-    /// key's TTL.
+    /// Returns a lease if keys and locks can be attached to it. This excludes a lease that was created for a
+    /// single key's TTL.
     pub(crate) fn usable(&self, number: u64) -> Option<Lease> {
         self.active(number).filter(|lease| lease.kind != LeaseKind::OfKey as i32)
     }
@@ -152,7 +154,8 @@ impl Leases {
         if self.keys.admits(claimant, keys, self.limits.keys) { Ok(()) } else { Err(Limit::LeasedKeys) }
     }
 
-    /// Checks that one more lock request is within the claimant's shares of their number and their total size.
+    /// Checks that one more lock request is within the claimant's shares of their number and their total
+    /// size.
     pub(crate) fn check_lock_limit(
         &self,
         claimant: Claimant<'_>,
@@ -212,8 +215,8 @@ impl Leases {
         }
     }
 
-    /// Marks a lease as ended although it still has keys. The lease stays due for expiry, so the next expiry command
-    /// continues to delete its keys.
+    /// Marks a lease as ended although it still has keys. The lease stays due for expiry, so the next expiry
+    /// command continues to delete its keys.
     pub(crate) fn mark_ended(&mut self, system: &mut SystemTables<'_>, number: u64) {
         let Some(lease) = self.table.lease(number) else { return };
         self.order.remove(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
@@ -258,8 +261,8 @@ impl Leases {
         (self.table.attached(lease, key)? > last_clear).then_some(lease)
     }
 
-    /// Returns the keys of a lease and the revisions of their attachments, including keys that a clear (delete-all) has
-    /// deleted since.
+    /// Returns the keys of a lease and the revisions of their attachments, including keys that a clear
+    /// (delete-all) has deleted since.
     pub(crate) fn attached(&self, lease: u64, at_most: usize) -> Vec<(Bytes, u64)> {
         self.table.attachments(lease).take(at_most).collect()
     }
@@ -288,8 +291,8 @@ impl Leases {
 
     fn attach(&mut self, system: &mut SystemTables<'_>, key: &Bytes, lease: u64, revision: u64) {
         let row_key = rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key));
-        // If the key already had this lease, the frozen memtable or the row store may already contain the row that
-        // attaches the key to the lease.
+        // If the key already had this lease, the frozen memtable or the row store may already contain the row
+        // that attaches the key to the lease.
         system.put(row_key, revision.to_be_bytes().to_vec(), false);
         // Copy the key: the memtable's copy would keep its whole arena chunk in memory.
         let key = Bytes::copy_from_slice(key);
@@ -297,8 +300,8 @@ impl Leases {
         self.index_key(key, lease);
     }
 
-    /// Detaches a key that was set or deleted, or no longer belongs to its lease. If the lease existed only for this key,
-    /// it is removed too.
+    /// Detaches a key that was set or deleted, or no longer belongs to its lease. If the lease existed only
+    /// for this key, it is removed too.
     pub(crate) fn detach(&mut self, system: &mut SystemTables<'_>, key: &Bytes, last_clear: u64) {
         let Some(lease) = self.lease_of.remove(key) else { return };
         system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key)));
@@ -306,8 +309,8 @@ impl Leases {
         let Some(Lease { owner, kind, ended, .. }) = self.table.lease(lease) else { return };
         self.keys.remove(&owner, 1);
         let of_key = !ended && kind == LeaseKind::OfKey as i32;
-        // Return early unless the lease exists only for this key. Other leases may have many stale attachments (of
-        // cleared keys), which checking for remaining keys would scan.
+        // Return early unless the lease exists only for this key. Other leases may have many stale
+        // attachments (of cleared keys), which checking for remaining keys would scan.
         if !was_valid || !of_key {
             return;
         }

@@ -1,6 +1,7 @@
 //! The table of prefix rules.
 //!
-//! Invariants: no prefix whose history is kept contains another such prefix, and no floor is above the compacted revision.
+//! Invariants: no prefix whose history is kept contains another such prefix, and no floor is above the
+//! compacted revision.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

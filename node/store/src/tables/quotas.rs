@@ -1,7 +1,9 @@
-//! Quota accounting: the keys and bytes in each *account*, which is a prefix with a quota, or a top-level folder.
+//! Quota accounting: the keys and bytes in each *account*, which is a prefix with a quota, or a top-level
+//! folder.
 //!
-//! Invariant: an account has exactly its existing keys below [`PrefixState::uncounted`]. A partial count is a lower bound, so a
-//! quota is enforced from the start. Like the leases, the accounts are shared with readers, who see their newest state.
+//! Invariant: an account has exactly its existing keys below [`PrefixState::uncounted`]. A partial count is a
+//! lower bound, so a quota is enforced from the start. Like the leases, the accounts are shared with readers,
+//! who see their newest state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -29,7 +31,8 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// Returns the effect of a change to a key, given the lengths of its values. `None` stands for an absent key.
+    /// Returns the effect of a change to a key, given the lengths of its values. `None` stands for an absent
+    /// key.
     pub(crate) fn of_change(key: &[u8], before: Option<usize>, after: Option<usize>) -> Footprint {
         let bytes = |value: Option<usize>| value.map_or(0, |value| (key.len() + value) as i64);
         let keys = i64::from(after.is_some()) - i64::from(before.is_some());
@@ -88,7 +91,8 @@ impl AccountKind {
     }
 }
 
-/// Returns the top-level folder of a key. A leading slash belongs to the folder that follows, as in `/registry/`.
+/// Returns the top-level folder of a key. A leading slash belongs to the folder that follows, as in
+/// `/registry/`.
 pub(crate) fn folder_of(key: &[u8]) -> Option<&[u8]> {
     (1..key.len()).find(|at| key[*at] == b'/').map(|at| &key[..=at])
 }

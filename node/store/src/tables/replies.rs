@@ -1,11 +1,11 @@
 //! The reply table, which deduplicates writes that carry an idempotency key.
 //!
-//! Its state depends only on the log. A reply is kept for a fixed span of cluster time and is never evicted earlier: a
-//! full table rejects new keys. Only the keys and their timestamps stay in memory. The replies, which may contain
-//! previous values, are rows of the system tables.
+//! Its state depends only on the log. A reply is kept for a fixed span of cluster time and is never evicted
+//! earlier: a full table rejects new keys. Only the keys and their timestamps stay in memory. The replies,
+//! which may contain previous values, are rows of the system tables.
 //!
-//! Expired replies are removed a few at a time. This has no visible effect, because a lookup checks the timestamp, and
-//! a full table removes expired replies before it rejects a request.
+//! Expired replies are removed a few at a time. This has no visible effect, because a lookup checks the
+//! timestamp, and a full table removes expired replies before it rejects a request.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Bound;
@@ -84,7 +84,8 @@ impl ReplyTally {
     }
 }
 
-/// Returns the caller that an idempotency key belongs to. Nodes put the name in front, between two zero bytes.
+/// Returns the caller that an idempotency key belongs to. Nodes put the name in front, between two zero
+/// bytes.
 pub(crate) fn owner_of(key: &[u8]) -> &str {
     let name = key.strip_prefix(b"\0").and_then(|rest| rest.split(|byte| *byte == 0).next());
     name.and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
@@ -179,7 +180,8 @@ impl Replies {
             if !self.is_expired(*recorded_ms, now_ms) {
                 return Ok(Admission::of(system.recorded(TABLE_REPLIES, key.as_bytes())?, fingerprint));
             }
-            // This key's reply has expired but is still in the reply table. All older replies have expired too.
+            // This key's reply has expired but is still in the reply table. All older replies have expired
+            // too.
             while self.recorded_ms.contains_key(key.as_bytes()) {
                 let dropped = self.expire_one(system, now_ms)?;
                 assert!(dropped, "an expired reply is not in the order of expiry at {now_ms} ms");

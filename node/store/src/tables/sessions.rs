@@ -1,11 +1,13 @@
-//! Client sessions (Raft thesis 6.3). They deduplicate writes like the reply table, but suit clients that write a lot.
+//! Client sessions (Raft thesis 6.3). They deduplicate writes like the reply table, but suit clients that
+//! write a lot.
 //!
-//! A session keeps only the replies that its client has not acknowledged. Each request carries the sequence number
-//! below which the client has received all replies. A request is rejected if its reply has been dropped or its session
-//! no longer exists, because it may have been applied. A session expires after a fixed idle time.
+//! A session keeps only the replies that its client has not acknowledged. Each request carries the sequence
+//! number below which the client has received all replies. A request is rejected if its reply has been
+//! dropped or its session no longer exists, because it may have been applied. A session expires after a fixed
+//! idle time.
 //!
-//! Invariants: a session has no replies below its lowest unfinished number; `order` contains each session once, under
-//! the time of its last use; `replies` is the total of all sessions.
+//! Invariants: a session has no replies below its lowest unfinished number; `order` contains each session
+//! once, under the time of its last use; `replies` is the total of all sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -163,8 +165,9 @@ impl Sessions {
         owned.into_iter().try_for_each(|number| self.drop_session(system, number))
     }
 
-    /// Opens a session with a number that was never used. Returns `false` if there are too many sessions. With
-    /// `has_quota`, the caller must hold fewer sessions than are still free, as feature levels 4 to 6 require.
+    /// Opens a session with a number that was never used. Returns `false` if there are too many sessions.
+    /// With `has_quota`, the caller must hold fewer sessions than are still free, as feature levels 4 to 6
+    /// require.
     pub(crate) fn open_session(
         &mut self,
         system: &mut SystemTables<'_>,

@@ -1,8 +1,8 @@
 //! Fair shares of a cluster-wide table, by a dynamic threshold.
 //!
-//! From [`SHARES_LEVEL`], a table has a reserve as large as its limit, and a principal may hold as much as then remains free. So
-//! one principal alone reaches exactly the limit, a second one gets half as much, and the lightest are rejected last. Nothing is
-//! evicted.
+//! From [`SHARES_LEVEL`], a table has a reserve as large as its limit, and a principal may hold as much as
+//! then remains free. So one principal alone reaches exactly the limit, a second one gets half as much, and
+//! the lightest are rejected last. Nothing is evicted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Estimates of the space that each principal takes in the tables. Like the leases, they are shared with readers.
+//! Estimates of the space that each principal takes in the tables. Like the leases, they are shared with
+//! readers.
 
 use super::leases::Leases;
 use super::replies::{REPLY_ROW_BYTES, Replies};
@@ -39,8 +40,8 @@ impl TableSpace {
         }
     }
 
-    /// Estimates the space of an owner's rows, assuming long idempotency keys and names of lock holders. The results of
-    /// commands depend on these sizes, so changing one needs a new feature level.
+    /// Estimates the space of an owner's rows, assuming long idempotency keys and names of lock holders. The
+    /// results of commands depend on these sizes, so changing one needs a new feature level.
     pub fn bytes_of(&self, table: Table, owner: &str) -> usize {
         let rows = self.rows(table).of(owner);
         match table {

@@ -1,7 +1,7 @@
 //! Unflushed rows of the system tables, and layered access to those tables.
 //!
-//! Only the writer and the flush use these rows, so a plain map is enough. A row that is created and deleted within one
-//! overlay (memtable) never reaches the row store.
+//! Only the writer and the flush use these rows, so a plain map is enough. A row that is created and deleted
+//! within one overlay (memtable) never reaches the row store.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -20,7 +20,8 @@ use crate::row_store::RowSnapshot;
 /// The memory overhead of a changed row.
 const ROW_BYTES: usize = 120;
 
-/// Bytes that are stored in place if they are few. Every renewal replaces a lease's row, which then costs one cache miss.
+/// Bytes that are stored in place if they are few. Every renewal replaces a lease's row, which then costs one
+/// cache miss.
 type SmallBytes = SmallVec<[u8; 16]>;
 
 /// The rows of the system tables that changed in one overlay (memtable), by row key.
@@ -33,7 +34,8 @@ pub(crate) struct SystemRows {
 struct SmallRow {
     /// The new value, or `None` for a deletion.
     value: Option<SmallBytes>,
-    /// Whether the older layers (frozen memtable and row store) lack this key, so that deleting it needs no tombstone.
+    /// Whether the older layers (frozen memtable and row store) lack this key, so that deleting it needs no
+    /// tombstone.
     fresh: bool,
 }
 
@@ -43,7 +45,8 @@ impl SystemRows {
         self.rows.get(key).map(|row| row.value.as_deref().map(Bytes::copy_from_slice))
     }
 
-    /// Sets a row. Pass `absent_beneath` only if the frozen memtable and the row store are known not to have the key.
+    /// Sets a row. Pass `absent_beneath` only if the frozen memtable and the row store are known not to have
+    /// the key.
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes, absent_beneath: bool) {
         self.bytes += value.len();
         let value = SmallBytes::from_slice(&value);
@@ -91,8 +94,8 @@ impl SystemRows {
     }
 }
 
-/// The writer's access to the system tables. Reads go through the memtables and the row store, and writes go to the
-/// active memtable.
+/// The writer's access to the system tables. Reads go through the memtables and the row store, and writes go
+/// to the active memtable.
 pub(crate) struct SystemTables<'a> {
     pub(crate) active: &'a mut SystemRows,
     pub(crate) frozen: Option<&'a SystemRows>,
@@ -108,7 +111,8 @@ impl SystemTables<'_> {
         Ok(self.row_store.get(key)?)
     }
 
-    /// Records a reply for retries at `position`, and returns its [`ReplyRow::body_bytes`]. The reply must not be in `table` yet.
+    /// Records a reply for retries at `position`, and returns its [`ReplyRow::body_bytes`]. The reply must
+    /// not be in `table` yet.
     pub(crate) fn record(
         &mut self,
         table: u8,

@@ -1,5 +1,5 @@
-//! Compares the store with the reference model, through random histories of log entries, flushes, crashes and snapshot
-//! transfers.
+//! Compares the store with the reference model, through random histories of log entries, flushes, crashes and
+//! snapshot transfers.
 
 use std::cell::Cell;
 

@@ -1,5 +1,5 @@
-//! Table tests of the store's authorization rules: the permissions of each operation, indirect effects through leases
-//! and locks, and the requests that need feature level 4.
+//! Table tests of the store's authorization rules: the permissions of each operation, indirect effects
+//! through leases and locks, and the requests that need feature level 4.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ const POD: &str = "kubernetes:shop/web";
 const TOKEN_TTL_MS: u64 = 1_000;
 const LEASE_TTL_MS: u64 = 60_000;
 
-/// A store with authentication enabled. The callers `web` and `other` start with [`ALL_DATA`], and each has one token
-/// with its name as the ID.
+/// A store with authentication enabled. The callers `web` and `other` start with [`ALL_DATA`], and each has
+/// one token with its name as the ID.
 struct Fixture {
     store: Store,
     now_ms: u64,
@@ -66,7 +66,8 @@ impl Fixture {
         reply.result.unwrap()
     }
 
-    /// Applies an operation that must be allowed. Returns its log index, which identifies a new lease or lock request.
+    /// Applies an operation that must be allowed. Returns its log index, which identifies a new lease or lock
+    /// request.
     fn run(&mut self, name: &str, operation: Operation) -> u64 {
         let result = self.apply(name, operation);
         assert!(!matches!(result, CommandResult::Forbidden(_) | CommandResult::NoLease(_)), "{result:?}");
@@ -130,8 +131,8 @@ fn release(name: &str, token: u64) -> Operation {
     Operation::ReleaseLock(ReleaseLock { name: text(name), token })
 }
 
-/// Asserts that `web` may run the operation that `setup` returns with exactly the permissions `needed`, and that no
-/// other permission can replace any of them.
+/// Asserts that `web` may run the operation that `setup` returns with exactly the permissions `needed`, and
+/// that no other permission can replace any of them.
 fn assert_needs(needed: Grants<'_>, setup: impl Fn(&mut Fixture) -> Operation) {
     let check = |grants: Grants<'_>, missing: Option<Permission>| {
         let mut fixture = Fixture::at_level(EFFECTS_LEVEL);

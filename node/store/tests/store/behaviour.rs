@@ -75,8 +75,8 @@ fn a_clear_counts_keys_exactly_after_blind_puts() {
     let mut bench = Bench::new(StoreConfig::default());
     bench.do_all((0..10).map(|n| put(&format!("k{n}"), "v")));
     bench.flush().unwrap();
-    // Fill two memtables with puts: some keys exist already, some are new, one is deleted, one is deleted and set
-    // again.
+    // Fill two memtables with puts: some keys exist already, some are new, one is deleted, one is deleted and
+    // set again.
     bench.do_all((5..15).map(|n| put(&format!("k{n}"), "w")));
     bench.do_all([delete("k7"), delete("k14"), put("k14", "x"), delete("k0")]);
     let job = bench.store.force_rotate().unwrap();
@@ -179,7 +179,8 @@ fn expired_replies_are_invisible_before_they_are_removed() {
         ));
     }
     bench.flush().unwrap();
-    // Send a request in the last of many sessions that expire at the same time. The session must count as expired.
+    // Send a request in the last of many sessions that expire at the same time. The session must count as
+    // expired.
     let last = with_session(first + 2 * 299, 1, 1, put("a", "1"));
     assert_eq!(bench.apply(1000, &last), CommandResult::SessionExpired(Nothing {}));
     assert!(!bench.reply(1000, &request(299)).replayed);
@@ -211,8 +212,8 @@ fn no_entry_drops_many_replies_at_once() {
     for n in 0..100 {
         bench.apply(0, &with_key(&format!("k{n}"), "f", put("a", "1")));
     }
-    // Each log entry removes 64 expired idempotency keys, and whole sessions until at least 64 of their replies are
-    // gone.
+    // Each log entry removes 64 expired idempotency keys, and whole sessions until at least 64 of their
+    // replies are gone.
     for left in [(36, 120), (0, 40), (0, 0)] {
         bench.apply(5000, &command(put("a", "1")));
         let stats = bench.store.stats();
@@ -441,8 +442,8 @@ fn a_snapshot_is_installed_atomically() {
         assert!(rejected(sink.add_chunk(chunk)), "a chunk came twice");
     }
     assert!(sink.is_complete());
-    // Simulate a broken connection: snapshot chunks that are sent again from the middle are identical to the original
-    // ones.
+    // Simulate a broken connection: snapshot chunks that are sent again from the middle are identical to the
+    // original ones.
     for middle in [7, chunks.len() - 1, 0] {
         source.resume_at(middle as u32).unwrap();
         for chunk in &chunks[middle..] {
@@ -498,7 +499,8 @@ fn entries_without_changes_still_trigger_a_flush() {
     bench.do_all([delete("absent")]);
     assert_eq!(bench.store.maybe_rotate().map(|job| job.index()), Some(1000));
 
-    // Large log entries also cause a flush. Otherwise they would stay in memory, and be applied again at each start.
+    // Large log entries also cause a flush. Otherwise they would stay in memory, and be applied again at each
+    // start.
     let mut bench = Bench::new(StoreConfig { overlay_bytes: 1 << 20, ..small_config() });
     let large = "x".repeat(900 << 10);
     let rejected = || {
@@ -624,7 +626,8 @@ fn all_overlay_contents_count_until_they_are_flushed() {
     assert!(bench.store.stats().overlay_bytes >= before + 4_000);
 }
 
-/// Each batch of log entries takes one disk block of the log, which cannot be released until the next memtable flush.
+/// Each batch of log entries takes one disk block of the log, which cannot be released until the next
+/// memtable flush.
 #[test]
 fn many_small_batches_trigger_a_flush() {
     let mut bench = Bench::new(StoreConfig { overlay_batches: 5, ..StoreConfig::default() });
@@ -677,7 +680,8 @@ fn unreadable_rows_trigger_flushes_until_they_are_swept() {
     assert!(bench.store.rotate_to_sweep().is_some());
 }
 
-/// The row store may drop the history that a clear (delete-all) hides before the cleared keys' rows are removed.
+/// The row store may drop the history that a clear (delete-all) hides before the cleared keys' rows are
+/// removed.
 #[test]
 fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
     let mut bench = Bench::new(StoreConfig { sweep_rows: 1, ..StoreConfig::default() });
@@ -689,7 +693,8 @@ fn dropped_history_of_cleared_keys_is_not_reported_as_corruption() {
     while bench.rows().contains_key(&'d') {
         bench.flush().unwrap();
         bench.store.publish();
-        // Count the flushes after which the row that records the clear (delete-all) is the only history row left.
+        // Count the flushes after which the row that records the clear (delete-all) is the only history row
+        // left.
         without_history += usize::from(bench.rows().get(&'h') == Some(&1));
         let view = bench.store.reader().view();
         assert!((0..20).all(|number| view.get(format!("k{number}").as_bytes()).unwrap().is_none()));
@@ -745,7 +750,8 @@ fn chunks_of_two_snapshots_cannot_be_mixed() {
         let mut source = bench.store.begin_snapshot();
         std::iter::from_fn(|| source.next_chunk(400).unwrap()).collect::<Vec<_>>()
     };
-    // Create two different snapshots with equally many rows and bytes, in which each chunk is valid on its own.
+    // Create two different snapshots with equally many rows and bytes, in which each chunk is valid on its
+    // own.
     let (one, other) = (sender("1"), sender("2"));
     assert!(one.len() == other.len() && one.len() > 3);
     let receiver = Bench::new(StoreConfig::default());
@@ -777,8 +783,8 @@ fn the_session_reply_limit_rejects_until_a_session_expires() {
     );
 }
 
-/// If a restart changed the order in which recorded replies expire, the reply table could be full on this node while
-/// other nodes accept writes.
+/// If a restart changed the order in which recorded replies expire, the reply table could be full on this
+/// node while other nodes accept writes.
 #[test]
 fn replies_expire_in_time_order_after_a_restart() {
     let mut bench = Bench::new(small_config());

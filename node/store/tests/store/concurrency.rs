@@ -12,8 +12,9 @@ use crate::common::{clear, command, compact, delete, put};
 
 const ROUNDS: u64 = 1_500;
 
-/// Reads views while the writer runs. Each write round sets two keys, at both ends of the keyspace, to the number of
-/// the round, and sometimes deletes both. A view must never show only one of the keys, nor an earlier round.
+/// Reads views while the writer runs. Each write round sets two keys, at both ends of the keyspace, to the
+/// number of the round, and sometimes deletes both. A view must never show only one of the keys, nor an
+/// earlier round.
 fn watch(reader: &Reader, is_over: &AtomicBool) -> u64 {
     let (mut views, mut last_revision) = (0, 0);
     while !is_over.load(Ordering::Acquire) {

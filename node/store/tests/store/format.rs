@@ -1,10 +1,10 @@
-//! A golden test of the formats of the log and the rows. Later builds must read them, and mixed clusters must agree on
-//! them.
+//! A golden test of the formats of the log and the rows. Later builds must read them, and mixed clusters must
+//! agree on them.
 //!
-//! `format.txt` contains the encoded commands of a short history, the resulting rows, and the settings that influence
-//! the result. A changed line means a new format: give it a new number or its own feature level, and keep reading the
-//! old one. The only exception is a new field that older builds ignore and that affects no reply. `BALSA_BLESS=1`
-//! rewrites the file.
+//! `format.txt` contains the encoded commands of a short history, the resulting rows, and the settings that
+//! influence the result. A changed line means a new format: give it a new number or its own feature level,
+//! and keep reading the old one. The only exception is a new field that older builds ignore and that affects
+//! no reply. `BALSA_BLESS=1` rewrites the file.
 
 use std::fmt::Write;
 use std::ops::Bound;

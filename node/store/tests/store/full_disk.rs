@@ -39,7 +39,8 @@ fn a_flush_on_a_full_disk_loses_nothing_and_resumes() {
     assert_eq!(store.durable_index(), 0);
     assert_eq!(get(&store, "key").as_deref(), Some(&b"old"[..]));
 
-    // While a flush waits for disk space, only a limited number of entries can be applied, and no second flush begins.
+    // While a flush waits for disk space, only a limited number of entries can be applied, and no second
+    // flush begins.
     while !store.must_wait() {
         let next = format!("key-{}", store.applied_index());
         put(&mut store, &next, "new");
@@ -83,7 +84,8 @@ fn a_snapshot_cancels_a_flush_that_waits_for_space() {
         sink.add_chunk(&chunk).unwrap();
     }
     store.install_snapshot(sink.stage().unwrap()).unwrap();
-    // The result of a flush that a snapshot installation cancelled may be reported after the next flush has begun.
+    // The result of a flush that a snapshot installation cancelled may be reported after the next flush has
+    // begun.
     put(&mut store, "next", "new");
     let next = store.force_rotate().unwrap();
     for (job, durable) in [(job, 10), (next, 11)] {
@@ -125,8 +127,8 @@ fn about_to_flush(row_store: &MemoryRows) -> (Store, FlushJob) {
     (store, job)
 }
 
-/// In the middle of a flush, the row store already has the flushed rows while the memtable still has them too, so a
-/// renewed view would count them twice.
+/// In the middle of a flush, the row store already has the flushed rows while the memtable still has them
+/// too, so a renewed view would count them twice.
 #[test]
 fn the_view_is_not_renewed_in_the_middle_of_a_flush() {
     let row_store = MemoryRows::new();

@@ -1,5 +1,5 @@
-//! The cost of reads that involve history, in bytes read from the row store. It must depend on the result, not on the
-//! changes to other keys or on the number of versions in between.
+//! The cost of reads that involve history, in bytes read from the row store. It must depend on the result,
+//! not on the changes to other keys or on the number of versions in between.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The in-memory key index: reads give the same results with and without it, and do not pay for values or deleted keys.
+//! The in-memory key index: reads give the same results with and without it, and do not pay for values or
+//! deleted keys.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -317,8 +317,8 @@ fn commands_of_old_clients_need_only_the_first_level() {
     assert_eq!(level(Operation::Txn(Txn::default())), 2);
 }
 
-/// A command with new fields needs a higher feature level, because an older build would ignore them. Commands that free
-/// space are accepted on a full disk.
+/// A command with new fields needs a higher feature level, because an older build would ignore them. Commands
+/// that free space are accepted on a full disk.
 #[test]
 fn each_command_reports_its_level_and_whether_it_needs_disk_space() {
     let op = |kind| TxnOp { kind: Some(kind) };
@@ -508,8 +508,8 @@ fn long_queues_and_cleared_keys_do_not_slow_down_later_requests() {
     assert!(set_again < 20.0 * set, "{set} s with a lease, {set_again} s without after a clear");
 }
 
-/// A limit can be reached, but not exceeded. All keys that a transaction attaches to leases count towards the limit on
-/// leased keys.
+/// A limit can be reached, but not exceeded. All keys that a transaction attaches to leases count towards the
+/// limit on leased keys.
 #[test]
 fn the_limits_on_leased_keys_and_lock_requests_are_exact() {
     let mut bench = Bench::with(StoreConfig { leased_key_limit: 3, lock_limit: 2, ..StoreConfig::default() });

@@ -1,7 +1,8 @@
-//! Model-based tests of the store on the production row store, through flushes, snapshots, restores and restarts.
+//! Model-based tests of the store on the production row store, through flushes, snapshots, restores and
+//! restarts.
 //!
-//! `tests/run store-life` runs the long form: `BALSA_LIFE_DEPTH` is the length of the exhaustive sequences, and
-//! `BALSA_LIFE_CASES` the number of random ones.
+//! `tests/run store-life` runs the long form: `BALSA_LIFE_DEPTH` is the length of the exhaustive sequences,
+//! and `BALSA_LIFE_CASES` the number of random ones.
 
 use std::cell::Cell;
 
@@ -80,8 +81,8 @@ fn setting(name: &str, default: u32) -> u32 {
     std::env::var(name).map_or(default, |text| text.parse().expect("the setting is a number"))
 }
 
-/// Only event sequences of the maximum length are run: shorter ones are their prefixes, and the store is checked after
-/// every event.
+/// Only event sequences of the maximum length are run: shorter ones are their prefixes, and the store is
+/// checked after every event.
 #[test]
 fn every_short_sequence_of_events_matches_the_model() {
     let depth = setting("BALSA_LIFE_DEPTH", 3);

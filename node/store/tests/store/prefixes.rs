@@ -1,4 +1,5 @@
-//! Examples of prefix rules, for the behaviour that the model leaves open: budgets, lookups by time, and restores.
+//! Examples of prefix rules, for the behaviour that the model leaves open: budgets, lookups by time, and
+//! restores.
 
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Examples of quotas at their boundaries, which random histories rarely reach. The rig also compares each reply with the model.
+//! Examples of quotas at their boundaries, which random histories rarely reach. The rig also compares each
+//! reply with the model.
 
 use balsa_store::command::{
     self, AcquireLock, Bulk, BulkChange, Command, CommandResult, Delete, Expire, Increment, Operation,

@@ -1,5 +1,5 @@
-//! Tests of the revision jump: a state that continues as a new cluster loses nothing, and all its new revisions and indexes
-//! are higher.
+//! Tests of the revision jump: a state that continues as a new cluster loses nothing, and all its new
+//! revisions and indexes are higher.
 
 use balsa_random::Random;
 use balsa_store::command::{CommandResult, OpenSession, Operation, encode, stamp};

@@ -126,7 +126,8 @@ fn run(steps: Vec<Step>, mut open: impl FnMut() -> Arc<dyn RowStore>) {
                 }
             }
             Step::Reopen => {
-                // Drop the snapshots before reopening: they keep the directory open, and it can be open only once.
+                // Drop the snapshots before reopening: they keep the directory open, and it can be open only
+                // once.
                 held.clear();
                 drop(row_store);
                 row_store = open();

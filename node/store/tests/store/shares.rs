@@ -1,4 +1,5 @@
-//! Examples of the principals' shares of the tables and of expiry. The rig also compares each reply with the model.
+//! Examples of the principals' shares of the tables and of expiry. The rig also compares each reply with the
+//! model.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The production row store on a completely full disk (hazard 43). It rejects writes, and recovers when space is freed.
+//! The production row store on a completely full disk (hazard 43). It rejects writes, and recovers when space
+//! is freed.
 //!
-//! The disk is a small tmpfs in a mount namespace of the test's thread. Without permission to mount, the tests are
-//! skipped.
+//! The disk is a small tmpfs in a mount namespace of the test's thread. Without permission to mount, the
+//! tests are skipped.
 
 use balsa_store::row_store::RowStore;
 use balsa_store::{DiskRows, RowStoreError};
@@ -55,7 +56,8 @@ impl SmallDisk {
         ballast.set_len((written - pages_left * PAGE_BYTES) as u64).unwrap();
     }
 
-    /// Frees the ballast's space by truncating it. Deleting frees it only once the file's last reference is gone.
+    /// Frees the ballast's space by truncating it. Deleting frees it only once the file's last reference is
+    /// gone.
     fn empty(&self) {
         File::create(self.ballast()).unwrap();
     }

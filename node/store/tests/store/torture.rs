@@ -1,10 +1,11 @@
-//! Corruption of the store's files at rest: flipped bytes, and truncated, zeroed and removed files (hazards 28 and 39).
+//! Corruption of the store's files at rest: flipped bytes, and truncated, zeroed and removed files (hazards
+//! 28 and 39).
 //!
-//! A store must open with its last state, open with the state of an earlier flush, or report an error. The node detects
-//! an earlier state from its log, and then replays or stops.
+//! A store must open with its last state, open with the state of an earlier flush, or report an error. The
+//! node detects an earlier state from its log, and then replays or stops.
 //!
-//! `BALSA_TORTURE_STRIDE` is the number of bytes between two flips: 1 flips every byte. With the default, this takes
-//! seconds.
+//! `BALSA_TORTURE_STRIDE` is the number of bytes between two flips: 1 flips every byte. With the default,
+//! this takes seconds.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -25,8 +26,8 @@ fn config() -> StoreConfig {
     StoreConfig { history_revisions: 100, reply_limit: 50, ..StoreConfig::default() }
 }
 
-/// Returns the log entry at an index: writes with and without an idempotency key, large values, deletes, a clear, a
-/// compaction.
+/// Returns the log entry at an index: writes with and without an idempotency key, large values, deletes, a
+/// clear, a compaction.
 fn entry(index: u64) -> Bytes {
     let key = format!("k{}", index * 7919 % 200);
     let command = match index % 40 {
@@ -44,8 +45,8 @@ fn entry(index: u64) -> Bytes {
     command::stamp(command::encode(&command), index * 10)
 }
 
-/// The observable state of a store: its position, every key, and the reply to a retry of each write with an idempotency
-/// key.
+/// The observable state of a store: its position, every key, and the reply to a retry of each write with an
+/// idempotency key.
 #[derive(PartialEq, Debug)]
 struct Shown {
     position: Position,
@@ -181,12 +182,13 @@ fn read_all(root: &Path, below: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -
     Ok(())
 }
 
-/// The environment variables that tell the child process where the undamaged store is, and with which damage to begin.
+/// The environment variables that tell the child process where the undamaged store is, and with which damage
+/// to begin.
 const DIRECTORY: &str = "BALSA_STORE_TORTURE_FOLDER";
 const FROM: &str = "BALSA_STORE_TORTURE_FROM";
 
-/// Checks the store with each kind of file damage in turn, and prints each result. A panic in the row store may end the
-/// process.
+/// Checks the store with each kind of file damage in turn, and prints each result. A panic in the row store
+/// may end the process.
 fn look_at_damages(directory: &Path) {
     let history = history();
     let base = Base::read(directory);
@@ -226,8 +228,8 @@ fn damage_is_never_silent() {
     let mut tally: BTreeMap<String, usize> = BTreeMap::new();
     let mut next = 0;
     while next < cases {
-        // The row store may panic on corrupt data, which ends a node. So the checks run in their own process, as in
-        // production.
+        // The row store may panic on corrupt data, which ends a node. So the checks run in their own process,
+        // as in production.
         let mut process = Process::new(env::current_exe().unwrap())
             .args(["--exact", "torture::damage_is_never_silent", "--nocapture"])
             .env(DIRECTORY, directory.path())

@@ -1,4 +1,5 @@
-//! Tests of disk read errors. Every read reports them, and an unreadable row is never mistaken for a missing one.
+//! Tests of disk read errors. Every read reports them, and an unreadable row is never mistaken for a missing
+//! one.
 
 use std::error::Error;
 use std::ops::Bound;

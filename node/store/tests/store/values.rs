@@ -1,5 +1,5 @@
-//! Bounds on reads and memory. A request that needs no values must not read any: a deletion of many large values would
-//! otherwise exhaust the memory of all nodes at once.
+//! Bounds on reads and memory. A request that needs no values must not read any: a deletion of many large
+//! values would otherwise exhaust the memory of all nodes at once.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -53,7 +53,8 @@ impl Bench {
         reply.result.unwrap()
     }
 
-    /// Checks that the store has not read any of the large test values from the row store since the last call.
+    /// Checks that the store has not read any of the large test values from the row store since the last
+    /// call.
     fn check(&self, what: &str) {
         let read = self.read.swap(0, Ordering::Relaxed);
         assert!(read < VALUE_BYTES, "{what} read {read} bytes");
@@ -74,8 +75,8 @@ fn counts_and_lists_of_keys_read_no_values() {
         let count = view.count_at(revision, back, keys - 1).unwrap();
         assert_eq!((count.keys, count.last, count.more), (keys - 1, Some(text("k01")), true));
         if revision < 20 {
-            // Skip the check that no values were read: at an old revision, finding a key with later changes reads its
-            // version chain, values included.
+            // Skip the check that no values were read: at an old revision, finding a key with later changes
+            // reads its version chain, values included.
             continue;
         }
         bench.check("a count");
@@ -119,7 +120,8 @@ fn ending_a_lease_reads_no_values() {
     bench.check("the end of a lease");
 }
 
-/// `apply_in_memory` declines a command that could need the disk, because the leader's event loop must not block.
+/// `apply_in_memory` declines a command that could need the disk, because the leader's event loop must not
+/// block.
 #[test]
 fn apply_in_memory_never_reads_the_disk() {
     let mut bench = Bench::new(true);
@@ -245,7 +247,8 @@ fn writing_steps_start_no_range_after_a_million_keys() {
     }
 }
 
-/// Kubernetes reads a list in pages at a past revision. Scanning every newer key for each older one would take minutes.
+/// Kubernetes reads a list in pages at a past revision. Scanning every newer key for each older one would
+/// take minutes.
 #[test]
 fn a_historical_page_scans_newer_keys_once() {
     const KEYS: usize = 20_000;

@@ -21,7 +21,8 @@ fn compressed(message: &impl Message) -> Bytes {
     [&[1][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat().into()
 }
 
-/// Returns a compressed message with a value of `bytes` bytes, which a `Put` stores and a `LeaseLeases` ignores.
+/// Returns a compressed message with a value of `bytes` bytes, which a `Put` stores and a `LeaseLeases`
+/// ignores.
 fn compressed_put(bytes: usize) -> Bytes {
     compressed(&Swap { key: "a".into(), value: "x".repeat(bytes), prev_kv: false })
 }

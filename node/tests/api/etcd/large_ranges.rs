@@ -165,7 +165,8 @@ async fn start_stream(server: &Server, limit: i64) -> Response<Incoming> {
     connect(server).await.send_request(call("KV/RangeStream", Full::new(request))).await.unwrap()
 }
 
-/// Returns the merged messages of a stream, after checking their boundaries as the Kubernetes API server needs them.
+/// Returns the merged messages of a stream, after checking their boundaries as the Kubernetes API server
+/// needs them.
 async fn finish_stream(response: Response<Incoming>) -> RangeResponse {
     use bytes::Buf;
     let body = response.into_body().collect().await.unwrap();
@@ -210,7 +211,8 @@ async fn slow_streams_of_one_client_run_or_wait_but_do_not_fail() {
         running.push(start_stream(&server, 8).await);
     }
     let mut waiting = std::pin::pin!(start_stream(&server, 8));
-    // This outlasts both the request's timeout and the time for which a stream may keep other clients waiting.
+    // This outlasts both the request's timeout and the time for which a stream may keep other clients
+    // waiting.
     assert!(tokio::time::timeout(Duration::from_secs(3), &mut waiting).await.is_err());
     for response in running {
         assert!(finish_stream(response).await.kvs == items[..8]);

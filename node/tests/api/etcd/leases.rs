@@ -19,8 +19,8 @@ struct KeepAliveResponse {
     ttl: i64,
 }
 
-/// Grants a lease, opens a keep-alive stream and renews the lease once. Returns both halves of the stream and the
-/// encoded keep-alive request.
+/// Grants a lease, opens a keep-alive stream and renews the lease once. Returns both halves of the stream and
+/// the encoded keep-alive request.
 async fn keeping(server: &Server, token: &str) -> (mpsc::UnboundedSender<Bytes>, ResponseStream, Bytes) {
     let header = format!("token: {token}");
     let headers: &[&str] = if token.is_empty() { &[] } else { &[&header] };

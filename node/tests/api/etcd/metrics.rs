@@ -21,7 +21,8 @@ const WATCH: &str = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grp
 const KEEP_ALIVE: &str =
     r#"grpc_method="LeaseKeepAlive",grpc_service="etcdserverpb.Lease",grpc_type="bidi_stream""#;
 
-/// Returns the sum of the series whose name and labels contain all of `parts`. At least one series must match.
+/// Returns the sum of the series whose name and labels contain all of `parts`. At least one series must
+/// match.
 pub(super) fn sum(server: &Server, parts: &[&str]) -> f64 {
     let page = String::from_utf8(server.metrics.render_as_etcd(&[]).unwrap()).unwrap();
     let matches = |line: &&str| !line.starts_with('#') && parts.iter().all(|part| line.contains(part));

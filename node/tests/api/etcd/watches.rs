@@ -140,7 +140,8 @@ async fn progress_on_request_comes_after_all_events_up_to_its_revision() {
             ask();
         }
         loop {
-            // Like Kubernetes, repeat the progress request until the watch stream reports the wanted revision.
+            // Like Kubernetes, repeat the progress request until the watch stream reports the wanted
+            // revision.
             tokio::time::sleep(Duration::from_millis(5)).await;
             ask();
         }
@@ -246,7 +247,8 @@ async fn progress_also_holds_for_a_watch_created_after_the_request() {
     }
 }
 
-/// Clients do not retry a watch that is canceled or fails with "no leader", so the node must send a retryable error.
+/// Clients do not retry a watch that is canceled or fails with "no leader", so the node must send a retryable
+/// error.
 #[tokio::test]
 async fn an_unavailable_node_fails_watches_with_a_retryable_error() {
     let mut setup = Setup::default();
@@ -268,7 +270,8 @@ async fn an_unavailable_node_fails_watches_with_a_retryable_error() {
     assert_eq!(end(&server, &["hasleader: true"]).await, "etcdserver: server stopped");
 }
 
-/// A starting node has not loaded the RBAC roles yet, so it rejects a watch stream before any watch is created.
+/// A starting node has not loaded the RBAC roles yet, so it rejects a watch stream before any watch is
+/// created.
 #[tokio::test]
 async fn a_starting_node_fails_watches_with_a_retryable_error() {
     let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
@@ -344,7 +347,8 @@ async fn each_watch_of_a_stream_is_authorized_by_itself() {
     }
 }
 
-/// A watch client resumes from the last revision that it was sent, so that revision must not be compacted by then.
+/// A watch client resumes from the last revision that it was sent, so that revision must not be compacted by
+/// then.
 #[tokio::test]
 async fn a_quiet_watch_is_sent_progress_before_compaction_passes_it() {
     let by_count = Limits { history_revisions: 20, ..Limits::default() };

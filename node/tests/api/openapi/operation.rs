@@ -222,8 +222,8 @@ impl Operation {
         &self.codes
     }
 
-    /// Renders the operation as JSON. Error responses are added to the `shared` components, named after their status
-    /// and codes.
+    /// Renders the operation as JSON. Error responses are added to the `shared` components, named after their
+    /// status and codes.
     pub(super) fn to_json(&self, shared: &mut Map<String, Value>) -> Value {
         let mut responses: Map<String, Value> = Map::new();
         for success in &self.success {
@@ -267,8 +267,8 @@ impl Operation {
         operation
     }
 
-    /// Renders the matching HEAD operation, if the route supports one. It has the responses of GET without their
-    /// bodies.
+    /// Renders the matching HEAD operation, if the route supports one. It has the responses of GET without
+    /// their bodies.
     pub(super) fn head(&self) -> Option<Value> {
         if self.method != "GET" || !self.route.allow().contains("HEAD") {
             return None;

@@ -1,5 +1,5 @@
-//! JSON schemas, derived from the types in `balsa-wire` and extended with constraints that the derive macro cannot
-//! express.
+//! JSON schemas, derived from the types in `balsa-wire` and extended with constraints that the derive macro
+//! cannot express.
 
 use balsa_node::http::LEASED_WAIT_MS_MAX;
 use balsa_node::http::TTL_MS;
@@ -9,8 +9,8 @@ use balsa_wire::{access, bulk, cluster, history, kv, leases, problem, recent, tx
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
-/// The maximum key length, in bytes. JSON Schema limits characters instead of bytes, so the schema is more permissive
-/// than the node.
+/// The maximum key length, in bytes. JSON Schema limits characters instead of bytes, so the schema is more
+/// permissive than the node.
 const KEY_BYTES_MAX: u64 = 4096;
 
 /// Request types whose optional fields may be omitted but must not be `null`.
@@ -371,7 +371,8 @@ fn narrow(all: &mut Map<String, Value>) {
 
 const ID: &str = "^(?!0+$)[0-9a-fA-F]{1,16}$";
 const ADDRESS: &str = "^[A-Za-z0-9._-]{1,200}:[1-9][0-9]{0,3}$";
-/// A pattern for the content type of a raw value: empty, or visible ASCII characters other than `application/json`.
+/// A pattern for the content type of a raw value: empty, or visible ASCII characters other than
+/// `application/json`.
 const CONTENT_TYPE: &str = "^$|^(?! *(;|$|[aA]pplication/[jJ][sS][oO][nN] *(;|$)))[ -~]{1,255}$";
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
 
@@ -384,8 +385,8 @@ pub(super) fn duration_pattern(least_ms: u64, most_ms: u64) -> String {
     format!("^0*({})$", units.join("|"))
 }
 
-/// Returns regular expressions that together match the integers from `least` to `most`. `least` must be 0 or a power of
-/// ten.
+/// Returns regular expressions that together match the integers from `least` to `most`. `least` must be 0 or
+/// a power of ten.
 fn numbers(least: u64, most: u64) -> Vec<String> {
     let mut patterns = Vec::new();
     if least == 0 {
@@ -399,7 +400,8 @@ fn numbers(least: u64, most: u64) -> Vec<String> {
     if fewest < digits.len() {
         patterns.push(format!("[1-9][0-9]{{{},{}}}", fewest - 1, digits.len() - 2));
     }
-    // Match the numbers with as many digits as `most`: a common prefix, then one smaller digit, then any digits.
+    // Match the numbers with as many digits as `most`: a common prefix, then one smaller digit, then any
+    // digits.
     for (at, digit) in digits.bytes().enumerate() {
         let lowest = if at == 0 { b'1' } else { b'0' };
         if digit > lowest {

@@ -1,4 +1,5 @@
-//! The pool of events in memory. It measures them, and lets watchers that read the same history share one copy.
+//! The pool of events in memory. It measures them, and lets watchers that read the same history share one
+//! copy.
 
 use super::Event;
 use bytes::Bytes;

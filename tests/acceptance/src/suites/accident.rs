@@ -1,5 +1,6 @@
-//! Part of `undo`: a user clears all keys, many writes follow, and all nodes restart. The runbook's commands must find
-//! and revert the clear. Then all disks are lost, and the scheduled backups must give the keys from just before it.
+//! Part of `undo`: a user clears all keys, many writes follow, and all nodes restart. The runbook's commands
+//! must find and revert the clear. Then all disks are lost, and the scheduled backups must give the keys from
+//! just before it.
 
 use balsa_client::Client;
 use balsa_harness::binary;

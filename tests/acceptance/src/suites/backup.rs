@@ -1,9 +1,9 @@
 //! The `backup` test: takes backups under load from each node in turn, and restores the last one.
 //!
-//! The test compares put latency during a backup with the latency before the first backup, using medians over several
-//! rounds. The baseline comes first because a backup affects the disk for some time afterwards. Then the load stops,
-//! all nodes converge on one digest, and a final backup is restored. The new cluster must have the same digest at the
-//! backup's index and the same value for every key.
+//! The test compares put latency during a backup with the latency before the first backup, using medians over
+//! several rounds. The baseline comes first because a backup affects the disk for some time afterwards. Then
+//! the load stops, all nodes converge on one digest, and a final backup is restored. The new cluster must
+//! have the same digest at the backup's index and the same value for every key.
 
 use crate::verdict::{Verdict, median, mib, miss, thousands};
 use balsa_harness::backup;
@@ -44,8 +44,8 @@ struct Options {
     keys: u64,
     /// How many times to measure puts with and without a backup.
     rounds: usize,
-    /// The minimum duration of each measurement of put latency. With few keys, several backups run back to back to fill
-    /// that time.
+    /// The minimum duration of each measurement of put latency. With few keys, several backups run back to
+    /// back to fill that time.
     span: Duration,
 }
 
@@ -121,11 +121,11 @@ async fn run_on(cluster: &Cluster, options: &Options, folder: &Path) -> Outcome<
     ))
 }
 
-/// Takes backups repeatedly for `span`, each into a new file. Returns the longest duration, the size in bytes and the
-/// put latencies.
+/// Takes backups repeatedly for `span`, each into a new file. Returns the longest duration, the size in bytes
+/// and the put latencies.
 ///
-/// The files are not deleted in between, because on a disk mounted with `-o discard`, a deletion would stall the puts
-/// of the next round.
+/// The files are not deleted in between, because on a disk mounted with `-o discard`, a deletion would stall
+/// the puts of the next round.
 async fn back_up(
     load: &mut Load,
     address: &str,
@@ -157,7 +157,8 @@ async fn at_rest(cluster: &Cluster, address: &str, file: &Path) -> Outcome<Backu
     Ok(kept)
 }
 
-/// Restores the backup on a new node, checks that the store's digest matches the backup's, and reads all values back.
+/// Restores the backup on a new node, checks that the store's digest matches the backup's, and reads all
+/// values back.
 async fn restore_and_verify(file: &Path, kept: &BackupAnswer, keys: u64) -> Outcome<()> {
     let mut restored = backup::blank().await?;
     let started = Instant::now();

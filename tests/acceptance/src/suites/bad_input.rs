@@ -1,8 +1,8 @@
 //! The `bad-input` test: sends malformed and oversized requests to a running cluster.
 //!
-//! Each request must get the correct status and error code, and a detail that names the mistake and the correct form.
-//! For writes, the error must state that nothing was applied. No node may exit, the store must not change, memory must
-//! stay bounded, and the cluster must still serve requests afterwards.
+//! Each request must get the correct status and error code, and a detail that names the mistake and the
+//! correct form. For writes, the error must state that nothing was applied. No node may exit, the store must
+//! not change, memory must stay bounded, and the cluster must still serve requests afterwards.
 
 use crate::support::connections;
 use crate::verdict::{mib, thousands};
@@ -39,8 +39,8 @@ impl Options {
 /// The node's default size limits, as stated in the API documentation.
 const KEY_BYTES_MAX: usize = 4_096;
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// How much a node's memory may grow while bad requests are repeated, in bytes: buffers for a few requests of the largest
-/// size, and memory that the allocator keeps.
+/// How much a node's memory may grow while bad requests are repeated, in bytes: buffers for a few requests of
+/// the largest size, and memory that the allocator keeps.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// This key exists before the test, and must be unchanged after it.
@@ -102,8 +102,8 @@ async fn all(cluster: &mut Cluster, options: &Options) -> Outcome<String> {
         ensure(!cluster.process(node).log().contains("panicked"), || format!("node {node} panicked"))?;
     }
     cluster.wait_until_digests_agree().await?;
-    // Every change of the store increments the revision, so an unchanged revision shows that no bad request was
-    // applied.
+    // Every change of the store increments the revision, so an unchanged revision shows that no bad request
+    // was applied.
     let after = cluster.status(0).await?.store.revision;
     ensure(before == after, || {
         format!("a bad request changed the store: the revision was {before:?}, and is {after:?}")
@@ -176,7 +176,8 @@ impl Case {
         }
         let writes = !matches!(self.method, "GET" | "HEAD" | "PATCH");
         let outcome = match self.code {
-            // Once a session has expired, the node cannot know whether an earlier attempt of the write was applied.
+            // Once a session has expired, the node cannot know whether an earlier attempt of the write was
+            // applied.
             Code::SessionExpired => problem::Outcome::Unknown,
             _ => problem::Outcome::NotApplied,
         };

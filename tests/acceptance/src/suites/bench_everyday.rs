@@ -1,4 +1,5 @@
-//! The benchmark `bench-everyday`: steady lease renewals and failovers beside etcd, and plain HTTP beside Consul.
+//! The benchmark `bench-everyday`: steady lease renewals and failovers beside etcd, and plain HTTP beside
+//! Consul.
 
 use super::kubernetes_load::client::Client;
 use crate::support::consul::Consul;

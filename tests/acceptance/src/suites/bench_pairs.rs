@@ -1,8 +1,9 @@
 //! The `bench-ratio --before` test: detects performance regressions against another build.
 //!
-//! Each build has its own cluster, and only one is under load at a time. Within a paired measurement, the load
-//! alternates between the clusters every half second, so that noise that lasts seconds affects both. Only the ratio
-//! within a pair is evaluated. A cluster's CPU time includes its background work during the other cluster's turns.
+//! Each build has its own cluster, and only one is under load at a time. Within a paired measurement, the
+//! load alternates between the clusters every half second, so that noise that lasts seconds affects both.
+//! Only the ratio within a pair is evaluated. A cluster's CPU time includes its background work during the
+//! other cluster's turns.
 
 use super::bench_ratio::{GET_64, NODES, PUT_64, runtime, target};
 use balsa_client::bench::cpu::used_by_all;

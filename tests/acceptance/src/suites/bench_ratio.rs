@@ -1,8 +1,9 @@
-//! The `bench-ratio` test: compares put and get throughput with a plain HTTP server and with etcd on the same machine.
+//! The `bench-ratio` test: compares put and get throughput with a plain HTTP server and with etcd on the same
+//! machine.
 //!
-//! Three Balsa nodes, three etcd nodes (with the JSON gateway and default fsync) and the client crate's baseline server
-//! all run at once, but only one system is under load at a time. The rounds are interleaved, and the medians are
-//! compared. Between the loads, the test measures fdatasync latency on the same disk.
+//! Three Balsa nodes, three etcd nodes (with the JSON gateway and default fsync) and the client crate's
+//! baseline server all run at once, but only one system is under load at a time. The rounds are interleaved,
+//! and the medians are compared. Between the loads, the test measures fdatasync latency on the same disk.
 
 use crate::support::etcd::{self, Etcd};
 use crate::support::fdatasync::Probe;

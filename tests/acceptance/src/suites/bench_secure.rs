@@ -1,9 +1,10 @@
-//! The `bench-secure` test: measures the overhead of token authentication and TLS, and their effect on failover.
+//! The `bench-secure` test: measures the overhead of token authentication and TLS, and their effect on
+//! failover.
 //!
-//! Each authentication mode has its own cluster, because a store that has received more writes has more to compact.
-//! Each round starts new clusters, because two identical clusters differ by a few percent for their whole lifetime. The
-//! load generators alternate several times a second, so that noise on the machine affects all modes equally. Only
-//! ratios within a round are evaluated.
+//! Each authentication mode has its own cluster, because a store that has received more writes has more to
+//! compact. Each round starts new clusters, because two identical clusters differ by a few percent for their
+//! whole lifetime. The load generators alternate several times a second, so that noise on the machine affects
+//! all modes equally. Only ratios within a round are evaluated.
 
 use crate::support::manual;
 use balsa_client::bench::median;
@@ -72,8 +73,8 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
             start(&named, "http", Some(&plain_token), &files.ca(), options.span)?,
             start(&secure, "https", Some(&token), &files.ca(), options.span)?,
         ];
-        // Vary the order of the load generators, because a cluster's background work spills into the next cluster's
-        // time slice.
+        // Vary the order of the load generators, because a cluster's background work spills into the next
+        // cluster's time slice.
         take_turns(&mut loads, if round % 2 == 0 { [0, 1, 2, 3] } else { [3, 2, 1, 0] }).await?;
         let mut figures = [[0.0; 2]; 4];
         for (figures, load) in figures.iter_mut().zip(loads) {
@@ -107,8 +108,8 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     Ok(format!("the median gap after kill -9 is {:.0?} with a key, and {:.0?} without", gaps[1], gaps[0]))
 }
 
-/// Starts a cluster with this cluster key, and returns it with a bearer token. Anonymous clients get the token's
-/// permissions, so that authentication is the only difference.
+/// Starts a cluster with this cluster key, and returns it with a bearer token. Anonymous clients get the
+/// token's permissions, so that authentication is the only difference.
 async fn with_key(key: &Path) -> Outcome<(Cluster, String)> {
     let cluster = Cluster::start(3, &["--cluster-key", balsa_harness::binary::text(key)?]).await?;
     let role = json!({ "allow": [{ "prefix": "", "can": ["read", "write"] }] }).to_string();
@@ -134,8 +135,8 @@ fn start(cluster: &Cluster, scheme: &str, token: Option<&str>, ca: &Path, span: 
         .context("run balsa bench")
 }
 
-/// Runs the load generators round-robin, one at a time, until all have exited. The time slice of an exited generator
-/// stays idle.
+/// Runs the load generators round-robin, one at a time, until all have exited. The time slice of an exited
+/// generator stays idle.
 async fn take_turns(loads: &mut [Child; 4], order: [usize; 4]) -> Outcome<()> {
     let signal = |load: &Child, signal| load.id().map_or(Ok(()), |pid| process::signal(pid, signal));
     loads.iter().try_for_each(|load| signal(load, Signal::STOP))?;

@@ -1,4 +1,5 @@
-//! Makes the calls of the suite `clients` with the Rust client. `tests/acceptance/clients/lab.py` describes the protocol.
+//! Makes the calls of the suite `clients` with the Rust client. `tests/acceptance/clients/lab.py` describes
+//! the protocol.
 
 use balsa_client::recipes::{KeptLease, Lock};
 use balsa_client::{Client, Mirror, ReadError, Snapshot, WatchError, WatchEvent, WriteError};

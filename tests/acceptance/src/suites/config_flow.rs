@@ -1,5 +1,6 @@
-//! The `config-flow` test: applies versions of a large file, with leader kills and a competing `apply`, while `balsa sync` and a
-//! watcher follow. All keys of a version have the same value, so a mixture of versions is easy to see.
+//! The `config-flow` test: applies versions of a large file, with leader kills and a competing `apply`, while
+//! `balsa sync` and a watcher follow. All keys of a version have the same value, so a mixture of versions is
+//! easy to see.
 
 mod certificates;
 mod discovery;
@@ -48,7 +49,8 @@ struct Lab<'a> {
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
     let (mut cluster, work) =
         (Cluster::start(3, &[]).await?, tempfile::tempdir().context("create a directory")?);
-    // A new cluster raises its level once all founders have reported theirs, which may be just after they are ready.
+    // A new cluster raises its level once all founders have reported theirs, which may be just after they are
+    // ready.
     for node in cluster.running() {
         eventually("the feature level for bulk writes", WAIT_TIMEOUT, async || {
             Ok((cluster.status(node).await?.feature_level >= BULK_LEVEL).then_some(()))
@@ -128,7 +130,8 @@ async fn apply_versions(lab: &Lab<'_>, cluster: &mut Cluster, rounds: u64) -> Ou
             std::cmp::Reverse(undo.split(' ').nth(2).and_then(|revision| revision.parse::<u64>().ok()))
         });
         let after = lab.state().await?;
-        // An undo leaves alone what another undo has written, so the newest comes first, and is then undone itself.
+        // An undo leaves alone what another undo has written, so the newest comes first, and is then undone
+        // itself.
         let redo = lab.undo(&undos[0]).await?;
         let undone = lab.state().await?;
         ensure(undone != after && (undos.len() > 1 || undone == before), || {

@@ -1,8 +1,9 @@
-//! The `crash-loop` test: kills random nodes with SIGKILL, sometimes all at once, during writes at a fixed rate.
+//! The `crash-loop` test: kills random nodes with SIGKILL, sometimes all at once, during writes at a fixed
+//! rate.
 //!
-//! At the end, linearizable reads and each node's local state must contain every acknowledged write exactly once, and
-//! no write that was reported as not applied. The store's revision must equal the number of applied writes, and nodes
-//! at the same index must have the same digest.
+//! At the end, linearizable reads and each node's local state must contain every acknowledged write exactly
+//! once, and no write that was reported as not applied. The store's revision must equal the number of applied
+//! writes, and nodes at the same index must have the same digest.
 
 use crate::support::writers::{self, Known, Record, Writers};
 use crate::verdict::thousands;
@@ -190,8 +191,8 @@ impl CrashInjector {
         Ok(())
     }
 
-    /// Compares the store digests of nodes that happen to be at the same applied index. The digests must match at any
-    /// time, even under load.
+    /// Compares the store digests of nodes that happen to be at the same applied index. The digests must
+    /// match at any time, even under load.
     async fn compare(&mut self, cluster: &Cluster) -> Outcome<()> {
         let mut states = Vec::new();
         for node in 0..NODES {
@@ -265,8 +266,8 @@ async fn verify(cluster: &Cluster, records: Vec<Record>) -> Outcome<String> {
         })?;
         ensure(found.there == there, || format!("{} writes exist {how}, but {there} overall", found.there))?;
     }
-    // There are no other writers, and each applied write increments the revision, so a write applied twice would make
-    // the revision too high.
+    // There are no other writers, and each applied write increments the revision, so a write applied twice
+    // would make the revision too high.
     let revision = cluster.status(0).await?.store.revision;
     ensure(revision == there, || format!("the revision is {revision}, but {there} writes exist"))?;
     Ok(format!("{} acknowledged, 0 lost, 0 twice", thousands(acknowledged)))

@@ -1,9 +1,10 @@
 //! The `disk-growth` test: the store returns the disk space of compacted history and of deleted keys.
 //!
-//! For each [`Shape`], a single node is loaded with incompressible values, which are then overwritten five times in random order
-//! while history is compacted. After every round, the data directory must return to at most twice its size after the initial
-//! load, plus the log. Finally all keys are deleted, and the store must shrink. Anonymous memory is bounded throughout.
-//! One small prefix keeps its history, which must survive and must not hold back any space.
+//! For each [`Shape`], a single node is loaded with incompressible values, which are then overwritten five
+//! times in random order while history is compacted. After every round, the data directory must return to at
+//! most twice its size after the initial load, plus the log. Finally all keys are deleted, and the store must
+//! shrink. Anonymous memory is bounded throughout. One small prefix keeps its history, which must survive and
+//! must not hold back any space.
 
 use crate::support::servers::{Servers, with_peak};
 use crate::verdict::{mib, thousands};
@@ -63,8 +64,8 @@ impl Scale {
         settle_time: Duration::from_secs(10),
     };
 
-    /// The quick scale, with a twentieth of the keys. The overlay (memtable) and the log are small too, so that they do
-    /// not hide the growth of the store.
+    /// The quick scale, with a twentieth of the keys. The overlay (memtable) and the log are small too, so
+    /// that they do not hide the growth of the store.
     pub(crate) const QUICK: Scale = Scale {
         divisor: 20,
         settings: &["--overlay-bytes=4194304", "--log-segment-bytes=9437184", "--log-margin-bytes=9437184"],
@@ -83,7 +84,8 @@ pub(crate) struct Arguments {
     shape: Option<Shape>,
 }
 
-/// Runs the `disk-growth` test for one data shape (number and size of values) or for all, and returns a summary.
+/// Runs the `disk-growth` test for one data shape (number and size of values) or for all, and returns a
+/// summary.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let (scale, only) = (if quick { &Scale::QUICK } else { &Scale::FULL }, arguments.shape);
     disk::require_real()?;

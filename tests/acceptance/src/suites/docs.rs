@@ -1,9 +1,9 @@
-//! The `docs` test: runs every command in the documentation on a cluster started as in the README, and checks its
-//! output.
+//! The `docs` test: runs every command in the documentation on a cluster started as in the README, and checks
+//! its output.
 //!
-//! Each page gets a new cluster and one shell for all its steps ([`shell_on_cluster`]). `curl` is wrapped so that it
-//! fails on an error status and stops reading a streaming response after one second. The first failed step fails the
-//! test.
+//! Each page gets a new cluster and one shell for all its steps ([`shell_on_cluster`]). `curl` is wrapped so
+//! that it fails on an error status and stops reading a streaming response after one second. The first failed
+//! step fails the test.
 
 use crate::support::shell_on_cluster::{self, Ran};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};

@@ -1,6 +1,6 @@
-//! The `etcd-bench` test: runs etcd's load generator against three Balsa nodes and three etcd nodes, and compares
-//! throughput and server CPU time. The runs alternate and are compared in pairs, so that longer-lasting noise affects
-//! both systems.
+//! The `etcd-bench` test: runs etcd's load generator against three Balsa nodes and three etcd nodes, and
+//! compares throughput and server CPU time. The runs alternate and are compared in pairs, so that
+//! longer-lasting noise affects both systems.
 
 use crate::support::etcd::{self, Etcd};
 use crate::support::manual;
@@ -33,8 +33,8 @@ const ROWS: [Row; 6] = [
     Row { name: "lease-keepalive", arguments: &["lease-keepalive"], total: 20_000 },
     Row {
         name: "watch-latency",
-        // One writer and 100 watchers. The put rate is set very high, because Balsa and etcd would show the same
-        // throughput at a rate that both keep up with.
+        // One writer and 100 watchers. The put rate is set very high, because Balsa and etcd would show the
+        // same throughput at a rate that both keep up with.
         arguments: &["watch-latency", "--put-rate", "100000"],
         total: 1_500,
     },
@@ -57,7 +57,8 @@ pub(crate) struct Arguments {
     rounds: Option<usize>,
 }
 
-/// Runs the `etcd-bench` test. `scale` is the length of each benchmark run as a percentage of the full length.
+/// Runs the `etcd-bench` test. `scale` is the length of each benchmark run as a percentage of the full
+/// length.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let rounds = arguments.rounds.unwrap_or(if quick { 1 } else { 7 });
     let scale: u64 = if quick { 50 } else { 100 };
@@ -123,7 +124,8 @@ async fn measure(generator: &Path, target: &Servers, row: &Row, total: u64) -> O
     ensure(done.status.success() && !said.contains("Error distribution"), || {
         format!("{} failed: {said}{}", row.name, String::from_utf8_lossy(&done.stderr))
     })?;
-    // For some workloads, etcd's load generator prints several reports. The last one covers the operation under test.
+    // For some workloads, etcd's load generator prints several reports. The last one covers the operation
+    // under test.
     let last = |label: &str| -> Outcome<f64> {
         let line = said.lines().rfind(|line| line.trim_start().starts_with(label));
         let words = line.into_iter().flat_map(str::split_whitespace);

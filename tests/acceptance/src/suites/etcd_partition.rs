@@ -1,7 +1,7 @@
 //! The acceptance test `etcd-partition`: etcd's Go client keeps working while one follower is partitioned.
 //!
-//! The program in `tests/acceptance/etcd/go/partition` makes the calls and checks their results. This module runs the cluster,
-//! and cuts and heals the follower's links when the program requests it.
+//! The program in `tests/acceptance/etcd/go/partition` makes the calls and checks their results. This module
+//! runs the cluster, and cuts and heals the follower's links when the program requests it.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::{Cluster, Disks};

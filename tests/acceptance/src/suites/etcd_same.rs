@@ -1,9 +1,9 @@
-//! The `etcd-same` test: differential testing against a real etcd. Both systems receive the same random calls, and
-//! their responses may differ only in cluster IDs, member IDs and Raft terms.
+//! The `etcd-same` test: differential testing against a real etcd. Both systems receive the same random
+//! calls, and their responses may differ only in cluster IDs, member IDs and Raft terms.
 //!
-//! All calls go through the JSON gateway, which shares its handlers with gRPC. The generator avoids transactions that
-//! put a key and later delete it. Balsa always rejects those, whereas etcd misses the overlap if the delete is in a
-//! later branch or has an open-ended range.
+//! All calls go through the JSON gateway, which shares its handlers with gRPC. The generator avoids
+//! transactions that put a key and later delete it. Balsa always rejects those, whereas etcd misses the
+//! overlap if the delete is in a later branch or has an open-ended range.
 
 mod auth;
 mod concurrency;
@@ -26,7 +26,8 @@ const CALLS_WATCHED: u64 = 200;
 const CALLS_PER_QUEUE_STEP: u64 = 10;
 /// The number of other calls for each call that concerns users and roles.
 const CALLS_PER_AUTH_CALL: u64 = 10;
-/// The keys that the random etcd API calls use. There are so few that etcd's unstable sort behaves like a stable sort.
+/// The keys that the random etcd API calls use. There are so few that etcd's unstable sort behaves like a
+/// stable sort.
 const KEYS: [&[u8]; 8] = [b"a", b"a\0", b"ab", b"b", b"b/", b"b/c", b"c", b"\xff\xfe"];
 /// The key that nested transactions delete, and no transaction sets.
 const NESTED_KEY: &[u8] = b"n";
@@ -69,8 +70,8 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
         Failure("no etcd to compare with: put it on the PATH, or set BALSA_ETCD to its binary".to_owned())
     })?;
     println!("beside {}, seed {}", etcd::version(&binary)?, options.seed);
-    // Use a single etcd node, because several would diverge: a transaction that fails on reading a missing revision is
-    // still applied by the other nodes.
+    // Use a single etcd node, because several would diverge: a transaction that fails on reading a missing
+    // revision is still applied by the other nodes.
     let etcd = Etcd::start(&binary, 1).await?;
     let address = format!("127.0.0.1:{}", ports::free()?);
     let _cluster = Cluster::start(1, &["--etcd-listen", &address]).await?;
@@ -138,7 +139,8 @@ fn normal(path: &str, mut response: Value) -> Value {
     response
 }
 
-/// Removes the `lease` of keys without a value where etcd has omitted it. etcd 3.7 does so in keys-only reads, unlike 3.6 and Balsa.
+/// Removes the `lease` of keys without a value where etcd has omitted it. etcd 3.7 does so in keys-only
+/// reads, unlike 3.6 and Balsa.
 fn without_omitted_leases(theirs: &Value, ours: &mut Value) {
     match ours {
         Value::Object(members) => {
@@ -186,7 +188,8 @@ impl Pair {
         if text.contains("keys_only") {
             without_omitted_leases(&wanted, &mut found);
         }
-        // If a put in a transaction lacks both its key and its lease, etcd 3.6 reports the key, and 3.7 the lease.
+        // If a put in a transaction lacks both its key and its lease, etcd 3.6 reports the key, and 3.7 the
+        // lease.
         if path == "kv/txn"
             && wanted["message"] == "etcdserver: requested lease not found"
             && found["message"] == "etcdserver: key not found"
@@ -231,8 +234,8 @@ impl Pair {
         self.random.between(first, self.revision + 2).to_string()
     }
 
-    /// Returns 0 or a random revision above the last compaction. For the revision of a compaction, etcd returns the hash
-    /// that it cached at that time.
+    /// Returns 0 or a random revision above the last compaction. For the revision of a compaction, etcd
+    /// returns the hash that it cached at that time.
     fn uncompacted(&mut self) -> String {
         let revision = self.random.between(self.compacted + 1, self.revision + 2);
         if self.random.chance(200) { 0 } else { revision }.to_string()
@@ -371,8 +374,8 @@ impl Pair {
         }
     }
 
-    /// Watches all keys on both etcd and Balsa from revision `from`, and compares the events. Returns the next revision
-    /// to watch from.
+    /// Watches all keys on both etcd and Balsa from revision `from`, and compares the events. Returns the
+    /// next revision to watch from.
     async fn compare_watches(&mut self, from: u64) -> Outcome<u64> {
         let from = from.max(self.compacted).max(1);
         let mark = json!({"key": base64::encode(MARK), "value": self.value()});

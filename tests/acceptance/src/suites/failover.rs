@@ -1,7 +1,7 @@
 //! `failover`: the client crate's failover test, which stops the leader many times under load.
 //!
-//! No acknowledged write may be lost, none applied twice, and no operation may fail within its deadline. The time without
-//! writes after the leader is stopped must stay within the limits.
+//! No acknowledged write may be lost, none applied twice, and no operation may fail within its deadline. The
+//! time without writes after the leader is stopped must stay within the limits.
 
 use crate::verdict::{Verdict, miss};
 use balsa_client::failover::{self, Plan, Report};

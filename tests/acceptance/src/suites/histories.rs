@@ -1,6 +1,8 @@
-//! The `histories` test: the checker's verdicts on histories from other projects, and the time it needs for a large history.
+//! The `histories` test: the checker's verdicts on histories from other projects, and the time it needs for a
+//! large history.
 //!
-//! `BALSA_TESTDATA` names the directory with the histories. Without it, the test fails, because it has nothing to check.
+//! `BALSA_TESTDATA` names the directory with the histories. Without it, the test fails, because it has
+//! nothing to check.
 
 use crate::verdict::{Verdict, miss};
 use balsa_check::generate::{Options, generate};

@@ -1,8 +1,8 @@
 //! The `k8s-account` test: runs a node against the real API server, over TLS with a ServiceAccount token.
 //!
-//! The chart's Role must grant enough permissions to bootstrap a cluster, write the bootstrap mark and read the
-//! StatefulSet. Kubernetes rotates the token and the CA while a Pod runs, so a running node must pick up the new ones.
-//! The node is a local process, so that the test can replace those files.
+//! The chart's Role must grant enough permissions to bootstrap a cluster, write the bootstrap mark and read
+//! the StatefulSet. Kubernetes rotates the token and the CA while a Pod runs, so a running node must pick up
+//! the new ones. The node is a local process, so that the test can replace those files.
 
 use balsa_harness::cluster::{Cluster, eventually};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
@@ -51,8 +51,8 @@ async fn run_a_node(namespace: &Namespace) -> Outcome<String> {
 
 const SERVER: &str = "jsonpath={.clusters[0].cluster.server}";
 
-/// Waits until the node logs `words` about the API server after byte offset `told` of its log. Returns the log's new
-/// length.
+/// Waits until the node logs `words` about the API server after byte offset `told` of its log. Returns the
+/// log's new length.
 async fn tells(cluster: &mut Cluster, told: usize, words: &str) -> Outcome<usize> {
     eventually(&format!("the node to log: {words}"), WAIT_TIMEOUT, async || {
         let output = cluster.process(0).log();

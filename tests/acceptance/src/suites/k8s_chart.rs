@@ -1,8 +1,9 @@
 //! The `k8s-chart` test: checks the Helm chart.
 //!
-//! The chart must pass a server-side dry run under the `restricted` Pod security standard, and reject invalid values. It
-//! must work as a dependency, as rendered manifests applied twice, and as an upgrade from each released chart, and print
-//! the right notes for each kind of installation. The suite `chart` has the checks that need no cluster.
+//! The chart must pass a server-side dry run under the `restricted` Pod security standard, and reject invalid
+//! values. It must work as a dependency, as rendered manifests applied twice, and as an upgrade from each
+//! released chart, and print the right notes for each kind of installation. The suite `chart` has the checks
+//! that need no cluster.
 
 use balsa_harness::binary;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
@@ -30,8 +31,8 @@ const OPENSHIFT: &[&str] = &[
 ];
 /// The API group whose objects the API server only knows if the Prometheus operator is installed.
 const FOREIGN: &str = "monitoring.coreos.com/";
-/// Chart settings that must be rejected, each with a part of the expected error message. A setting is either a value
-/// for `--set` or a whole Helm argument.
+/// Chart settings that must be rejected, each with a part of the expected error message. A setting is either
+/// a value for `--set` or a whole Helm argument.
 const REJECTED: &[(&[&str], &str)] = &[
     (&["replicaCount=0"], "nobody is there to found"),
     (&["replicaCount=three"], "replicaCount is three: it must be a whole number from 0 to 64"),
@@ -99,15 +100,16 @@ const REJECTED: &[(&[&str], &str)] = &[
 /// The image digest that replaces the placeholder `DIGEST` in the test tables.
 const DIGEST: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-/// Valid settings in the forms that users write, each with text that the chart must render without access to a cluster.
+/// Valid settings in the forms that users write, each with text that the chart must render without access to
+/// a cluster.
 const TAKEN: &[(&[&str], &str)] = &[
-    // Chart values for a cluster that was bootstrapped with three nodes and scaled down or to zero, and for an existing
-    // service account.
+    // Chart values for a cluster that was bootstrapped with three nodes and scaled down or to zero, and for
+    // an existing service account.
     (&["replicaCount=1", "initialSize=3"], "replicas: 1\n"),
     (&["replicaCount=0", "initialSize=3"], "replicas: 0\n"),
     (&["serviceAccount.create=false", "serviceAccount.name=ours"], "serviceAccountName: ours\n"),
-    // Numbers and booleans given as strings, as other templating tools write them, and strings given as numbers and
-    // booleans.
+    // Numbers and booleans given as strings, as other templating tools write them, and strings given as
+    // numbers and booleans.
     (&["--set-string=replicaCount=4"], "replicas: 4\n"),
     (&["--set-string=service.port=80"], "port: 80\n"),
     (&["--set-string=serviceAccount.create=false", "serviceAccount.name=ours"], "serviceAccountName: ours\n"),
@@ -172,7 +174,8 @@ const TAKEN: &[(&[&str], &str)] = &[
     (&["backup=null", "restore=null"], "kind: StatefulSet\n"),
 ];
 
-/// Release names and the object names derived from them. Helm allows dots and up to 53 characters in a release name.
+/// Release names and the object names derived from them. Helm allows dots and up to 53 characters in a
+/// release name.
 const NAMES: [(&str, &str); 4] = [
     ("kv", "kv-balsa"),
     ("team.balsa", "team-balsa"),
@@ -195,8 +198,8 @@ pub(crate) async fn run() -> Outcome<String> {
     Ok(figures.join("; "))
 }
 
-/// Installs a parent chart with its Balsa dependency disabled, and then enabled. The Pod runs with a user ID from
-/// OpenShift's range.
+/// Installs a parent chart with its Balsa dependency disabled, and then enabled. The Pod runs with a user ID
+/// from OpenShift's range.
 async fn as_dependency(namespace: &Namespace) -> Outcome<String> {
     let lab = namespace.lab();
     let parent = tempfile::tempdir().context("create a directory for the parent chart")?;
@@ -265,8 +268,8 @@ async fn apply_twice(namespace: &Namespace) -> Outcome<String> {
     Ok("rendered and applied with two tags".to_owned())
 }
 
-/// Checks the chart's notes in two cases: the installation awaits a restore, or its values disable authentication while
-/// its volumes have authentication enabled.
+/// Checks the chart's notes in two cases: the installation awaits a restore, or its values disable
+/// authentication while its volumes have authentication enabled.
 async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     let release =
         Release::install(namespace, &["replicaCount=0", "initialSize=1", "security.closed=true"]).await?;
@@ -284,7 +287,8 @@ async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     Ok("notes fit a restore and existing volumes".to_owned())
 }
 
-/// Upgrades from a released chart and reuses that chart's values, which lack every setting added since the release.
+/// Upgrades from a released chart and reuses that chart's values, which lack every setting added since the
+/// release.
 async fn upgrade_from(namespace: &Namespace, commit: &str) -> Outcome<String> {
     let (_directory, released) = released_chart(commit)?;
     let release = Release::install_chart(namespace, &released, &["replicaCount=1"]).await?;

@@ -1,6 +1,6 @@
-//! The `k8s-deploy` test: runs `balsa-deploy` on a cluster that it rendered itself. Covers `render`, `status`, `scale`,
-//! `backup` and `restore`, including their safety checks. `k8s-upgrade` covers `upgrade`, `k8s-quorum-loss` covers
-//! `recover`, and `k8s-install` covers `failover-test`.
+//! The `k8s-deploy` test: runs `balsa-deploy` on a cluster that it rendered itself. Covers `render`,
+//! `status`, `scale`, `backup` and `restore`, including their safety checks. `k8s-upgrade` covers `upgrade`,
+//! `k8s-quorum-loss` covers `recover`, and `k8s-install` covers `failover-test`.
 
 use balsa_harness::binary;
 use balsa_harness::cluster::eventually;
@@ -78,8 +78,8 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     namespace.kubectl(&["patch", &statefulset, "--patch", &retention("Retain")]).await?;
     deploy(namespace, &["scale", "0"]).await?;
     expect_output(namespace, &["status"], "The cluster is scaled to zero").await?;
-    // Scaling to one Pod must be rejected: with five members' volumes, a single Pod could neither serve requests nor
-    // remove members.
+    // Scaling to one Pod must be rejected: with five members' volumes, a single Pod could neither serve
+    // requests nor remove members.
     expect_error(namespace, &["scale", "1"], "3 are needed for a quorum").await?;
     expect_output(namespace, &["recover"], "The cluster is scaled to zero").await?;
     deploy(namespace, &["scale", &size]).await?;
@@ -94,8 +94,8 @@ async fn use_the_tool(namespace: &Namespace) -> Outcome<String> {
     ))
 }
 
-/// Restores a backup into the installation that it came from. This is only allowed once the installation is scaled to
-/// zero and its volumes are empty.
+/// Restores a backup into the installation that it came from. This is only allowed once the installation is
+/// scaled to zero and its volumes are empty.
 async fn restore_here(
     namespace: &Namespace,
     release: &Release<'_>,
@@ -125,7 +125,8 @@ async fn restore_here(
     Ok(restored)
 }
 
-/// Waits until the StatefulSet counts its Pods as available. Until then, a rolling update would not replace any Pod.
+/// Waits until the StatefulSet counts its Pods as available. Until then, a rolling update would not replace
+/// any Pod.
 async fn wait_until_available(namespace: &Namespace, replicas: &str) -> Outcome<()> {
     let path = "jsonpath={.status.availableReplicas}";
     eventually("all Pods to have been ready for a while", WAIT_TIMEOUT, async || {

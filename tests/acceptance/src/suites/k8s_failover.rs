@@ -1,6 +1,6 @@
 //! Part of `k8s-heal`: under load, repeatedly kills the leader's process with SIGKILL and then repeatedly
-//! force-deletes its Pod. No acknowledged write may be lost, the median write outage must stay within its limit, and
-//! two processes must never write to the same data directory.
+//! force-deletes its Pod. No acknowledged write may be lost, the median write outage must stay within its
+//! limit, and two processes must never write to the same data directory.
 
 use crate::verdict::median;
 use balsa_harness::cluster::eventually;
@@ -41,7 +41,8 @@ impl Options {
 
 /// The limit for the median write outage after SIGKILL.
 const GAP_MEDIAN_MAX_MS: u64 = 600;
-/// How long the cluster may take to be healthy again. Kubernetes delays the restart of a container that keeps being killed.
+/// How long the cluster may take to be healthy again. Kubernetes delays the restart of a container that keeps
+/// being killed.
 const HEAL_LIMIT: Duration = Duration::from_secs(240);
 /// The timeout for electing a new leader.
 const REPLACED_LIMIT: Duration = Duration::from_secs(30);
@@ -121,8 +122,8 @@ async fn delete(release: &Release<'_>) -> Outcome<SystemTime> {
     Ok(at)
 }
 
-/// Waits until the Pod is ready with a new container; for a second, Kubernetes may still report the old one as ready.
-/// Meanwhile, checks that no two processes write to the same data directory.
+/// Waits until the Pod is ready with a new container; for a second, Kubernetes may still report the old one
+/// as ready. Meanwhile, checks that no two processes write to the same data directory.
 async fn wait_until_back(release: &Release<'_>, struck: &Pod) -> Outcome<()> {
     let back = eventually("the Pod to be back", HEAL_LIMIT, async || {
         one_writer_each()?;

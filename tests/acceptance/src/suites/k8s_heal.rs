@@ -1,9 +1,11 @@
-//! The `k8s-heal` test: removes Pods, volumes and Kubernetes nodes, and checks that the cluster repairs itself.
+//! The `k8s-heal` test: removes Pods, volumes and Kubernetes nodes, and checks that the cluster repairs
+//! itself.
 //!
-//! The faults, all under load, are: losing a Pod with its volume, losing Pod 0 with its volume (which must not
-//! bootstrap a second cluster), deleting all Pods at once, draining a node, and disconnecting a node (including the one
-//! that runs cluster DNS). No acknowledged write may be lost. Finally, the last remaining member loses its volume, and
-//! must not silently bootstrap an empty cluster. The `hosts` module loses a host for good.
+//! The faults, all under load, are: losing a Pod with its volume, losing Pod 0 with its volume (which must
+//! not bootstrap a second cluster), deleting all Pods at once, draining a node, and disconnecting a node
+//! (including the one that runs cluster DNS). No acknowledged write may be lost. Finally, the last remaining
+//! member loses its volume, and must not silently bootstrap an empty cluster. The `hosts` module loses a host
+//! for good.
 
 mod hosts;
 
@@ -24,7 +26,8 @@ const CUT: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(10);
 const MEMBERS: u32 = 3;
 
-/// Runs the `k8s-heal` test, and returns its measurements. With `quick`, only lost volumes and a lost host are tested.
+/// Runs the `k8s-heal` test, and returns its measurements. With `quick`, only lost volumes and a lost host
+/// are tested.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let spread = Namespace::with("balsa-hosts", hosts::run).await?;
     let healed =
@@ -67,8 +70,8 @@ async fn heal_and_evaluate(namespace: &Namespace, arguments: &Arguments, quick: 
     Ok(figures.join("; "))
 }
 
-/// Injects a fault under load, and returns the load generator's report. The load generator's Pod avoids the Kubernetes
-/// node `but_not`.
+/// Injects a fault under load, and returns the load generator's report. The load generator's Pod avoids the
+/// Kubernetes node `but_not`.
 async fn under_load(
     release: &Release<'_>,
     name: &str,
@@ -109,7 +112,8 @@ async fn all_pods(release: &Release<'_>) -> Outcome<()> {
     ensure(cluster_id(release).await? == before, || "another cluster replaced the first".into())
 }
 
-/// Drains the leader's Kubernetes node, and then uncordons it, because the leader's volume cannot move to another node.
+/// Drains the leader's Kubernetes node, and then uncordons it, because the leader's volume cannot move to
+/// another node.
 async fn drain(release: &Release<'_>) -> Outcome<()> {
     let lab = release.namespace().lab();
     let leader = release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
@@ -131,7 +135,8 @@ async fn drain(release: &Release<'_>) -> Outcome<()> {
     report.await?.ensure_no_failures()
 }
 
-/// Returns the Kubernetes nodes to disconnect: one that hosts a Balsa member, and the one that runs cluster DNS.
+/// Returns the Kubernetes nodes to disconnect: one that hosts a Balsa member, and the one that runs cluster
+/// DNS.
 async fn nodes_to_cut(release: &Release<'_>) -> Outcome<Vec<String>> {
     let lab = release.namespace().lab();
     let path = "jsonpath={.items[*].spec.nodeName}";
@@ -167,8 +172,8 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     release.lose_volume(0, WAIT_TIMEOUT).await?;
     let name = format!("{NAME}-0");
     let waits = async || -> Outcome<Option<()>> {
-        // A node without data does not know the roles, so it shows its status only to an administrator. The command
-        // fails, because there is no leader.
+        // A node without data does not know the roles, so it shows its status only to an administrator. The
+        // command fails, because there is no leader.
         let status = namespace.kubectl(&["exec", &name, "--", "/balsa", "status"]).await;
         Ok(status.is_err_and(|failure| failure.0.contains("bootstrapped here")).then_some(()))
     };
@@ -178,7 +183,8 @@ async fn last_volume(release: &Release<'_>) -> Outcome<()> {
     while Instant::now() < until {
         let ready = release.pods().await?.iter().any(|pod| pod.ready);
         ensure(!ready, || "a blank disk replaced the lost cluster".into())?;
-        // Poll for the whole observation period, because the node with the empty disk must never bootstrap a cluster.
+        // Poll for the whole observation period, because the node with the empty disk must never bootstrap a
+        // cluster.
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     eventually("the node with the blank disk to keep waiting", WAIT_TIMEOUT, waits).await

@@ -1,10 +1,12 @@
-//! The `k8s-install` test: a new user's first steps on Kubernetes, with the image from the README's `docker build`.
+//! The `k8s-install` test: a new user's first steps on Kubernetes, with the image from the README's
+//! `docker build`.
 //!
-//! 1. The README's `helm install`, and at once `helm test --logs`. Three voters must be ready in time. The test must replace one
-//!    Pod at a time, with no failed request. The README's curl commands must work through a port-forward to each Pod.
-//! 2. A plain `helm install`, whose Pods have no image. Then `deploy/kind-up`, twice, with Docker and a stand-in for kind.
-//!    Then `helm test --logs`, and the failover test as a Job. This part uses the Helm 3 binary that `BALSA_HELM3` names, if it
-//!    is set. The quick form skips this part.
+//! 1. The README's `helm install`, and at once `helm test --logs`. Three voters must be ready in time. The
+//!    test must replace one Pod at a time, with no failed request. The README's curl commands must work
+//!    through a port-forward to each Pod.
+//! 2. A plain `helm install`, whose Pods have no image. Then `deploy/kind-up`, twice, with Docker and a
+//!    stand-in for kind. Then `helm test --logs`, and the failover test as a Job. This part uses the Helm 3
+//!    binary that `BALSA_HELM3` names, if it is set. The quick form skips this part.
 
 use super::k8s_backup::steps::ensure_contains;
 use super::readme_curl::Session;
@@ -20,7 +22,8 @@ use std::time::{Duration, Instant};
 const INSTALL_MAX: Duration = Duration::from_secs(30);
 /// The limit for one run of the failover test: Helm's default timeout, and a margin.
 const TEST_LIMIT: Duration = Duration::from_secs(310);
-/// The name of the stand-in's kind cluster, which must not be that of a real one on a contributor's Docker engine.
+/// The name of the stand-in's kind cluster, which must not be that of a real one on a contributor's Docker
+/// engine.
 const KIND_CLUSTER: &str = "balsa-stand-in";
 const MEMBERS: u32 = 3;
 /// The chart's default for `failoverTest.kills`.

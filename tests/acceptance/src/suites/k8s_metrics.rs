@@ -1,7 +1,7 @@
-//! The `k8s-metrics` test: a real Prometheus scrapes a running cluster. The nodes' metrics must pass `promtool check metrics`, and
-//! the alerts `promtool check rules` and `test rules`. Every expression in the alerts and the dashboard must have data, and
-//! no alert may fire in a healthy cluster. With the documented configuration, Prometheus must find three nodes, and five after
-//! the cluster is scaled.
+//! The `k8s-metrics` test: a real Prometheus scrapes a running cluster. The nodes' metrics must pass
+//! `promtool check metrics`, and the alerts `promtool check rules` and `test rules`. Every expression in the
+//! alerts and the dashboard must have data, and no alert may fire in a healthy cluster. With the documented
+//! configuration, Prometheus must find three nodes, and five after the cluster is scaled.
 
 use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
@@ -108,8 +108,8 @@ async fn has_data(prometheus: &Prometheus, what: &str, expression: &str) -> Outc
     .await
 }
 
-/// Rewrites a PromQL expression so that every comparison returns 0 or 1, which distinguishes a false comparison from
-/// missing data. If the expression contains `unless`, only its left side is kept.
+/// Rewrites a PromQL expression so that every comparison returns 0 or 1, which distinguishes a false
+/// comparison from missing data. If the expression contains `unless`, only its left side is kept.
 fn judged(expression: &str) -> String {
     let mut judged = String::new();
     let expression = expression.split("unless").next().unwrap_or_default();

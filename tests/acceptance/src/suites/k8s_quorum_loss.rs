@@ -1,5 +1,6 @@
-//! The `k8s-quorum-loss` test: two of three members and their volumes are lost. Readiness, status and an alert must report it in
-//! time, and `recover` must restore service with all data that the survivor had. Then the manual's restore [`drill`] runs beside a cluster.
+//! The `k8s-quorum-loss` test: two of three members and their volumes are lost. Readiness, status and an
+//! alert must report it in time, and `recover` must restore service with all data that the survivor had. Then
+//! the manual's restore [`drill`] runs beside a cluster.
 
 mod drill;
 
@@ -44,8 +45,8 @@ async fn lose_and_recover(namespace: &Namespace, quick: bool) -> Outcome<String>
         false => Some(Prometheus::start(&release, &rules, SCRAPE_INTERVAL_S).await?),
     };
 
-    // Force the cluster from three nodes to one: the Pods and volumes are deleted, but their members stay in the
-    // configuration.
+    // Force the cluster from three nodes to one: the Pods and volumes are deleted, but their members stay in
+    // the configuration.
     for slot in [1, 2] {
         let claim = format!("persistentvolumeclaim/data-{NAME}-{slot}");
         namespace.kubectl(&["delete", &claim, "--wait=false"]).await?;

@@ -1,8 +1,8 @@
-//! Part of `k8s-heal`: runs `kubectl scale` up and down under load, including onto retained volumes and to zero and
-//! back.
+//! Part of `k8s-heal`: runs `kubectl scale` up and down under load, including onto retained volumes and to
+//! zero and back.
 //!
-//! No acknowledged write may be lost, no operation may fail within its deadline, and the membership must match the
-//! StatefulSet's replicas. Scaling to zero must not remove members or change any data.
+//! No acknowledged write may be lost, no operation may fail within its deadline, and the membership must
+//! match the StatefulSet's replicas. Scaling to zero must not remove members or change any data.
 
 use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Outcome, ensure};
@@ -22,8 +22,8 @@ const MOST: u32 = 5;
 /// Scales a healthy release, and leaves it at its initial size. Returns the measurements.
 pub(super) async fn run(release: &Release<'_>, quick: bool) -> Outcome<String> {
     let namespace = release.namespace();
-    // Scaling from 5 to 1 removes a majority, possibly including the leader. Later scale-ups reuse the retained
-    // volumes.
+    // Scaling from 5 to 1 removes a majority, possibly including the leader. Later scale-ups reuse the
+    // retained volumes.
     let sizes: &[u32] = if quick { &[5, 1, 3] } else { &[5, 1, 3, 5, 3, 5, 3] };
     let load = Load::start(namespace, "load", &Steady { members: MOST, ..Steady::default() }).await?;
     release.wait_for_writes(CALM_WRITES, WAIT_TIMEOUT).await?;

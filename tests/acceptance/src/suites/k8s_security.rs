@@ -1,9 +1,10 @@
 //! The `k8s-security` test: authentication on Kubernetes.
 //!
-//! A cluster installed with authentication must never serve an unauthenticated client, and neither key rotation nor a
-//! rolling restart may fail an authorized request. The tools must work, a reinstall must keep the cluster key, and a
-//! restored backup must still require authentication. A cluster from the released chart must survive the upgrade with
-//! authentication still disabled, and then enable it in two steps without locking out any client.
+//! A cluster installed with authentication must never serve an unauthenticated client, and neither key
+//! rotation nor a rolling restart may fail an authorized request. The tools must work, a reinstall must keep
+//! the cluster key, and a restored backup must still require authentication. A cluster from the released
+//! chart must survive the upgrade with authentication still disabled, and then enable it in two steps without
+//! locking out any client.
 
 mod application;
 
@@ -21,8 +22,8 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(150);
 const MEMBERS: u32 = 3;
 const CALM_WRITES: u64 = 200;
-/// The paths that unauthenticated clients request. The clients pause for `ANONYMOUS_PAUSE` once every node has rejected
-/// every path.
+/// The paths that unauthenticated clients request. The clients pause for `ANONYMOUS_PAUSE` once every node
+/// has rejected every path.
 const PATHS: [&str; 3] = ["exampleKey", "v1/cluster", "v1/kv?prefix="];
 const ANONYMOUS_PAUSE: Duration = Duration::from_secs(2);
 /// The commit of the release to upgrade from.
@@ -32,8 +33,8 @@ const ROLES: &str = r#"--set-json=security.roles={"load": {"allow": [{"prefix": 
     {"prefix": "stop/", "can": ["read", "write"]}],
     "members": ["kubernetes:{namespace}/default"]}}"#;
 
-/// Runs the `k8s-security` test, and returns its measurements. `quick` skips the second installations and the upgrade
-/// from the released chart.
+/// Runs the `k8s-security` test, and returns its measurements. `quick` skips the second installations and the
+/// upgrade from the released chart.
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
     let fresh =
         Namespace::with("balsa-closed", async |namespace| fresh_install(namespace, quick).await).await?;
@@ -81,8 +82,8 @@ async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
     Ok(format!("closed: 0 requests of strangers served, {rejected} answered with a 401, {figures}"))
 }
 
-/// Sends unauthenticated requests to every node from the start of the installation, and fails if one succeeds. Returns
-/// the number of 401 responses.
+/// Sends unauthenticated requests to every node from the start of the installation, and fails if one
+/// succeeds. Returns the number of 401 responses.
 async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> {
     let mut rejected = [0; MEMBERS as usize];
     while !done.load(Ordering::Relaxed) {
@@ -97,7 +98,8 @@ async fn never_served(release: &Release<'_>, done: &AtomicBool) -> Outcome<u64> 
                 }
             }
         }
-        // Running kubectl in a tight loop uses a whole CPU, so pause between rounds unless a node is still starting.
+        // Running kubectl in a tight loop uses a whole CPU, so pause between rounds unless a node is still
+        // starting.
         if rejected.iter().sum::<u64>() - rejected_before == u64::from(MEMBERS) * PATHS.len() as u64 {
             tokio::time::sleep(ANONYMOUS_PAUSE).await;
         }
@@ -123,8 +125,8 @@ async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
     let named = Steady { has_name: true, ..Steady::default() };
     let load = Load::start(namespace, "load", &named).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
-    // The client never sends its token without TLS, so its request is anonymous and gets an error that explains how a
-    // Pod authenticates.
+    // The client never sends its token without TLS, so its request is anonymous and gets an error that
+    // explains how a Pod authenticates.
     let service = format!("{NAME}.{}.svc", namespace.name());
     let needs = format!("audience: {service}");
     for (scheme, words) in
@@ -138,7 +140,8 @@ async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
         ensure(is_rejected, || format!("a Pod asks {url} for a key that no role gives it: {response:?}"))?;
     }
 
-    // Rotate the cluster key in three steps: add the new key, make it the primary key, and remove the old one.
+    // Rotate the cluster key in three steps: add the new key, make it the primary key, and remove the old
+    // one.
     let secret = format!("{NAME}-key");
     let old = ["get", "secret", &secret, "--output", r"jsonpath={.data.cluster\.key}"];
     let old =
@@ -167,7 +170,8 @@ async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
     ))
 }
 
-/// Checks that `kubectl balsa` and `helm test` work without extra configuration when authentication is enabled.
+/// Checks that `kubectl balsa` and `helm test` work without extra configuration when authentication is
+/// enabled.
 async fn use_the_tools(release: &Release<'_>, backup: &str) -> Outcome<()> {
     let namespace = release.namespace();
     deploy(namespace, &["status"]).await?; // `status` fails unless a node reports a leader.
@@ -176,8 +180,8 @@ async fn use_the_tools(release: &Release<'_>, backup: &str) -> Outcome<()> {
     release.wait_until_healthy(MEMBERS, LIMIT).await.map(drop)
 }
 
-/// Uninstalls and reinstalls the chart. Uninstalling deletes the Secret with the cluster key, and the nodes must refill
-/// the new Secret from their copies of the key.
+/// Uninstalls and reinstalls the chart. Uninstalling deletes the Secret with the cluster key, and the nodes
+/// must refill the new Secret from their copies of the key.
 async fn install_again(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     let before = published_keys(namespace).await?;
@@ -193,8 +197,8 @@ async fn install_again(release: &Release<'_>) -> Outcome<()> {
     })
 }
 
-/// Checks that restoring a backup of a cluster with authentication keeps it enabled, even if the installation's values
-/// do not enable it.
+/// Checks that restoring a backup of a cluster with authentication keeps it enabled, even if the
+/// installation's values do not enable it.
 async fn restore(release: &Release<'_>, backup: &str) -> Outcome<()> {
     let namespace = release.namespace();
     release.uninstall(LIMIT).await?;
@@ -217,7 +221,8 @@ async fn published_keys(namespace: &Namespace) -> Outcome<String> {
     namespace.kubectl(&["get", "configmap", &format!("{NAME}-ca"), "--output", "jsonpath={.data.keys}"]).await
 }
 
-/// Installs a cluster key file, and waits until all nodes use its keys and their CA certificates are published.
+/// Installs a cluster key file, and waits until all nodes use its keys and their CA certificates are
+/// published.
 async fn use_keys(release: &Release<'_>, file: &str) -> Outcome<()> {
     let namespace = release.namespace();
     let patch = json!({ "data": { "cluster.key": base64::encode(file.as_bytes()) } }).to_string();
@@ -248,8 +253,8 @@ async fn upgrade(namespace: &Namespace) -> Outcome<String> {
     release.wait_until_healthy(MEMBERS, LIMIT).await?;
     release.wait_for_writes(CALM_WRITES, LIMIT).await?;
 
-    // Defining roles creates the cluster key but still allows anonymous access, so that clients can migrate to
-    // credentials.
+    // Defining roles creates the cluster key but still allows anonymous access, so that clients can migrate
+    // to credentials.
     release.upgrade(&[&roles(namespace)]).await?;
     release.wait_for_rollout(LIMIT).await?;
     release.wait_until_healthy(MEMBERS, LIMIT).await?;

@@ -1,11 +1,12 @@
-//! The `k8s-upgrade` test: under load, runs a rolling restart, a `helm upgrade`, and `balsa-deploy upgrade` to an image
-//! with the next feature level.
+//! The `k8s-upgrade` test: under load, runs a rolling restart, a `helm upgrade`, and `balsa-deploy upgrade`
+//! to an image with the next feature level.
 //!
-//! No operation may fail within its deadline, no write may be lost, the longest write outage must stay within its
-//! limit, and a leader must transfer leadership before its Pod stops. The feature level must rise when a write first
-//! needs it, and never before the last Pod has the new image.
+//! No operation may fail within its deadline, no write may be lost, the longest write outage must stay within
+//! its limit, and a leader must transfer leadership before its Pod stops. The feature level must rise when a
+//! write first needs it, and never before the last Pod has the new image.
 //!
-//! Beforehand, the `degraded` module changes the chart's values while a member is down, and `mistakes` repairs wrong ones.
+//! Beforehand, the `degraded` module changes the chart's values while a member is down, and `mistakes`
+//! repairs wrong ones.
 
 mod degraded;
 mod mistakes;
@@ -27,16 +28,16 @@ const CALM_WRITES: u64 = 200;
 const LEVEL_LIMIT: Duration = Duration::from_secs(15);
 /// How long the deploy tool may take.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(240);
-/// The pause between two feature level checks during the upgrade. Each check loads a machine that the cluster may also
-/// be running on.
+/// The pause between two feature level checks during the upgrade. Each check loads a machine that the cluster
+/// may also be running on.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const MEMBERS: u32 = 3;
 /// Log fragments that show that a node has begun to shut down, and that it has become a follower.
 const STOPPING: &str = "stopping: handing over leadership";
 const FOLLOWS: &str = "\"role\":\"Follower\"";
 
-/// Runs the `k8s-upgrade` test, and returns its measurements. `quick` skips the rolling restart and the plain `helm
-/// upgrade`.
+/// Runs the `k8s-upgrade` test, and returns its measurements. `quick` skips the rolling restart and the plain
+/// `helm upgrade`.
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
     let repaired = Namespace::with("balsa-mistakes", mistakes::run).await?;
     let rolled =
@@ -71,8 +72,8 @@ async fn roll_and_evaluate(namespace: &Namespace, quick: bool) -> Outcome<String
     Ok(format!("{}, level {level} to {}; 0 lost, 0 twice, 0 errors", figures.join("; "), level + 1))
 }
 
-/// Runs `balsa-deploy upgrade`, and checks that the cluster's feature level does not rise before all Pods run the new
-/// image.
+/// Runs `balsa-deploy upgrade`, and checks that the cluster's feature level does not rise before all Pods run
+/// the new image.
 async fn watch_upgrade(release: &Release<'_>, image: &str, level: u32) -> Outcome<()> {
     let arguments = ["upgrade", image];
     let mut upgrading = pin!(deploy(release.namespace(), &arguments));
@@ -140,8 +141,8 @@ async fn roll(release: &Release<'_>, what: &str, deed: impl AsyncFnOnce() -> Out
     ))
 }
 
-/// Returns whether a leader's log shows that it transferred leadership when it stopped: it must become a follower
-/// before or soon after it logs the shutdown.
+/// Returns whether a leader's log shows that it transferred leadership when it stopped: it must become a
+/// follower before or soon after it logs the shutdown.
 fn handed_over(output: &str) -> bool {
     let Some((before, after)) = output.split_once(STOPPING) else { return false };
     let last_role = before.lines().rfind(|line| line.contains("\"role\":"));

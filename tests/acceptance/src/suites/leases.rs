@@ -1,8 +1,8 @@
 //! The `leases` test: checks that a mass expiry of leases does not stall writes, and measures expiry delay.
 //!
-//! All leases expire at the same moment. The latency of puts at a steady rate is measured before and during the expiry.
-//! A separate measurement polls the leader every millisecond for the keys of individual leases, to see how late they
-//! expire.
+//! All leases expire at the same moment. The latency of puts at a steady rate is measured before and during
+//! the expiry. A separate measurement polls the leader every millisecond for the keys of individual leases,
+//! to see how late they expire.
 
 use crate::verdict::{Verdict, miss, thousands};
 use balsa_harness::cluster::Cluster;
@@ -37,8 +37,8 @@ const SLOW_LEAST: Duration = Duration::from_micros(2_500);
 const SAMPLES: u64 = 40;
 /// The upper bounds of the buckets in the expiry delay histogram, in milliseconds.
 const BOUNDS_MS: [u128; 8] = [5, 10, 20, 50, 100, 200, 500, 1_000];
-/// The interval between two checks for remaining leases. Each response lists a thousand leases, so polling more often
-/// would slow down the puts.
+/// The interval between two checks for remaining leases. Each response lists a thousand leases, so polling
+/// more often would slow down the puts.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A generous timeout for any request.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -121,8 +121,8 @@ impl Round {
     }
 }
 
-/// Grants leases that all expire at the same moment, and measures put latency both before that moment and until all
-/// leases are deleted.
+/// Grants leases that all expire at the same moment, and measures put latency both before that moment and
+/// until all leases are deleted.
 async fn round(cluster: &Cluster, options: &Options, time: &mut Duration) -> Outcome<Round> {
     let due = grant_in_time(cluster, options, time).await?;
     let workload = Workload { pace: PUT_PACE, ..Workload::overwrite(PUT_CONNECTIONS, PUT_KEYS) };
@@ -144,9 +144,9 @@ fn text(puts: &Latencies) -> String {
     format!("{} puts, p50 {} us, p99 {} us, max {} us", puts.count(), us(50.0), us(99.0), us(100.0))
 }
 
-/// Grants leases that all expire at the same moment, and returns that moment. At least half of the period for measuring
-/// baseline put latency remains before the expiry. If granting takes longer than `time`, the leases granted so far
-/// expire, and the next attempt allows twice as long.
+/// Grants leases that all expire at the same moment, and returns that moment. At least half of the period for
+/// measuring baseline put latency remains before the expiry. If granting takes longer than `time`, the leases
+/// granted so far expire, and the next attempt allows twice as long.
 async fn grant_in_time(cluster: &Cluster, options: &Options, time: &mut Duration) -> Outcome<Instant> {
     for _ in 0..GRANT_ATTEMPTS {
         let end = Instant::now() + *time + options.calm / 2;
@@ -242,8 +242,8 @@ async fn lateness(cluster: &Cluster) -> Outcome<String> {
                 .context("put")?
                 .ensure_success(&put)?;
             let responded_at = Instant::now();
-            // A follower may acknowledge a forwarded put before it has applied it. This linearizable read waits for that, so
-            // a later 404 from a stale read means that the lease has expired.
+            // A follower may acknowledge a forwarded put before it has applied it. This linearizable read
+            // waits for that, so a later 404 from a stale read means that the lease has expired.
             let confirm = format!("/v1/kv/sample/{number}");
             connection.send(Request::get(&confirm), WAIT_TIMEOUT).await.context("get")?;
             tokio::time::sleep_until((sent_at + ttl.mul_f64(0.8)).into()).await;

@@ -1,7 +1,8 @@
-//! The `locks` test: measures how quickly a lock passes to the next waiter after its holder releases it or dies.
+//! The `locks` test: measures how quickly a lock passes to the next waiter after its holder releases it or
+//! dies.
 //!
-//! The waiters use each node in turn, including followers. Fencing tokens must increase with each holder, and a waiter
-//! must never get the lock before the holder's TTL has expired.
+//! The waiters use each node in turn, including followers. Fencing tokens must increase with each holder, and
+//! a waiter must never get the lock before the holder's TTL has expired.
 
 use crate::verdict::{Verdict, miss};
 use balsa_harness::cluster::Cluster;
@@ -95,8 +96,8 @@ async fn handover(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     Ok(got_at.duration_since(released_at))
 }
 
-/// Lets a lock holder stop sending keep-alives, and measures the time from its lock request until the next waiting
-/// client has the lock.
+/// Lets a lock holder stop sending keep-alives, and measures the time from its lock request until the next
+/// waiting client has the lock.
 async fn death(cluster: &Cluster, round: usize) -> Outcome<Duration> {
     let name = format!("/v1/locks/death/{round}");
     let mut holder = Connection::new(cluster.address(round % NODES));

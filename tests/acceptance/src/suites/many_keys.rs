@@ -1,8 +1,8 @@
 //! `million-keys`: memory, disk space, speed and recovery time of nodes that hold many keys.
 //!
-//! Memory and restart time must not grow with the data, and the disk space must stay near the size of the data. Writing
-//! among ten million keys must be nearly as fast as among ten thousand. These two loads take turns, so that disturbances on
-//! the machine affect both.
+//! Memory and restart time must not grow with the data, and the disk space must stay near the size of the
+//! data. Writing among ten million keys must be nearly as fast as among ten thousand. These two loads take
+//! turns, so that disturbances on the machine affect both.
 
 use crate::verdict::{Verdict, mib, miss, thousands};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, compare_digests};
@@ -25,18 +25,19 @@ const RESIDENT_BYTES_MAX: u64 = 250 << 20;
 const DISK_BYTES_MAX: u64 = 1_000_000_000;
 /// The time limit for every node to serve reads after all nodes were killed.
 const RESTART_MAX: Duration = Duration::from_secs(2);
-/// The number of keys in the small workload, which is the throughput baseline for the workload with many keys.
+/// The number of keys in the small workload, which is the throughput baseline for the workload with many
+/// keys.
 const FEW_KEYS: u64 = 10_000;
 /// The minimum write throughput with many keys, relative to the throughput with few keys.
 const SPEED_SHARE_MIN: f64 = 0.6;
-/// The number of batches in which the large key set is written. After each batch, the baseline workload with few keys
-/// runs.
+/// The number of batches in which the large key set is written. After each batch, the baseline workload with
+/// few keys runs.
 const TURNS: u64 = 10;
-/// The factor by which a node's resident memory may grow between holding [`FILLED_KEYS`] keys and the end of the
-/// writes.
+/// The factor by which a node's resident memory may grow between holding [`FILLED_KEYS`] keys and the end of
+/// the writes.
 const GROWTH_MAX: f64 = 1.25;
-/// The number of keys at which a node's memtables, caches and retained log are full. With fewer keys, only the absolute
-/// memory limit is checked.
+/// The number of keys at which a node's memtables, caches and retained log are full. With fewer keys, only
+/// the absolute memory limit is checked.
 const FILLED_KEYS: u64 = 500_000;
 /// How often the data directories are measured under load.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,8 +144,8 @@ async fn ten_million_on(few: &Cluster, many: &mut Cluster, keys: u64, burst: Dur
         let overwrite = |below| Keys::Random { below, duration: burst };
         let put = Operation::Put { round: 1 };
         small_over += load::run(&few_addresses, CONNECTIONS, put, overwrite(FEW_KEYS)).await?;
-        // Overwrite each key with the value that it already has, so that later reads need not know which keys were
-        // overwritten.
+        // Overwrite each key with the value that it already has, so that later reads need not know which keys
+        // were overwritten.
         let put = Operation::Put { round: 0 };
         large_over += load::run(&addresses, CONNECTIONS, put, overwrite(keys)).await?;
     }
@@ -216,8 +217,8 @@ fn ensure_resident(bytes: u64) -> Outcome<()> {
     })
 }
 
-/// The time that the slowest node took to serve reads after a full-cluster crash, measured from the start of its
-/// process.
+/// The time that the slowest node took to serve reads after a full-cluster crash, measured from the start of
+/// its process.
 #[derive(Clone, Copy, Debug)]
 struct RestartTimes {
     stale: Duration,

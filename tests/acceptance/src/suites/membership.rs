@@ -1,4 +1,5 @@
-//! The `membership` test: the harness's [membership changes under load](balsa_harness::membership), in several rounds.
+//! The `membership` test: the harness's [membership changes under load](balsa_harness::membership), in
+//! several rounds.
 
 use balsa_harness::failure::Outcome;
 use balsa_harness::membership::{self, Load, Options};

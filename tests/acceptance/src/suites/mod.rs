@@ -1,7 +1,7 @@
 //! The suites that are written in Rust, one module each.
 //!
-//! A suite prints its measurements as it runs, and returns them for the verdict. The first error ends it, and prints the last
-//! log lines of all nodes.
+//! A suite prints its measurements as it runs, and returns them for the verdict. The first error ends it, and
+//! prints the last log lines of all nodes.
 
 pub(crate) mod accident;
 pub(crate) mod backup;

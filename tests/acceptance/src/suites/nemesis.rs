@@ -1,9 +1,9 @@
-//! The `nemesis` test: Jepsen-style fault injection into clusters of three and five processes, while clients run all
-//! kinds of operations and record a history.
+//! The `nemesis` test: Jepsen-style fault injection into clusters of three and five processes, while clients
+//! run all kinds of operations and record a history.
 //!
-//! The run is divided into *eras*, each with a new cluster in its own network namespaces. At the end of an era, the
-//! history must be linearizable, all nodes must hold the same data, and every acknowledged write must be present. After
-//! each fault, the cluster must serve requests again within a time limit.
+//! The run is divided into *eras*, each with a new cluster in its own network namespaces. At the end of an
+//! era, the history must be linearizable, all nodes must hold the same data, and every acknowledged write
+//! must be present. After each fault, the cluster must serve requests again within a time limit.
 
 use crate::verdict::thousands;
 use balsa_harness::binary;
@@ -94,7 +94,8 @@ impl Options {
 pub(crate) const MINUTES: u64 = 30;
 /// The minimum number of operations that the full test must check.
 pub(crate) const OPERATIONS: u64 = 1_000_000;
-/// The number of nodes that each test network must have namespaces for. A three-node cluster sometimes grows to five.
+/// The number of nodes that each test network must have namespaces for. A three-node cluster sometimes grows
+/// to five.
 const NETWORK_SIZE: usize = 5;
 /// Small size limits, so that store flushes, log truncation, snapshots and full disks all occur quickly.
 const SMALL: [[&str; 2]; 6] = [

@@ -1,6 +1,6 @@
-//! The `noisy-client` test: 20 callers share three members. `balsa top` must name the one that rewrites a large key and the one
-//! that lists a large prefix, although all send the same number of requests, and `balsa du` must account for the rewrites.
-//! Then one of two [teams] exhausts its limits.
+//! The `noisy-client` test: 20 callers share three members. `balsa top` must name the one that rewrites a
+//! large key and the one that lists a large prefix, although all send the same number of requests, and
+//! `balsa du` must account for the rewrites. Then one of two [teams] exhausts its limits.
 
 mod teams;
 

@@ -1,7 +1,9 @@
-//! The `overload` test: at twice the saturating load, a cluster must keep most of its throughput and reject the excess quickly.
+//! The `overload` test: at twice the saturating load, a cluster must keep most of its throughput and reject
+//! the excess quickly.
 //!
-//! All nodes share one CPU, and the load generator uses another. A closed loop finds the peak throughput first. Then an
-//! open loop offers twice that rate. Only puts that complete within a client's deadline count as goodput.
+//! All nodes share one CPU, and the load generator uses another. A closed loop finds the peak throughput
+//! first. Then an open loop offers twice that rate. Only puts that complete within a client's deadline count
+//! as goodput.
 
 use crate::verdict::{Verdict, miss, thousands};
 use balsa_harness::cluster::Cluster;

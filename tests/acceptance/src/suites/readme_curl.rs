@@ -1,5 +1,5 @@
-//! The `readme-curl` test: runs the README's four curl commands against each node of a `dev` cluster, and again after a
-//! restart of the whole cluster, which must keep its data.
+//! The `readme-curl` test: runs the README's four curl commands against each node of a `dev` cluster, and
+//! again after a restart of the whole cluster, which must keep its data.
 //!
 //! Responses are compared exactly, including revisions, because there are no other writers.
 
@@ -92,8 +92,8 @@ impl Session {
         self.expect(&[&url(port, "exampleKey")], ABSENT, &absent)?;
         self.put(port, "exampleKey", "\"exampleValue\"")?;
         self.put(port, "otherKey", "{\"of\":[\"any\",1,null]}")?;
-        // `POST /clear` deletes the two keys that the preceding curl commands wrote, plus the key from before the
-        // cluster restart if that key exists.
+        // `POST /clear` deletes the two keys that the preceding curl commands wrote, plus the key from before
+        // the cluster restart if that key exists.
         let kept = u64::from(self.has_kept(port)?);
         self.revision += 1;
         let cleared = format!("{{\"deleted\":{},\"revision\":{}}}", 2 + kept, self.revision);

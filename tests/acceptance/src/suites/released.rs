@@ -1,8 +1,9 @@
 //! The `released` test: checks backward compatibility with every released build.
 //!
-//! `tests/released` has a directory for each release, named after its version, with recorded output, API descriptions
-//! and data. This build may add to that behaviour, but must not remove or change any of it unless `corrections.txt`
-//! lists the difference with a reason. All parts run to completion, so that one run reports every difference.
+//! `tests/released` has a directory for each release, named after its version, with recorded output, API
+//! descriptions and data. This build may add to that behaviour, but must not remove or change any of it
+//! unless `corrections.txt` lists the difference with a reason. All parts run to completion, so that one run
+//! reports every difference.
 
 mod corrections;
 mod data;

@@ -1,5 +1,5 @@
-//! The `security` test: the security scenarios that need real processes, load, clock changes or a network. The script
-//! `tests/run security` runs them together with the other security tests.
+//! The `security` test: the security scenarios that need real processes, load, clock changes or a network.
+//! The script `tests/run security` runs them together with the other security tests.
 
 use crate::verdict::{Verdict, miss};
 use balsa_client::WatchEvent;
@@ -47,8 +47,8 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
 /// The number of invalid handshakes in one burst, all open at the same time.
 const CROWD: usize = 1_000;
-/// The number of handshake bursts sent after the handshake flood, and the memory growth allowed during those bursts:
-/// less than half of each connection's 4 KiB buffer.
+/// The number of handshake bursts sent after the handshake flood, and the memory growth allowed during those
+/// bursts: less than half of each connection's 4 KiB buffer.
 const LATER_CROWDS: usize = 4;
 const LATER_MEMORY_MAX: u64 = (LATER_CROWDS * CROWD * 2_000) as u64;
 /// The number of connections on the peer port that a burst of handshakes leaves free for real peers.
@@ -231,7 +231,8 @@ async fn places() -> Outcome<String> {
     Ok("secrets in the clear, a foreign Host, a listening sidecar: refused; local access: served".to_owned())
 }
 
-/// Adds a user through local access, and checks that both APIs reject its password from a remote address without TLS.
+/// Adds a user through local access, and checks that both APIs reject its password from a remote address
+/// without TLS.
 async fn reject_password_in_the_clear(network: &Network, http: &str, etcd: &str) -> Outcome<()> {
     let user = r#"{"name":"web","password":"secret"}"#;
     for call in ["user/add", "authenticate"] {
@@ -269,8 +270,9 @@ async fn downgrade() -> Outcome<String> {
     proxy.break_tls(false);
     cluster.restart_gracefully(behind).await?; // Restart the node, because the proxy only affects new connections.
     wait_for_security(&cluster, "peers", json!("tls")).await?;
-    // The nodes must never fall back from TLS to plaintext again, even after restarts. While the proxy rejects TLS,
-    // keep the node behind it down, because the other nodes could not reach that node if it became leader.
+    // The nodes must never fall back from TLS to plaintext again, even after restarts. While the proxy
+    // rejects TLS, keep the node behind it down, because the other nodes could not reach that node if it
+    // became leader.
     cluster.kill(behind)?;
     let (encrypted, plain) = proxy.connections();
     proxy.break_tls(true);
@@ -335,8 +337,8 @@ fn percentile_99(mut times: Vec<Duration>) -> Duration {
     times.get(times.len() * 99 / 100).copied().unwrap_or_default()
 }
 
-/// Returns the TLS configuration of a peer that presents the wrong cluster key. It trusts the real key, so that its
-/// handshakes proceed until the node rejects them.
+/// Returns the TLS configuration of a peer that presents the wrong cluster key. It trusts the real key, so
+/// that its handshakes proceed until the node rejects them.
 fn impostor(files: &KeyFiles) -> Outcome<PeerTls> {
     let right = std::fs::read_to_string(files.key()).context("read the key")?;
     let keys = ClusterKeys::parse((new_key().context("make a key")? + &right).as_bytes());
@@ -356,14 +358,16 @@ async fn hello_of(impostor: &PeerTls) -> Outcome<Vec<u8>> {
     tokio::join!(hearing, balsa_tls::connect(address, Some(impostor))).0.context("hear a hello")
 }
 
-/// Holds [`CROWD`] handshakes open at one node until the node has closed them all. The number that stall after a
-/// complete ClientHello exceeds the node's limit on concurrent handshakes. A new client must still get through.
+/// Holds [`CROWD`] handshakes open at one node until the node has closed them all. The number that stall
+/// after a complete ClientHello exceeds the node's limit on concurrent handshakes. A new client must still
+/// get through.
 async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -> Outcome<()> {
     let mut held = Vec::new();
     while held.len() < CROWD {
         held.push(TcpStream::connect(cluster.address(node)).await.context("connect")?);
         if held.len() % 100 == 0 {
-            // A response to this metrics request proves that the node has accepted the connections opened so far.
+            // A response to this metrics request proves that the node has accepted the connections opened so
+            // far.
             cluster.metric(node, "balsa_http_connections").await?;
         }
     }
@@ -385,7 +389,8 @@ async fn crowd(cluster: &Cluster, node: usize, files: &KeyFiles, hello: &[u8]) -
     Ok(())
 }
 
-/// Sends concurrent ClientHellos to a node's peer port, almost up to its connection limit, and waits for the responses.
+/// Sends concurrent ClientHellos to a node's peer port, almost up to its connection limit, and waits for the
+/// responses.
 async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome<()> {
     let (address, mut held) = (cluster.argument(node, "--peer-listen")?, Vec::new());
     while held.len() < PeerConfig::default().inbound_connections_max - PEER_CONNECTIONS_FREE {
@@ -405,8 +410,8 @@ async fn crowd_of_peers(cluster: &Cluster, node: usize, hello: &[u8]) -> Outcome
     Ok(())
 }
 
-/// Returns the highest latency of linearizable reads at a follower during `work`. Each read waits for a heartbeat round
-/// of the leader, so this is an upper bound on heartbeat delay.
+/// Returns the highest latency of linearizable reads at a follower during `work`. Each read waits for a
+/// heartbeat round of the leader, so this is an upper bound on heartbeat delay.
 async fn longest_wait_for_leader(
     cluster: &Cluster,
     follower: usize,
@@ -414,7 +419,8 @@ async fn longest_wait_for_leader(
 ) -> Outcome<Duration> {
     let (stop, mut stopped) = oneshot::channel::<()>();
     let mut connection = Connection::new(cluster.address(follower));
-    // Read in a separate task, so that the concurrent `work` cannot delay the reads whose latency is measured.
+    // Read in a separate task, so that the concurrent `work` cannot delay the reads whose latency is
+    // measured.
     let reading = tokio::spawn(async move {
         let mut longest = Duration::ZERO;
         while timeout(Duration::from_millis(2), &mut stopped).await.is_err() {
@@ -435,7 +441,8 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
     let mut tick = tokio::time::interval(Duration::from_secs(1) / (10_000 / 60 + 1));
     while Instant::now() < until {
         tick.tick().await;
-        // Send each kind of invalid handshake to each address: a wrong key, a truncated ClientHello, and plain HTTP.
+        // Send each kind of invalid handshake to each address: a wrong key, a truncated ClientHello, and
+        // plain HTTP.
         let (kind, address) = (tried % 3, addresses[tried / 3 % addresses.len()]);
         tried += 1;
         if kind == 0 {
@@ -461,8 +468,8 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
     Ok(tried)
 }
 
-/// Measures puts on an idle cluster and then during a handshake flood with a burst. Returns the factor by which the p99
-/// latency grew.
+/// Measures puts on an idle cluster and then during a handshake flood with a burst. Returns the factor by
+/// which the p99 latency grew.
 async fn slowed_by_flood(
     cluster: &Cluster,
     leader: usize,
@@ -506,15 +513,16 @@ struct FloodImpact {
     kept: u64,
 }
 
-/// Floods a new cluster with handshakes, and then sends more bursts to its leader. Fails if there is an election.
+/// Floods a new cluster with handshakes, and then sends more bursts to its leader. Fails if there is an
+/// election.
 async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
     let (mut cluster, files) = authenticated_cluster(&[]).await?;
     let (leader, term) = leader_and_term(&cluster).await?;
     let hello = hello_of(&impostor(&files)?).await?;
     let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
     let slowed = slowed_by_flood(&cluster, leader, &files, &hello, span).await?;
-    // The allocator retains freed memory for a while. If later handshake bursts need no more memory, nothing has
-    // leaked.
+    // The allocator retains freed memory for a while. If later handshake bursts need no more memory, nothing
+    // has leaked.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
     let mut waits = Vec::new();
     for _ in 0..LATER_CROWDS {
@@ -534,8 +542,8 @@ async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
     Ok(FloodImpact { slowed, late_ms: waits.into_iter().fold(0.0, f64::max), grown, kept })
 }
 
-/// Runs the handshake flood on several clusters. Disks and CPUs sometimes stall without any flood, so latencies use the
-/// median over the clusters. Memory uses the maximum.
+/// Runs the handshake flood on several clusters. Disks and CPUs sometimes stall without any flood, so
+/// latencies use the median over the clusters. Memory uses the maximum.
 async fn handshakes(clusters: usize, span: Duration) -> Outcome<Verdict> {
     let mut harms = Vec::new();
     for _ in 0..clusters {

@@ -1,8 +1,10 @@
-//! The `slow-follower` test: a dead follower, or one whose disk stalls repeatedly, must not slow down the cluster much.
+//! The `slow-follower` test: a dead follower, or one whose disk stalls repeatedly, must not slow down the
+//! cluster much.
 //!
-//! Closed-loop clients use all running nodes, including the slow one. Each round measures three phases, so that noise
-//! on the machine affects them equally: all nodes healthy, one follower dead, and the same follower slow. The medians
-//! over all rounds are compared. A follower's slow disk must never cause an election.
+//! Closed-loop clients use all running nodes, including the slow one. Each round measures three phases, so
+//! that noise on the machine affects them equally: all nodes healthy, one follower dead, and the same
+//! follower slow. The medians over all rounds are compared. A follower's slow disk must never cause an
+//! election.
 
 use crate::verdict::{Verdict, median, mib, miss, thousands};
 use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
@@ -25,7 +27,8 @@ pub(crate) struct Arguments {
 /// Options of the `slow-follower` test.
 #[derive(Debug, Clone)]
 struct Options {
-    /// The number of rounds, each of which measures throughput with healthy nodes, a dead follower and a slow follower.
+    /// The number of rounds, each of which measures throughput with healthy nodes, a dead follower and a slow
+    /// follower.
     rounds: u32,
     /// How long throughput is measured in each phase (healthy, dead follower, slow follower).
     span: Duration,
@@ -50,8 +53,8 @@ const KEYS: u64 = 10_000;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much longer a sync takes on the slow disk.
 const STALL: Duration = Duration::from_millis(150);
-/// In every second round of the test, only one in this many disk syncs stalls: an occasional stall is a different
-/// problem from a slow disk.
+/// In every second round of the test, only one in this many disk syncs stalls: an occasional stall is a
+/// different problem from a slow disk.
 const SOMETIMES: u32 = 4;
 /// The minimum throughput with one follower dead or slow, as a fraction of a healthy cluster's throughput.
 const SHARE_LEAST: f64 = 0.5;

@@ -1,11 +1,11 @@
-//! The `soak` test: overwrites the same keys for a long time. Log size, store size and memory must plateau, because
-//! they are bounded by settings and must not depend on uptime.
+//! The `soak` test: overwrites the same keys for a long time. Log size, store size and memory must plateau,
+//! because they are bounded by settings and must not depend on uptime.
 //!
 //! The test first fills the history and the caches, which takes a number of writes rather than a fixed time.
 //!
-//! Every second after that, it samples disk usage and resident memory. A series has plateaued if the mean of its last third
-//! is at most slightly higher than the mean of its middle third. The margin is needed because files and memory grow and
-//! shrink with every flush and compaction.
+//! Every second after that, it samples disk usage and resident memory. A series has plateaued if the mean of
+//! its last third is at most slightly higher than the mean of its middle third. The margin is needed because
+//! files and memory grow and shrink with every flush and compaction.
 
 use crate::verdict::{mib, thousands};
 use balsa_harness::cluster::Cluster;
@@ -36,7 +36,8 @@ struct Options {
     duration: Duration,
     /// The number of clients.
     clients: usize,
-    /// Whether to use small retention limits, so that a node's disk and memory usage level off within a minute.
+    /// Whether to use small retention limits, so that a node's disk and memory usage level off within a
+    /// minute.
     small: bool,
 }
 
@@ -78,8 +79,8 @@ const WARM_UP_WRITES: u64 = (1 << 30) / VALUE_BYTES as u64;
 const SMALL_WARM_UP_WRITES: u64 = 100_000;
 /// The maximum growth of disk or memory usage from the middle third of the run to the last third, in percent.
 const GROWTH_MAX_PERCENT: u64 = 5;
-/// An absolute margin for the growth of disk or memory usage, which covers one store flush regardless of the total
-/// size. The log grows in whole segments, so its margin is one segment.
+/// An absolute margin for the growth of disk or memory usage, which covers one store flush regardless of the
+/// total size. The log grows in whole segments, so its margin is one segment.
 const GROWTH_MAX_BYTES: u64 = 2 << 20;
 /// The number of progress lines printed during a run.
 const LINES: u32 = 20;
@@ -171,8 +172,8 @@ fn sample(cluster: &mut Cluster) -> Outcome<Sample> {
     Ok(sample)
 }
 
-/// Compares average disk and memory usage between the middle and the last third of the run. Returns a line with the
-/// worst node's values for log, store and memory.
+/// Compares average disk and memory usage between the middle and the last third of the run. Returns a line
+/// with the worst node's values for log, store and memory.
 fn evaluate(samples: &[Sample], segment_bytes: u64) -> Outcome<String> {
     let third = samples.len() / 3;
     ensure(third >= 5, || format!("{} samples are too few to see a plateau", samples.len()))?;

@@ -1,9 +1,10 @@
 //! Part of `soak`: checks that expired keys do not leak memory on any node.
 //!
 //! The same keys expire in each round, so a node's resident memory must not grow between rounds. Before each
-//! measurement, the test waits until no lease is left and makes each node flush its store. The remaining memory varies
-//! by several MiB between nodes and between rounds. A leak would affect every node in every round, because all apply
-//! the same entries, so the test evaluates the median node's average growth per round.
+//! measurement, the test waits until no lease is left and makes each node flush its store. The remaining
+//! memory varies by several MiB between nodes and between rounds. A leak would affect every node in every
+//! round, because all apply the same entries, so the test evaluates the median node's average growth per
+//! round.
 
 use super::leases::gone;
 use super::soak;
@@ -69,8 +70,8 @@ async fn run_on(cluster: &mut Cluster, keys: u64) -> Outcome<String> {
     Ok(figures)
 }
 
-/// Makes each node flush its store and truncate its log by starting a backup. The flushed memory is freed by the next
-/// flush.
+/// Makes each node flush its store and truncate its log by starting a backup. The flushed memory is freed by
+/// the next flush.
 async fn write_out(cluster: &Cluster) -> Outcome<()> {
     let (count, bytes) = FILL;
     let value = format!(r#"{{"value":"{}"}}"#, "v".repeat(bytes - 100));
@@ -89,8 +90,8 @@ async fn write_out(cluster: &Cluster) -> Outcome<()> {
                 if status == 200 {
                     break;
                 }
-                // A node streams at most two backups at a time, and takes a moment to notice that their client has
-                // disconnected.
+                // A node streams at most two backups at a time, and takes a moment to notice that their
+                // client has disconnected.
                 ensure(status == 503 && began.elapsed() < WAIT_TIMEOUT, || {
                     format!("a backup of node {node} got the response {status}")
                 })?;

@@ -1,5 +1,6 @@
-//! The `undo` test: runs random operations of several revisions between another client's writes, and pastes the command that each
-//! prints. The keys must then equal those of a model, or the command must fail, say what is left, and lose nothing.
+//! The `undo` test: runs random operations of several revisions between another client's writes, and pastes
+//! the command that each prints. The keys must then equal those of a model, or the command must fail, say
+//! what is left, and lose nothing.
 
 use balsa_client::{Client, WatchEvent};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT};
@@ -119,8 +120,8 @@ async fn undo_random_operation(lab: &mut Lab, random: &mut Random, round: u64) -
     Ok(stopped)
 }
 
-/// Runs an operation, and then the command that it prints until that succeeds. Returns the printed revisions, the store's revision
-/// in between, and the number of commands that stopped halfway.
+/// Runs an operation, and then the command that it prints until that succeeds. Returns the printed revisions,
+/// the store's revision in between, and the number of commands that stopped halfway.
 async fn run_and_undo(
     lab: &mut Lab,
     random: &mut Random,
@@ -176,7 +177,8 @@ async fn write_until(
     Ok(revisions)
 }
 
-/// Deletes keys that fill `percent` of the quota. The undo must restore them all, or write nothing and name a working export.
+/// Deletes keys that fill `percent` of the quota. The undo must restore them all, or write nothing and name a
+/// working export.
 async fn undo_near_the_quota(random: &mut Random, percent: u64) -> Outcome<()> {
     let mut lab = Lab::start(1, &["--quota-bytes", &QUOTA_BYTES.to_string()]).await?;
     for key in 0..QUOTA_BYTES * percent / 100 / 100_000 {
@@ -282,8 +284,8 @@ impl Lab {
         Ok(said)
     }
 
-    /// Runs the CLI with `arguments` as a shell reads them, and returns its exit code and standard error. The fault strikes once
-    /// the command has written several keys in one revision.
+    /// Runs the CLI with `arguments` as a shell reads them, and returns its exit code and standard error. The
+    /// fault strikes once the command has written several keys in one revision.
     async fn run(&mut self, arguments: &str, parameter: &str, fault: Fault) -> Outcome<(i32, String)> {
         let (start, node) = (self.revision().await?, binary::node()?);
         let path = format!("{}:/usr/bin:/bin", node.parent().unwrap_or(Path::new("")).display());

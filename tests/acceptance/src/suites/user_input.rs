@@ -1,8 +1,9 @@
-//! The `user-input` test: realistic input must give the same result as its clean form, or an error that names the
-//! cause.
+//! The `user-input` test: realistic input must give the same result as its clean form, or an error that names
+//! the cause.
 //!
-//! Each file in `tests/acceptance/user-input` covers one area. It is a [`transcript`] of commands and expected results, and runs
-//! on its own cluster. All areas run to completion, so that one run reports every failure.
+//! Each file in `tests/acceptance/user-input` covers one area. It is a [`transcript`] of commands and
+//! expected results, and runs on its own cluster. All areas run to completion, so that one run reports every
+//! failure.
 
 use crate::support::shell_on_cluster;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
@@ -24,8 +25,8 @@ pub(crate) struct Arguments {
     only: String,
 }
 
-/// Runs the transcripts in `tests/acceptance/user-input` or `tests/acceptance/cli-output` that have `only` in their name, and returns a
-/// summary.
+/// Runs the transcripts in `tests/acceptance/user-input` or `tests/acceptance/cli-output` that have `only` in
+/// their name, and returns a summary.
 pub(crate) async fn run(folder: &str, arguments: &Arguments) -> Outcome<String> {
     let only = arguments.only.as_str();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);

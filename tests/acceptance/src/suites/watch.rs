@@ -1,7 +1,7 @@
 //! The `watch` test: measures watch latency and the cost of thousands of watchers.
 //!
-//! Each value contains a sequence number and the time at which its PUT was sent, so a watcher can detect missed events
-//! and compute their latency.
+//! Each value contains a sequence number and the time at which its PUT was sent, so a watcher can detect
+//! missed events and compute their latency.
 
 use crate::support::connections::raise_file_limit;
 use crate::verdict::{Verdict, mib, miss, thousands};
@@ -26,8 +26,8 @@ const MEMORY_MAX: u64 = 250 << 20;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many watches are started at once.
 const DIALLED_AT_ONCE: usize = 64;
-/// The histogram of watch event latencies has this many buckets of ten microseconds; the last one holds all higher
-/// latencies.
+/// The histogram of watch event latencies has this many buckets of ten microseconds; the last one holds all
+/// higher latencies.
 const BUCKETS: usize = 1_000_000;
 const BUCKET: Duration = Duration::from_micros(10);
 
@@ -42,12 +42,13 @@ pub(crate) struct Arguments {
 /// Options of the `watch` test.
 #[derive(Clone, Copy, Debug)]
 struct Options {
-    /// The number of watchers in the test's largest measurement. A smaller measurement uses a tenth of this number.
+    /// The number of watchers in the test's largest measurement. A smaller measurement uses a tenth of this
+    /// number.
     watchers: usize,
     /// The duration of each measurement of watch latency.
     time: Duration,
-    /// Whether to enforce the latency limits for a single watcher. That latency is dominated by disk syncs, whose speed
-    /// varies from hour to hour.
+    /// Whether to enforce the latency limits for a single watcher. That latency is dominated by disk syncs,
+    /// whose speed varies from hour to hour.
     judges_alone: bool,
 }
 
@@ -121,7 +122,8 @@ struct Crowd {
     lateness: Vec<AtomicU64>,
 }
 
-/// Runs the given number of watchers on one prefix at one node, while that node receives PUTs at the given rate.
+/// Runs the given number of watchers on one prefix at one node, while that node receives PUTs at the given
+/// rate.
 async fn crowd(
     cluster: &mut Cluster,
     node: usize,
@@ -232,7 +234,8 @@ impl Watcher {
     async fn listen(mut self, crowd: Arc<Crowd>) -> Outcome<()> {
         let mut next = 0;
         while next < crowd.changes {
-            // Allow twice the usual timeout, because the first watch event may take longer to arrive than later ones.
+            // Allow twice the usual timeout, because the first watch event may take longer to arrive than
+            // later ones.
             timeout(2 * WAIT_TIMEOUT, self.read()).await.context("wait for the next change")??;
             let now = crowd.epoch.elapsed();
             while let Some((number, sent)) = self.take()? {
@@ -254,13 +257,13 @@ impl Watcher {
         Ok(())
     }
 
-    /// Parses the next complete change event from the watch stream, and returns its sequence number and the time its
-    /// PUT was sent.
+    /// Parses the next complete change event from the watch stream, and returns its sequence number and the
+    /// time its PUT was sent.
     fn take(&mut self) -> Outcome<Option<(u64, u64)>> {
         const BEFORE: &[u8] = b"\"value\":\"";
         let Some(at) = find(&self.unread, BEFORE) else {
-            // The buffer holds no change event. Discard all but its last bytes, which may be the start of an event's
-            // value.
+            // The buffer holds no change event. Discard all but its last bytes, which may be the start of an
+            // event's value.
             let keep = self.unread.len().min(BEFORE.len() - 1);
             self.unread.drain(..self.unread.len() - keep);
             return Ok(None);

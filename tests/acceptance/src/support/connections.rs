@@ -1,5 +1,5 @@
-//! Connection handling checks for `bad-input`: silent clients, incomplete requests, thousands of idle connections, and
-//! the connection limit.
+//! Connection handling checks for `bad-input`: silent clients, incomplete requests, thousands of idle
+//! connections, and the connection limit.
 
 use crate::verdict::{mib, thousands};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};
@@ -11,20 +11,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// How long a node may take to close a connection with an incomplete request: 1.5 times its longest timeout (10 s for
-/// the request head), plus a margin.
+/// How long a node may take to close a connection with an incomplete request: 1.5 times its longest timeout
+/// (10 s for the request head), plus a margin.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Memory limits in bytes: for a connection that never sent data, for a connection that holds buffers from a request,
-/// and for other growth of the node.
+/// Memory limits in bytes: for a connection that never sent data, for a connection that holds buffers from a
+/// request, and for other growth of the node.
 const SILENT_BYTES_MAX: u64 = 4 << 10;
 const SPOKEN_BYTES_MAX: u64 = 32 << 10;
 const BESIDE_BYTES_MAX: u64 = 16 << 20;
-/// How many times all idle connections are opened and closed. The allocator keeps freed memory, fragmented over its
-/// arenas, so the node's memory grows to about 25 KiB per connection in the first rounds. A leak would exceed the
-/// limit.
+/// How many times all idle connections are opened and closed. The allocator keeps freed memory, fragmented
+/// over its arenas, so the node's memory grows to about 25 KiB per connection in the first rounds. A leak
+/// would exceed the limit.
 const IDLE_ROUNDS: usize = 6;
-/// How much more memory a node may need in later rounds of idle connections than in earlier ones, in percent. This
-/// detects a leak of a third of a connection's cost.
+/// How much more memory a node may need in later rounds of idle connections than in earlier ones, in percent.
+/// This detects a leak of a third of a connection's cost.
 const GROWTH_MAX_PERCENT: u64 = 15;
 /// The time within which a node must serve a request while it holds all the idle connections.
 const SERVES_WITHIN: Duration = Duration::from_secs(1);
@@ -135,7 +135,8 @@ async fn large_head(address: &str) -> Outcome<String> {
         head.extend_from_slice(b"x-filler: yyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyyy\r\n");
     }
     let mut stream = TcpStream::connect(address).await.context("connect")?;
-    // Ignore write errors, because the node may close the connection early. Its response or the EOF still arrives.
+    // Ignore write errors, because the node may close the connection early. Its response or the EOF still
+    // arrives.
     let _ = stream.write_all(&head).await;
     let mut response = Vec::new();
     let ended = tokio::time::timeout(CLOSE_TIMEOUT, stream.read_to_end(&mut response)).await;
@@ -163,8 +164,8 @@ async fn exchange(address: &str, bytes: &[u8], closes: bool) -> Outcome<String> 
     Ok(text)
 }
 
-/// Repeatedly holds `count` idle connections to node 0, and checks its memory use and response time. Returns a summary
-/// line with the node's peak memory.
+/// Repeatedly holds `count` idle connections to node 0, and checks its memory use and response time. Returns
+/// a summary line with the node's peak memory.
 pub(crate) async fn idle(cluster: &mut Cluster, count: usize) -> Outcome<String> {
     let address = cluster.address(0).to_string();
     let before = cluster.process(0).resident_bytes()?;
@@ -210,8 +211,8 @@ pub(crate) async fn idle(cluster: &mut Cluster, count: usize) -> Outcome<String>
     Ok(format!("{} idle connections held in {} and answered", thousands(count as u64), mib(last)))
 }
 
-/// Checks that the node needs no more memory in later rounds of idle connections than in earlier ones, since each round
-/// holds the same number of connections.
+/// Checks that the node needs no more memory in later rounds of idle connections than in earlier ones, since
+/// each round holds the same number of connections.
 fn stops_growing(peaks: &[u64]) -> Outcome<()> {
     let peak = |of: &[u64]| of.iter().copied().max().unwrap_or_default();
     let (early, late) = peaks.split_at(peaks.len() / 2);
@@ -261,7 +262,8 @@ async fn ask_each(connections: &mut [TcpStream]) -> Outcome<()> {
     Ok(())
 }
 
-/// Sends a request to each node while the idle connections are held open, and returns the longest response time.
+/// Sends a request to each node while the idle connections are held open, and returns the longest response
+/// time.
 async fn serves(cluster: &Cluster) -> Outcome<Duration> {
     let mut slowest = Duration::ZERO;
     for node in 0..cluster.size() {
@@ -280,16 +282,16 @@ async fn settles(cluster: &Cluster) -> Outcome<()> {
     .await
 }
 
-/// Opens more connections than a node accepts. The node must reject the excess immediately, and accept new ones once
-/// some are closed.
+/// Opens more connections than a node accepts. The node must reject the excess immediately, and accept new
+/// ones once some are closed.
 pub(crate) async fn too_many() -> Outcome<String> {
     const PLACES: usize = 64;
     const BEYOND: usize = 40;
     let cluster = Cluster::start(1, &["--connections-max", &PLACES.to_string()]).await?;
     let address = cluster.address(0).to_string();
     let mut held = open(&address, PLACES).await?;
-    // Connections opened while the cluster started may still count towards the connection limit for a moment, but the
-    // limit must be reached.
+    // Connections opened while the cluster started may still count towards the connection limit for a moment,
+    // but the limit must be reached.
     let mut rejected = 0;
     let mut beyond = Vec::new();
     eventually("connections beyond the limit to be refused", WAIT_TIMEOUT, async || {

@@ -18,7 +18,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Etcd {
     nodes: Vec<Node>,
-    // The data directory. It is declared after the nodes, so that it is removed only after their processes are killed.
+    // The data directory. It is declared after the nodes, so that it is removed only after their processes
+    // are killed.
     folder: TempDir,
 }
 

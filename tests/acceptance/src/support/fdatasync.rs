@@ -1,5 +1,5 @@
-//! Measures raw disk latency: fdatasync after small writes to a preallocated file, which is how the log writes its
-//! segments.
+//! Measures raw disk latency: fdatasync after small writes to a preallocated file, which is how the log
+//! writes its segments.
 
 use crate::verdict::median;
 use balsa_harness::failure::{Context, Outcome};

@@ -2,7 +2,8 @@
 
 use balsa_harness::failure::{Context, Failure, Outcome};
 
-/// Prints a table with its heading in the first row. With `BALSA_BLESS`, it also replaces the page's section of that name.
+/// Prints a table with its heading in the first row. With `BALSA_BLESS`, it also replaces the page's section
+/// of that name.
 pub(crate) fn publish(name: &str, rounds: usize, rows: &[String]) -> Outcome<()> {
     let mut lines: Vec<String> = rows.iter().map(|row| format!("| {row} |\n")).collect();
     lines.insert(1, format!("|{}\n", " --- |".repeat(rows[0].split('|').count())));

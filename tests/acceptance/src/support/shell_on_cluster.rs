@@ -1,8 +1,8 @@
 //! Runs shell scripts against a temporary `dev` cluster, as a reader of the documentation would.
 //!
-//! All scripts of a page run in one shell, in a temporary directory. The documented ports (2379, 3000, 3300, 4000, 4300,
-//! 5000, 5300 and their successors) are replaced with free ones in the scripts, and mapped back in the output. The
-//! binaries are available on the `PATH` and in `target/release`.
+//! All scripts of a page run in one shell, in a temporary directory. The documented ports (2379, 3000, 3300,
+//! 4000, 4300, 5000, 5300 and their successors) are replaced with free ones in the scripts, and mapped back
+//! in the output. The binaries are available on the `PATH` and in `target/release`.
 
 use balsa_harness::binary;
 use balsa_harness::dev::{self, NODES};
@@ -128,10 +128,11 @@ fn path(folder: &Path) -> Outcome<std::ffi::OsString> {
 
 /// Free ports that replace the fixed ports used in the documentation.
 struct Ports {
-    /// The base port, a multiple of 10, that replaces the documented port 3000 and its successors. Peer ports are 300
-    /// higher.
+    /// The base port, a multiple of 10, that replaces the documented port 3000 and its successors. Peer ports
+    /// are 300 higher.
     cluster: u16,
-    /// The base ports that replace the documented ports 4000 and 5000 and their successors. Peer ports are 300 higher.
+    /// The base ports that replace the documented ports 4000 and 5000 and their successors. Peer ports are
+    /// 300 higher.
     others: [u16; 2],
 }
 
@@ -148,7 +149,8 @@ impl Ports {
             // Stay below the ephemeral port range.
             let base = (10_000 + (balsa_harness::ports::free()? + step) % 21_000) / 10 * 10;
             let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-            // Keep base ports far apart, because `dev` also serves etcd's API on ports 621 below its base port.
+            // Keep base ports far apart, because `dev` also serves etcd's API on ports 621 below its base
+            // port.
             let is_apart = taken.iter().all(|other| base.abs_diff(*other) > 1_000);
             if is_apart && (base..base + 10).all(|port| free(port) && free(port + 300)) {
                 return Ok(base);
@@ -157,8 +159,8 @@ impl Ports {
         Err(Failure("no free ports for the page's nodes".into()))
     }
 
-    /// Returns pairs of a documented port and its replacement, without their last digit, because a script may compute
-    /// that digit.
+    /// Returns pairs of a documented port and its replacement, without their last digit, because a script may
+    /// compute that digit.
     fn pairs(&self) -> [(&'static str, u16); 6] {
         let [four, five] = self.others.map(|base| base / 10);
         let three = self.cluster / 10;

@@ -1,8 +1,9 @@
-//! The retrying clients of `crash-loop`, which record the outcome of every write so that it can be verified later.
+//! The retrying clients of `crash-loop`, which record the outcome of every write so that it can be verified
+//! later.
 //!
-//! Writes start at a fixed rate, regardless of earlier ones. Each has its own key and `Idempotency-Key`, and is retried on
-//! other nodes until its deadline. Its outcome is then acknowledged, not applied, or unknown. To test deduplication, some
-//! writes are deliberately sent to two nodes, either concurrently or in sequence.
+//! Writes start at a fixed rate, regardless of earlier ones. Each has its own key and `Idempotency-Key`, and
+//! is retried on other nodes until its deadline. Its outcome is then acknowledged, not applied, or unknown.
+//! To test deduplication, some writes are deliberately sent to two nodes, either concurrently or in sequence.
 
 use balsa_harness::failure::{Context, Failure, Outcome};
 use balsa_harness::http::{Connection, Request, RequestError, Response};
@@ -23,8 +24,8 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// The number of clients, each with its own connections.
 const CLIENTS: usize = 8;
-/// How often a write is enlarged (one in `LARGE_EVERY`), and by how many bytes: enough to make the store flush, but
-/// still fast.
+/// How often a write is enlarged (one in `LARGE_EVERY`), and by how many bytes: enough to make the store
+/// flush, but still fast.
 const LARGE_EVERY: u64 = 40;
 const LARGE_BYTES: usize = 20_000;
 /// The shortest and longest pause between attempts, in milliseconds. The pause doubles after each attempt.

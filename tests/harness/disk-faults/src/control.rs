@@ -15,8 +15,8 @@
 //! | `fails_at_call 30` | only this call fails with an I/O error, without any effect |
 //! | `wall_clock_ms -3600000` | not the disk: the wall clock is off by this much. Monotonic time is not affected |
 //!
-//! The file may appear empty while it is being replaced: then there are no faults. An invalid line is a mistake in the test,
-//! and ends the process.
+//! The file may appear empty while it is being replaced: then there are no faults. An invalid line is a
+//! mistake in the test, and ends the process.
 
 use std::ffi::c_int;
 use std::time::Duration;

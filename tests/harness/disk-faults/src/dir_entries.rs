@@ -1,8 +1,9 @@
 //! Snapshots of directory entries, from which a test can undo unsynced creations, renames and removals.
 //!
-//! A directory entry is durable only once its directory has been synced. So instead of intercepting the calls that change
-//! entries, each sync of a directory lists it. The lists are in a directory next to the control file (`.names`), with a hard
-//! link to each listed file, because the file may be removed before the next sync.
+//! A directory entry is durable only once its directory has been synced. So instead of intercepting the calls
+//! that change entries, each sync of a directory lists it. The lists are in a directory next to the control
+//! file (`.names`), with a hard link to each listed file, because the file may be removed before the next
+//! sync.
 //!
 //! ```text
 //! folder-INODE-BORN   the names in a directory at its last sync, as lines: `file-INODE-BORN NAME` or `directory-INODE-BORN NAME`
@@ -21,10 +22,12 @@ use std::sync::{Mutex, PoisonError};
 const FILE: &str = "file";
 const FOLDER: &str = "folder";
 
-/// A lock held during the sync of a directory, so that an older listing of its entries never replaces a newer one.
+/// A lock held during the sync of a directory, so that an older listing of its entries never replaces a newer
+/// one.
 static LISTING: Mutex<()> = Mutex::new(());
 
-/// Runs a sync. If it succeeds for a directory below the data directory, records the entries of that directory.
+/// Runs a sync. If it succeeds for a directory below the data directory, records the entries of that
+/// directory.
 pub(crate) fn sync(fd: c_int, control: &Path, real: impl FnOnce() -> c_int) -> c_int {
     let directory = PathBuf::from(format!("/proc/self/fd/{fd}"));
     let is_of_data = fs::read_link(&directory).is_ok_and(|path| path.starts_with(control.with_extension("")));

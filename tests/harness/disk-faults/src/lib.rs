@@ -1,14 +1,16 @@
 //! Disk fault injection for an unmodified process.
 //!
-//! This library is loaded with `LD_PRELOAD`, and intercepts `fsync`, `fdatasync`, `write`, `pwrite64`, `ftruncate64`, `read`
-//! and `pread64`. It can also shift the wall clock (`clock_gettime`), which must not affect a node.
+//! This library is loaded with `LD_PRELOAD`, and intercepts `fsync`, `fdatasync`, `write`, `pwrite64`,
+//! `ftruncate64`, `read` and `pread64`. It can also shift the wall clock (`clock_gettime`), which must not
+//! affect a node.
 //!
-//! The environment variable `BALSA_TEST_DISK_FAULTS` names a control file (see `control`). The file is read at every call, so
-//! the disk can fail and recover while the process runs. Without the variable or the file, the disk works normally. Sockets,
-//! pipes and the standard streams are not affected.
+//! The environment variable `BALSA_TEST_DISK_FAULTS` names a control file (see `control`). The file is read
+//! at every call, so the disk can fail and recover while the process runs. Without the variable or the file,
+//! the disk works normally. Sockets, pipes and the standard streams are not affected.
 //!
-//! The tests therefore run the same binary that ships. It must be linked dynamically and use the disk through the C library,
-//! as `std::fs` does. `rustix` makes system calls directly, so `fallocate` and `statvfs` always work normally.
+//! The tests therefore run the same binary that ships. It must be linked dynamically and use the disk through
+//! the C library, as `std::fs` does. `rustix` makes system calls directly, so `fallocate` and `statvfs`
+//! always work normally.
 
 #![cfg(target_os = "linux")]
 
@@ -96,8 +98,8 @@ fn current_faults() -> Faults {
 /// The `errno` value for an I/O error.
 const EIO: c_int = 5;
 
-/// Counts an intercepted disk call. Ends the process, or returns an error for the call, if the control file selects
-/// this call's number.
+/// Counts an intercepted disk call. Ends the process, or returns an error for the call, if the control file
+/// selects this call's number.
 fn count_call(faults: &Faults) -> Option<c_int> {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let call = CALLS.fetch_add(1, Ordering::Relaxed) + 1;
@@ -159,7 +161,8 @@ fn sync(fd: c_int, real: impl FnOnce() -> c_int) -> c_int {
     result
 }
 
-/// Runs a write with the current faults. `real` calls the C library with a byte count, and `offset` is as in [`undo_log::Records::write`].
+/// Runs a write with the current faults. `real` calls the C library with a byte count, and `offset` is as in
+/// [`undo_log::Records::write`].
 ///
 /// # Safety
 ///

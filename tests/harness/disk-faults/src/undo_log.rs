@@ -1,18 +1,20 @@
 //! An undo log of unsynced writes, from which a test can simulate a power loss.
 //!
-//! Killing a process loses none of its writes, because the kernel keeps them. While the undo log is enabled, each write
-//! first appends the old content to a file next to the control file (`.before`), and each sync records which writes it made
-//! durable. After killing the process, the test undoes the other writes (`tests/harness/src/nemesis/power.rs`).
+//! Killing a process loses none of its writes, because the kernel keeps them. While the undo log is enabled,
+//! each write first appends the old content to a file next to the control file (`.before`), and each sync
+//! records which writes it made durable. After killing the process, the test undoes the other writes
+//! (`tests/harness/src/nemesis/power.rs`).
 //!
-//! A file is identified by its inode and creation time, which survive a rename and are not reused together. Unrecorded
-//! changes count as durable at once: preallocation (`fallocate`), and directory entries unless `dir_entries` records them.
+//! A file is identified by its inode and creation time, which survive a rename and are not reused together.
+//! Unrecorded changes count as durable at once: preallocation (`fallocate`), and directory entries unless
+//! `dir_entries` records them.
 //!
 //! ```text
 //! record   [kind u8][inode u64][born_ns u64][offset u64][length u64][old bytes u32][new bytes u32][old][new]
 //! ```
-//! All numbers are little endian. `length` is the length of the file before the call. Kinds: 1 a write at `offset`; 2 a
-//! change of length to `offset`, where `old` is the removed content; 3 a sync: the file's records that begin before byte
-//! `offset` of this file are durable.
+//! All numbers are little endian. `length` is the length of the file before the call. Kinds: 1 a write at
+//! `offset`; 2 a change of length to `offset`, where `old` is the removed content; 3 a sync: the file's
+//! records that begin before byte `offset` of this file are durable.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -26,7 +28,8 @@ const WRITE: u8 = 1;
 const LENGTH: u8 = 2;
 const SYNC: u8 = 3;
 
-/// The undo log, while it is enabled. Locked during each recorded call, so that records are in the order of the calls.
+/// The undo log, while it is enabled. Locked during each recorded call, so that records are in the order of
+/// the calls.
 static RECORDS: Mutex<Option<Records>> = Mutex::new(None);
 
 /// A lock on the undo log, held for one intercepted call.

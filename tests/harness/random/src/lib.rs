@@ -12,8 +12,8 @@ pub struct Random(SplitMix64);
 impl Random {
     /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Random {
-        // XOR the seed with a constant, so that this random sequence differs from that of a Raft node with the same
-        // seed.
+        // XOR the seed with a constant, so that this random sequence differs from that of a Raft node with
+        // the same seed.
         Random(SplitMix64::seed_from_u64(seed ^ 0x6a09_e667_f3bc_c909))
     }
 

@@ -1,5 +1,5 @@
-//! Captures a Pod's output with `kubectl attach` until the Pod exits. `kubectl logs` would not work, because the log is
-//! deleted with the Pod.
+//! Captures a Pod's output with `kubectl attach` until the Pod exits. `kubectl logs` would not work, because
+//! the log is deleted with the Pod.
 
 use super::Namespace;
 use crate::failure::{Context, Outcome};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Runs the command with this input and time limit, and returns its standard output. On failure, the error contains its
-/// standard error.
+/// Runs the command with this input and time limit, and returns its standard output. On failure, the error
+/// contains its standard error.
 pub async fn run(mut command: Command, input: &str, limit: Duration) -> Outcome<String> {
     let what = named(&command);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);

@@ -10,7 +10,8 @@ use tokio::process::Child;
 /// How long kubectl may take to start forwarding.
 const START_LIMIT: Duration = Duration::from_secs(15);
 
-/// A `kubectl port-forward` from a free port on this machine to a port in the Kubernetes cluster, such as a Pod's.
+/// A `kubectl port-forward` from a free port on this machine to a port in the Kubernetes cluster, such as a
+/// Pod's.
 #[derive(Debug)]
 pub struct Forward {
     port: u16,

@@ -1,14 +1,15 @@
 //! Kubeconfig validation.
 //!
-//! Without a usable kubeconfig, kubectl and helm connect to `localhost:8080` or to the cluster that they run in. The
-//! harness checks the kubeconfig before each command, because it disappears when a local cluster is shut down.
+//! Without a usable kubeconfig, kubectl and helm connect to `localhost:8080` or to the cluster that they run
+//! in. The harness checks the kubeconfig before each command, because it disappears when a local cluster is
+//! shut down.
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use serde_json::Value;
 use std::ffi::OsStr;
 
-/// Returns the API server of the current context. `paths` is a value of `KUBECONFIG`; as in kubectl, the first file
-/// that defines something takes precedence.
+/// Returns the API server of the current context. `paths` is a value of `KUBECONFIG`; as in kubectl, the
+/// first file that defines something takes precedence.
 pub fn server(paths: &OsStr) -> Outcome<String> {
     let mut files: Vec<Value> = Vec::new();
     for path in std::env::split_paths(paths).filter(|path| !path.as_os_str().is_empty()) {

@@ -1,8 +1,9 @@
 //! The Kubernetes cluster, and the tools to use it.
 //!
-//! Either `KUBECONFIG` names a running cluster whose nodes have the image `BALSA_IMAGE`, with kubectl and helm on the PATH.
-//! Or `KUBELAB` names a script that starts a cluster on this machine (`up --nodes 3`), prints its environment (`env`), and
-//! loads images (`load-tar`). In this case, `BALSA_IMAGE_TAR` and `BALSA_IMAGE_OLD_TAR` are loaded.
+//! Either `KUBECONFIG` names a running cluster whose nodes have the image `BALSA_IMAGE`, with kubectl and
+//! helm on the PATH. Or `KUBELAB` names a script that starts a cluster on this machine (`up --nodes 3`),
+//! prints its environment (`env`), and loads images (`load-tar`). In this case, `BALSA_IMAGE_TAR` and
+//! `BALSA_IMAGE_OLD_TAR` are loaded.
 //!
 //! `BALSA_IMAGE_OLD` names an image to upgrade from, whose nodes have a lower feature level.
 
@@ -55,7 +56,8 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Takes the environment from the cluster script, if there is one, and starts its cluster unless it is running.
+    /// Takes the environment from the cluster script, if there is one, and starts its cluster unless it is
+    /// running.
     async fn start(&mut self) -> Outcome<()> {
         let Some(script) = &self.script else { return Ok(()) };
         // The script prints shell code. If it fails, the user's own kubeconfig must not be used instead.
@@ -80,8 +82,8 @@ impl Lab {
         self.script(&["load-tar", tar]).await.map(|_| ())
     }
 
-    /// Runs the script that started the Kubernetes cluster. Some faults need this script, because they cannot be caused
-    /// through the Kubernetes API.
+    /// Runs the script that started the Kubernetes cluster. Some faults need this script, because they cannot
+    /// be caused through the Kubernetes API.
     pub async fn script(&self, arguments: &[&str]) -> Outcome<String> {
         let script = self.script.as_ref();
         let script =
@@ -107,7 +109,8 @@ impl Lab {
         self.old_image.as_deref().ok_or_else(missing)
     }
 
-    /// Returns a command that reaches this Kubernetes cluster and no other. Fails if the kubeconfig names no server.
+    /// Returns a command that reaches this Kubernetes cluster and no other. Fails if the kubeconfig names no
+    /// server.
     pub fn command(&self, program: &str) -> Outcome<Command> {
         kubeconfig::server(&self.kubeconfig)?;
         let mut command = Command::new(program);

@@ -74,8 +74,8 @@ pub struct Pause {
 }
 
 impl LoadReport {
-    /// Fails if a write was lost or applied twice, or a response contradicts the store's final state. No outage excuses
-    /// any of these.
+    /// Fails if a write was lost or applied twice, or a response contradicts the store's final state. No
+    /// outage excuses any of these.
     pub fn ensure_consistent(&self) -> Outcome<()> {
         let violations: Vec<&String> = self.lost.iter().chain(&self.twice).chain(&self.untrue).collect();
         ensure(violations.is_empty(), || {
@@ -83,7 +83,8 @@ impl LoadReport {
         })
     }
 
-    /// Fails if the report is not [consistent](Self::ensure_consistent), or an operation failed within its deadline.
+    /// Fails if the report is not [consistent](Self::ensure_consistent), or an operation failed within its
+    /// deadline.
     pub fn ensure_no_failures(&self) -> Outcome<()> {
         self.ensure_consistent()?;
         let errors = |counts: &Counts| counts.not_applied + counts.applied + counts.unknown;
@@ -113,8 +114,9 @@ pub struct Load<'a> {
     stop: String,
 }
 
-/// The load generator's share of a busy machine. Without a request, a member that starts on the same Kubernetes node takes
-/// nearly all the CPU time, and the generator reports its own waits as outages and timeouts of the cluster.
+/// The load generator's share of a busy machine. Without a request, a member that starts on the same
+/// Kubernetes node takes nearly all the CPU time, and the generator reports its own waits as outages and
+/// timeouts of the cluster.
 const CPU_REQUEST: &str = "500m";
 /// How long the load generator's Pod may take to start.
 const START_LIMIT: Duration = Duration::from_secs(30);

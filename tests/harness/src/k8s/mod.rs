@@ -1,9 +1,10 @@
 //! A harness for testing Balsa on a real Kubernetes cluster with kubectl, helm, the chart and the image.
 //!
-//! [`Lab`] is the Kubernetes cluster and its tools, and [`Namespace`] is a temporary namespace in it. [`Release`] is an
-//! installed chart, [`Load`] is a Pod that generates steady load, and [`Forward`] is a port-forward. [`Prometheus`]
-//! scrapes the release, [`S3Store`] stores its backups, [`deploy`] runs `balsa-deploy`, and [`process`] inspects container
-//! processes from the host. All waits poll a condition until a deadline.
+//! [`Lab`] is the Kubernetes cluster and its tools, and [`Namespace`] is a temporary namespace in it.
+//! [`Release`] is an installed chart, [`Load`] is a Pod that generates steady load, and [`Forward`] is a
+//! port-forward. [`Prometheus`] scrapes the release, [`S3Store`] stores its backups, [`deploy`] runs
+//! `balsa-deploy`, and [`process`] inspects container processes from the host. All waits poll a condition
+//! until a deadline.
 
 mod attached;
 mod command;

@@ -19,7 +19,8 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Runs a test in a new namespace whose name starts with `prefix`. A failure includes the cluster's state and logs.
+    /// Runs a test in a new namespace whose name starts with `prefix`. A failure includes the cluster's state
+    /// and logs.
     pub async fn with(prefix: &str, bar: impl AsyncFnOnce(&Namespace) -> Outcome<String>) -> Outcome<String> {
         let namespace = Namespace::create(&Lab::find().await?, prefix).await?;
         match bar(&namespace).await {
@@ -52,8 +53,8 @@ impl Namespace {
         self.lab.call("kubectl", &apply, &object.to_string(), CHANGE_LIMIT).await.map(drop)
     }
 
-    /// Creates a volume claim. It is `ReadWriteOnce`, which every storage class supports, so the Pods that share it must
-    /// run on one Kubernetes node. The scheduler ensures that for local volumes.
+    /// Creates a volume claim. It is `ReadWriteOnce`, which every storage class supports, so the Pods that
+    /// share it must run on one Kubernetes node. The scheduler ensures that for local volumes.
     pub async fn create_claim(&self, name: &str) -> Outcome<()> {
         self.apply(&json!({
             "apiVersion": "v1",

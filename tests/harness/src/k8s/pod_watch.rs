@@ -22,7 +22,8 @@ pub struct Disruptions {
     pub graceful: usize,
     /// Pods that were deleted without a grace period.
     pub forced: usize,
-    /// The most Pods that were missing, terminating or not ready at the same time, from the first deletion on.
+    /// The most Pods that were missing, terminating or not ready at the same time, from the first deletion
+    /// on.
     pub most_down: usize,
     /// Pods that were missing, terminating or not ready when the watch ended.
     pub still_down: usize,

@@ -1,5 +1,5 @@
-//! Inspects the processes of containers from the host. Needs root, and a Kubernetes cluster whose nodes run on this
-//! machine, as with kind or the `KUBELAB` script.
+//! Inspects the processes of containers from the host. Needs root, and a Kubernetes cluster whose nodes run
+//! on this machine, as with kind or the `KUBELAB` script.
 
 use crate::failure::{Context, Failure, Outcome};
 use std::collections::BTreeSet;
@@ -39,8 +39,8 @@ pub fn lives(pid: u32) -> bool {
     status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))
 }
 
-/// Returns the node processes that have log files open, as (directory, process). A directory is identified by device
-/// and inode.
+/// Returns the node processes that have log files open, as (directory, process). A directory is identified by
+/// device and inode.
 pub fn writers() -> Outcome<BTreeSet<((u64, u64), u32)>> {
     let writer = |pid: u32| {
         let folder = fs::metadata(format!("/proc/{pid}/root/{DATA}")).ok()?;

@@ -1,5 +1,6 @@
-//! A real Prometheus on this machine, which scrapes a release through `kubectl proxy`. So it reaches any cluster that
-//! kubectl reaches, and needs no permissions in it. Its configuration is the documented one, `docs/prometheus.yml`.
+//! A real Prometheus on this machine, which scrapes a release through `kubectl proxy`. So it reaches any
+//! cluster that kubectl reaches, and needs no permissions in it. Its configuration is the documented one,
+//! `docs/prometheus.yml`.
 //!
 //! `BALSA_PROMETHEUS` names the binary. It needs Kubernetes discovery, which the package of Debian 12 lacks.
 
@@ -28,8 +29,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts Prometheus with these alerting rules. It discovers the release's Pods, and scrapes them and evaluates the
-    /// rules every `interval_s` seconds.
+    /// Starts Prometheus with these alerting rules. It discovers the release's Pods, and scrapes them and
+    /// evaluates the rules every `interval_s` seconds.
     pub async fn start(release: &Release<'_>, rules: &Path, interval_s: u32) -> Outcome<Prometheus> {
         let namespace = release.namespace();
         let folder = tempfile::tempdir().context("make a folder for Prometheus")?;

@@ -62,7 +62,8 @@ impl Release<'_> {
         Release { namespace, image: namespace.lab().image() }
     }
 
-    /// Runs `helm upgrade` to add these settings to the release's existing values, without waiting for the rollout.
+    /// Runs `helm upgrade` to add these settings to the release's existing values, without waiting for the
+    /// rollout.
     pub async fn upgrade(&self, settings: &[&str]) -> Outcome<()> {
         self.helm("upgrade", &[&["--reuse-values"], settings].concat()).await
     }
@@ -164,20 +165,21 @@ impl Release<'_> {
         .await
     }
 
-    /// Sends an unauthenticated GET to a Pod's node through the API server's proxy, and returns the response body.
+    /// Sends an unauthenticated GET to a Pod's node through the API server's proxy, and returns the response
+    /// body.
     pub async fn stranger(&self, pod: &str, path: &str) -> Outcome<String> {
         let path = format!("/api/v1/namespaces/{}/pods/{pod}:3000/proxy/{path}", self.namespace.name());
         self.namespace.lab().kubectl(&["get", "--raw", &path]).await
     }
 
-    /// Returns whether a Pod's node rejects an unauthenticated request with a 401. Timeouts and other errors do not
-    /// count.
+    /// Returns whether a Pod's node rejects an unauthenticated request with a 401. Timeouts and other errors
+    /// do not count.
     pub async fn rejects_anonymous(&self, pod: &str, path: &str) -> bool {
         self.stranger(pod, path).await.is_err_and(|failure| is_401(&failure))
     }
 
-    /// Returns a node's view of the cluster. Tries an unauthenticated request first, and falls back to a request from
-    /// inside the Pod.
+    /// Returns a node's view of the cluster. Tries an unauthenticated request first, and falls back to a
+    /// request from inside the Pod.
     pub async fn cluster_view(&self, pod: &str) -> Outcome<ClusterAnswer> {
         let text = match self.stranger(pod, "v1/cluster").await {
             Err(failure) if is_401(&failure) => {
@@ -205,8 +207,8 @@ impl Release<'_> {
         eventually("a leader", patience, async || Ok(self.leader().await?.map(|(_, seen)| seen))).await
     }
 
-    /// Waits until the members occupy exactly the member slots below `count`, and all are healthy voters in ready Pods.
-    /// Returns the leader's Pod.
+    /// Waits until the members occupy exactly the member slots below `count`, and all are healthy voters in
+    /// ready Pods. Returns the leader's Pod.
     pub async fn wait_until_healthy(&self, count: u32, patience: Duration) -> Outcome<Pod> {
         let slots: BTreeSet<u32> = (0..count).collect();
         eventually(&format!("{count} healthy voters in ready Pods"), patience, async || {
@@ -226,7 +228,8 @@ impl Release<'_> {
         .await
     }
 
-    /// Waits until the members have applied the given number of additional writes. A load generator must be running.
+    /// Waits until the members have applied the given number of additional writes. A load generator must be
+    /// running.
     pub async fn wait_for_writes(&self, count: u64, patience: Duration) -> Outcome<()> {
         let from = self.wait_for_leader(patience).await?.store.revision;
         eventually(&format!("{count} more writes"), patience, async || {
@@ -269,8 +272,8 @@ impl Release<'_> {
     }
 }
 
-/// Returns whether kubectl failed with a 401. kubectl prints its own message for that status instead of the response
-/// body.
+/// Returns whether kubectl failed with a 401. kubectl prints its own message for that status instead of the
+/// response body.
 pub fn is_401(Failure(why): &Failure) -> bool {
     why.contains("provide credentials")
 }
@@ -280,7 +283,8 @@ pub fn chart() -> PathBuf {
     crate::workspace().join("charts/balsa")
 }
 
-/// Unpacks the charts of a released commit into a temporary directory, and returns the path of the nodes' chart.
+/// Unpacks the charts of a released commit into a temporary directory, and returns the path of the nodes'
+/// chart.
 pub fn released_chart(commit: &str) -> Outcome<(TempDir, PathBuf)> {
     let folder = tempfile::tempdir().context("make a folder")?;
     let script = r#"git -C "$1" archive "$2" charts | tar -x -C "$3""#;

@@ -1,7 +1,7 @@
 //! SeaweedFS in a Pod: an S3 store that Balsa's Pods reach over HTTPS, with a private CA.
 //!
-//! With `KUBELAB`, the image is made from the binary in `BALSA_WEED`. Any other cluster must already have the image
-//! that `BALSA_WEED_IMAGE` names, with `weed` on its `PATH`.
+//! With `KUBELAB`, the image is made from the binary in `BALSA_WEED`. Any other cluster must already have the
+//! image that `BALSA_WEED_IMAGE` names, with `weed` on its `PATH`.
 
 use super::{Forward, Lab, Namespace, run_command};
 use crate::binary::text;
@@ -13,7 +13,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-/// The name of the store's Pod, Service and Secret, and of the objects that [`S3Store::grant_access`] creates.
+/// The name of the store's Pod, Service and Secret, and of the objects that [`S3Store::grant_access`]
+/// creates.
 const STORE: &str = "s3";
 const HTTP_PORT: u16 = 8333;
 const HTTPS_PORT: u16 = 8443;
@@ -67,7 +68,8 @@ impl S3Store<'_> {
         variables(format!("http://127.0.0.1:{}", self.forward.port()))
     }
 
-    /// Creates a Secret with the store's credentials and endpoint in `namespace`, and a ConfigMap with its CA.
+    /// Creates a Secret with the store's credentials and endpoint in `namespace`, and a ConfigMap with its
+    /// CA.
     pub async fn grant_access(&self, namespace: &Namespace) -> Outcome<()> {
         let endpoint = format!("https://{}:{HTTPS_PORT}", host(self.namespace));
         let data: Value = variables(endpoint).into_iter().collect();
@@ -117,7 +119,8 @@ async fn image(lab: &Lab) -> Outcome<Image> {
     let weed = weed.ok_or_else(|| Failure("set BALSA_WEED or BALSA_WEED_IMAGE".into()))?;
     let directory = tempfile::tempdir().context("create a directory for an image")?;
     let (root, tar) = (directory.path().join("root"), directory.path().join("image.tar"));
-    // The binary of conda-forge needs no libraries, but it needs the dynamic loader, which this process has mapped too.
+    // The binary of conda-forge needs no libraries, but it needs the dynamic loader, which this process has
+    // mapped too.
     let maps = std::fs::read_to_string("/proc/self/maps").context("read this process's memory map")?;
     let loader = maps.split_whitespace().find(|word| word.contains("/ld-"));
     let loader = loader.ok_or_else(|| Failure("cannot find the dynamic loader".into()))?;

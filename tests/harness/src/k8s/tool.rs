@@ -8,8 +8,8 @@ use std::time::Duration;
 /// How long a `balsa-deploy` command may take.
 const LIMIT: Duration = Duration::from_secs(240);
 
-/// Runs a `balsa-deploy` command, and returns its output. On failure, the error contains everything that the command
-/// printed.
+/// Runs a `balsa-deploy` command, and returns its output. On failure, the error contains everything that the
+/// command printed.
 pub async fn deploy(namespace: &Namespace, arguments: &[&str]) -> Outcome<String> {
     deploy_with(namespace, arguments, &[]).await
 }

@@ -1,9 +1,10 @@
 //! The nemesis workload: clients that run all kinds of operations on a few keys and record a history.
 //!
 //! Five kinds of client run concurrently: plain HTTP without retries, the etcd API without retries, HTTP with
-//! idempotency keys that retries on any node until the outcome is known, the client crate with sessions, and the client
-//! crate with idempotency keys. The first two write only with puts, because a put with an unknown outcome can still be
-//! identified by its unique value. Additional clients compete for a lock (`locks`) or watch the keys ([`watchers`]).
+//! idempotency keys that retries on any node until the outcome is known, the client crate with sessions, and
+//! the client crate with idempotency keys. The first two write only with puts, because a put with an unknown
+//! outcome can still be identified by its unique value. Additional clients compete for a lock (`locks`) or
+//! watch the keys ([`watchers`]).
 
 mod crate_client;
 mod etcd_client;
@@ -26,16 +27,16 @@ pub use http_client::read_at;
 use locks::LockClient;
 use watchers::Watchers;
 
-/// The number of clients that compete for a lock, and the number of watchers. Both run in addition to the clients that
-/// read and write keys.
+/// The number of clients that compete for a lock, and the number of watchers. Both run in addition to the
+/// clients that read and write keys.
 const LOCKERS: usize = 4;
 const WATCHERS: usize = 3;
 
-/// The number of keys that all clients share. It is small so that clients conflict, and above one so that clearing all
-/// keys differs from deleting one.
+/// The number of keys that all clients share. It is small so that clients conflict, and above one so that
+/// clearing all keys differs from deleting one.
 const KEYS: usize = 6;
-/// How often a value is enlarged (one in `LARGE_EVERY`), and by how many bytes. Large values make nodes flush their
-/// stores and truncate their logs.
+/// How often a value is enlarged (one in `LARGE_EVERY`), and by how many bytes. Large values make nodes flush
+/// their stores and truncate their logs.
 const LARGE_EVERY: u64 = 40;
 const LARGE_BYTES: usize = 8_000;
 /// The deadline of an operation, including retries.
@@ -80,8 +81,8 @@ struct Shared {
     addresses: Vec<String>,
     /// The etcd API addresses of the nodes, including nodes that may be added later.
     etcd_addresses: Vec<String>,
-    /// Whether the store has been written to. Until then, the etcd API would create a revision without a write, which
-    /// the history checker could not explain.
+    /// Whether the store has been written to. Until then, the etcd API would create a revision without a
+    /// write, which the history checker could not explain.
     has_revision: AtomicBool,
     began: Instant,
     stop: AtomicBool,
@@ -89,7 +90,8 @@ struct Shared {
     failed: AtomicBool,
     operations: AtomicU64,
     acknowledged: AtomicU64,
-    /// The time of the last acknowledged write, and the longest write outage since the last call to `Clients::mark`.
+    /// The time of the last acknowledged write, and the longest write outage since the last call to
+    /// `Clients::mark`.
     last_ns: AtomicU64,
     gap_ns: AtomicU64,
 }
@@ -110,7 +112,8 @@ impl OperationResult {
         OperationResult { outcome: Known::NotApplied, kind, revision: None, key_revision: None }
     }
 
-    /// Returns the outcome of an operation that may have been applied. A read with an unknown outcome has no effect.
+    /// Returns the outcome of an operation that may have been applied. A read with an unknown outcome has no
+    /// effect.
     fn doubt(kind: Kind) -> OperationResult {
         let outcome = match kind {
             Kind::Get { .. } => Known::NotApplied,
@@ -369,7 +372,8 @@ impl Client {
         txn::draw(keys, condition, &mut random, || self.value().into())
     }
 
-    /// Generates a precondition: either one that holds unless another client wrote first, or one that usually fails.
+    /// Generates a precondition: either one that holds unless another client wrote first, or one that usually
+    /// fails.
     fn condition(&mut self, at: usize) -> Option<Condition> {
         Some(match (self.random.below(4), self.seen[at]) {
             (0, _) => Condition::Exists,

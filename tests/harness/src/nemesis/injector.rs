@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// The number of acknowledged writes that shows that the cluster has recovered.
 const WRITES_AGAIN: u64 = 20;
-/// The longest write outage allowed while a majority of nodes is connected. The limit is generous, because the
-/// `failover` acceptance test measures failover speed.
+/// The longest write outage allowed while a majority of nodes is connected. The limit is generous, because
+/// the `failover` acceptance test measures failover speed.
 const GAP_MAX: Duration = Duration::from_secs(10);
 /// How often to check a condition.
 const LOOK: Duration = Duration::from_millis(10);
@@ -129,8 +129,8 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Waits until all nodes are ready and writes are acknowledged. Also compares the digests of nodes that happen to be at
-    /// the same index.
+    /// Waits until all nodes are ready and writes are acknowledged. Also compares the digests of nodes that
+    /// happen to be at the same index.
     async fn recover(&mut self, what: &str) -> Outcome<()> {
         let (healed, before) = (Instant::now(), self.clients.acknowledged());
         self.all_run(what)?;
@@ -142,7 +142,8 @@ impl<'a> Injector<'a> {
                 )
             })?;
             if self.clients.failed() {
-                // Stop waiting if a client has failed. Its error is reported when the client tasks are joined.
+                // Stop waiting if a client has failed. Its error is reported when the client tasks are
+                // joined.
                 return Ok(());
             }
             tokio::time::sleep(LOOK).await;

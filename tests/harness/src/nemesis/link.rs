@@ -1,8 +1,8 @@
 //! A directed link between two nodes, and the forwarding of a connection over the two links that it uses.
 //!
-//! The link from a to b affects all data from a to b, no matter which node opened the connection. As with TCP, bytes are
-//! never lost in the middle of a stream: a silently cut link holds them back, like a network that drops packets, and
-//! delivers them when it is healed.
+//! The link from a to b affects all data from a to b, no matter which node opened the connection. As with
+//! TCP, bytes are never lost in the middle of a stream: a silently cut link holds them back, like a network
+//! that drops packets, and delivers them when it is healed.
 
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,14 +1,16 @@
-//! A network of namespaces: each node has its own, and every directed link between two nodes can be controlled.
+//! A network of namespaces: each node has its own, and every directed link between two nodes can be
+//! controlled.
 //!
 //! ```text
 //! namespace of node a                 here                         namespace of node b
 //! a ── connects to b's address ──► taken by a proxy ── over the bridge ──► b's address
 //! ```
 //!
-//! In a's namespace, the addresses of the other nodes belong to the loopback interface, where this process listens. So
-//! everything that a sends to b goes through a proxy for this direction, without the nodes noticing. Clients in this process
-//! reach each node over the bridge. Needs root and `ip` (iproute2). Dropping the network removes everything; what a killed
-//! run left behind is removed when the next network is created.
+//! In a's namespace, the addresses of the other nodes belong to the loopback interface, where this process
+//! listens. So everything that a sends to b goes through a proxy for this direction, without the nodes
+//! noticing. Clients in this process reach each node over the bridge. Needs root and `ip` (iproute2).
+//! Dropping the network removes everything; what a killed run left behind is removed when the next network is
+//! created.
 
 use super::link::{Link, Route, forward};
 use crate::failure::{Context, Failure, Outcome, ensure};
@@ -34,8 +36,8 @@ const NAMESPACE: &str = "balsa-";
 const INTERFACE: &str = "bls";
 /// Where `ip netns` keeps namespaces.
 const NAMESPACES: &str = "/run/netns";
-/// The `arp_ignore` sysctl, which applies to the namespace in which it is opened. With 1, an interface replies to ARP
-/// requests only for its own addresses.
+/// The `arp_ignore` sysctl, which applies to the namespace in which it is opened. With 1, an interface
+/// replies to ARP requests only for its own addresses.
 const ARP_IGNORE: &str = "/proc/sys/net/ipv4/conf/all/arp_ignore";
 
 /// Namespaces, a bridge, and the proxies of all directed links.
@@ -170,8 +172,8 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Ignore cleanup errors, because `drop` cannot report them. The next network that is created removes any
-        // leftover namespaces and interfaces.
+        // Ignore cleanup errors, because `drop` cannot report them. The next network that is created removes
+        // any leftover namespaces and interfaces.
         let namespaces = (0..self.size).map(|node| format!("netns del {}\n", self.namespace(node)));
         let _ = ip(&["-force"], &namespaces.collect::<String>());
         let _ = ip(&["-force"], &format!("link del {}\n", self.bridge()));
@@ -191,15 +193,15 @@ fn enter(_namespace: &File) -> std::io::Result<()> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 
-/// Opens listeners in another network namespace. This runs on a dedicated thread, because the thread that enters the
-/// namespace cannot leave it.
+/// Opens listeners in another network namespace. This runs on a dedicated thread, because the thread that
+/// enters the namespace cannot leave it.
 fn listen_in(namespace: &str, addresses: &[String]) -> Outcome<Vec<TcpListener>> {
     let path = Path::new(NAMESPACES).join(namespace);
     let listen = || {
         let namespace = File::open(&path).context(format!("open {}", path.display()))?;
         enter(&namespace).context(format!("enter {}", path.display()))?;
-        // The other nodes' addresses are on this namespace's loopback interface, so it must not reply to ARP requests
-        // for them on the bridge.
+        // The other nodes' addresses are on this namespace's loopback interface, so it must not reply to ARP
+        // requests for them on the bridge.
         std::fs::write(ARP_IGNORE, "1").context(format!("write {ARP_IGNORE}"))?;
         addresses.iter().map(|address| listen_at(address)).collect()
     };

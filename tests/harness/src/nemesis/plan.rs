@@ -1,8 +1,8 @@
 //! The kinds of faults, and a schedule of them that is derived from a seed.
 //!
-//! A run is a sequence of eras, each with its own cluster, of three and of five nodes in turn. All kinds of faults occur
-//! once before any is repeated: [`Kind::SnapshotRestarts`] first, and the others in random order. The victim is random, too,
-//! unless it is the leader, which is only known at the time of the fault.
+//! A run is a sequence of eras, each with its own cluster, of three and of five nodes in turn. All kinds of
+//! faults occur once before any is repeated: [`Kind::SnapshotRestarts`] first, and the others in random
+//! order. The victim is random, too, unless it is the leader, which is only known at the time of the fault.
 
 use crate::random::Random;
 use std::time::Duration;
@@ -120,8 +120,8 @@ pub struct Round {
     pub kind: Kind,
     /// The duration of the fault.
     pub hold: Duration,
-    /// The first node that the fault affects, unless the fault targets the leader. A fault on several nodes also
-    /// affects the nodes numbered after this one.
+    /// The first node that the fault affects, unless the fault targets the leader. A fault on several nodes
+    /// also affects the nodes numbered after this one.
     pub victim: usize,
     /// The random number generator for choices made while the fault is injected.
     pub random: Random,
@@ -163,8 +163,8 @@ impl Plan {
                 let other = self.random.below(at as u64 + 1) as usize;
                 self.deck.swap(at, other);
             }
-            // Schedule the snapshot-restarts fault first, so that even a short run includes it and later faults hit a
-            // store installed from a snapshot.
+            // Schedule the snapshot-restarts fault first, so that even a short run includes it and later
+            // faults hit a store installed from a snapshot.
             self.deck.sort_by_key(|kind| *kind == Kind::SnapshotRestarts);
         }
         self.deck.pop().unwrap_or(Kind::KillOne)

@@ -1,12 +1,12 @@
 //! Simulates a power loss for a killed process by undoing the file changes that it had not synced.
 //!
-//! The disk fault library (`tests/harness/disk-faults`) records each sync, and the old file contents before each write. After
-//! the process has died, all unsynced changes are undone in reverse order. A random subset of their sectors is then
-//! reapplied, like on a disk that had flushed part of its cache out of order. Directory entries are rolled back in the
-//! same way if they were recorded (`names`).
+//! The disk fault library (`tests/harness/disk-faults`) records each sync, and the old file contents before
+//! each write. After the process has died, all unsynced changes are undone in reverse order. A random subset
+//! of their sectors is then reapplied, like on a disk that had flushed part of its cache out of order.
+//! Directory entries are rolled back in the same way if they were recorded (`names`).
 //!
-//! In the log, some of the physical blocks that were being written are also destroyed entirely (torn writes). All other
-//! files are written through the page cache, which only writes whole blocks.
+//! In the log, some of the physical blocks that were being written are also destroyed entirely (torn writes).
+//! All other files are written through the page cache, which only writes whole blocks.
 
 mod names;
 
@@ -20,7 +20,8 @@ use std::time::SystemTime;
 
 /// The size in bytes that some disks write atomically.
 const SECTOR_BYTES: u64 = 512;
-/// The physical block size in bytes. Some disks write a block atomically, but only if they receive the whole block.
+/// The physical block size in bytes. Some disks write a block atomically, but only if they receive the whole
+/// block.
 const BLOCK_BYTES: u64 = balsa_log::files::BLOCK_BYTES as u64;
 /// The directory that holds a node's Raft log.
 const LOG: &str = "log";
@@ -62,8 +63,8 @@ struct Record<'a> {
     change: Change<'a>,
 }
 
-/// Simulates a power loss: undoes the changes below `data` that `records` shows as unsynced, except for a random
-/// subset.
+/// Simulates a power loss: undoes the changes below `data` that `records` shows as unsynced, except for a
+/// random subset.
 pub fn lose(data: &Path, records: &Path, random: &mut Random) -> Outcome<Loss> {
     let kept_names = records.with_extension("names");
     let bytes = std::fs::read(records).context(format!("read {}", records.display()))?;
@@ -196,8 +197,8 @@ impl Record<'_> {
         }
     }
 
-    /// Overwrites some of the blocks that a write touched with garbage, and returns their number. A block that was
-    /// rewritten whole with unchanged contents is never damaged.
+    /// Overwrites some of the blocks that a write touched with garbage, and returns their number. A block
+    /// that was rewritten whole with unchanged contents is never damaged.
     fn tear(&self, file: &File, random: &mut Random) -> std::io::Result<u64> {
         let Change::Write { offset, old, new } = &self.change else { return Ok(0) };
         let (end, length) = (offset + new.len() as u64, file.metadata()?.len());

@@ -1,5 +1,5 @@
-//! A small file system for one node, which can be filled to the last byte and emptied again. Needs root, loop devices, and
-//! `mkfs.ext4` (e2fsprogs).
+//! A small file system for one node, which can be filled to the last byte and emptied again. Needs root, loop
+//! devices, and `mkfs.ext4` (e2fsprogs).
 
 use crate::failure::{Context, Failure, Outcome, ensure};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -40,16 +40,16 @@ impl SmallDisk {
     pub fn fill(&self) -> Outcome<()> {
         let path = self.at.join(BALLAST);
         let ballast = File::create(&path).context(format!("create {}", path.display()))?;
-        // Grow the filler file in ever smaller steps, because free space is fragmented and the file's own metadata uses
-        // some of it.
+        // Grow the filler file in ever smaller steps, because free space is fragmented and the file's own
+        // metadata uses some of it.
         let mut length = 0;
         for step in [1 << 20, 64 << 10, 4 << 10] {
             while fallocate(&ballast, FallocateFlags::empty(), length, step).is_ok() {
                 length += step;
             }
         }
-        // Only check that the filler file grew. Other writers may free space at any time, so the current free space
-        // proves nothing.
+        // Only check that the filler file grew. Other writers may free space at any time, so the current free
+        // space proves nothing.
         ensure(length > 0, || format!("could not use up any space on {}", self.at.display()))
     }
 

@@ -1,8 +1,10 @@
-//! Verifies the results of one nemesis cluster: the history must be linearizable, watchers must have received exactly
-//! the applied changes, each fencing token must have had one holder, and all nodes must have the same state.
+//! Verifies the results of one nemesis cluster: the history must be linearizable, watchers must have received
+//! exactly the applied changes, each fencing token must have had one holder, and all nodes must have the same
+//! state.
 //!
-//! Watch events are added to the history, because they reveal a key's value at a revision. This identifies the
-//! revisions created by writes with an unknown outcome, and checks the events against the replayed history.
+//! Watch events are added to the history, because they reveal a key's value at a revision. This identifies
+//! the revisions created by writes with an unknown outcome, and checks the events against the replayed
+//! history.
 
 use super::clients::watchers::{ObservedEvent, PREFIX};
 use super::clients::{Clients, Recorded, keys, read_at};
@@ -15,7 +17,8 @@ use balsa_check::{History, Kind, Operation, Outcome as Known, Verdict, check, lo
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Reserved client numbers in the history: the first one for the final reads, and the one for all watch events.
+/// Reserved client numbers in the history: the first one for the final reads, and the one for all watch
+/// events.
 const READERS: u64 = 1_000;
 const WATCHER: u64 = 2_000;
 
@@ -36,8 +39,8 @@ pub struct Verified {
     pub digest: String,
 }
 
-/// Stops the load, reads all keys at all nodes, and checks everything. If the history is wrong, or if `keep` is set, it is
-/// saved in `folder` for `balsa check`.
+/// Stops the load, reads all keys at all nodes, and checks everything. If the history is wrong, or if `keep`
+/// is set, it is saved in `folder` for `balsa check`.
 pub async fn verify(
     cluster: &Cluster,
     clients: Clients,
@@ -76,8 +79,9 @@ pub async fn verify(
     Ok(Verified { operations: verified, unknown, holders: held.len(), heard, index, digest })
 }
 
-/// Checks linearizability: replays all operations in the order of their revisions, which must agree with real time. It
-/// fails if an acknowledged write was lost, applied twice, or seen by one read but not by a later one.
+/// Checks linearizability: replays all operations in the order of their revisions, which must agree with real
+/// time. It fails if an acknowledged write was lost, applied twice, or seen by one read but not by a later
+/// one.
 fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Changes<Text, Text>> {
     let verdict = match check(history) {
         Verdict::Linearizable { .. } if replay::is_possible(history) => match replay::changes(history) {
@@ -104,8 +108,8 @@ fn verify_history(history: &History, folder: &Path, name: &str) -> Outcome<Chang
     Err(Failure(format!("{why}; the history is in {}", path.display())))
 }
 
-/// Converts watch events into history reads at the events' revisions. Each change appears once, at the time when it was
-/// first received.
+/// Converts watch events into history reads at the events' revisions. Each change appears once, at the time
+/// when it was first received.
 fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
     let mut first: BTreeMap<(u64, &Text, &Option<Text>), u64> = BTreeMap::new();
     for heard in watched.iter().flatten() {
@@ -118,8 +122,8 @@ fn as_reads(watched: &[Vec<ObservedEvent>]) -> impl Iterator<Item = Operation> {
         client: WATCHER,
         kind: Kind::Get { key: key.clone(), value: value.clone() },
         condition: None,
-        // A watch event enters the history as a read. Start that read at time 0, because the change may be much older
-        // than the event.
+        // A watch event enters the history as a read. Start that read at time 0, because the change may be
+        // much older than the event.
         call_ns: 0,
         return_ns: Some(at_ns),
         outcome: Known::Ok,

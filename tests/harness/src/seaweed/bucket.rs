@@ -45,7 +45,8 @@ impl Bucket {
         Ok(objects)
     }
 
-    /// Lists the unfinished multipart uploads whose keys start with `prefix`. The size of each is that of its parts.
+    /// Lists the unfinished multipart uploads whose keys start with `prefix`. The size of each is that of its
+    /// parts.
     pub async fn uploads(&self, prefix: &str) -> Outcome<Vec<Object>> {
         let xml = self.xml("?uploads=").await?;
         let mut uploads = Vec::new();

@@ -8,8 +8,8 @@ use crate::modules::{Definition, ModuleTree, Segments};
 
 /// Dependencies between the modules of one crate.
 ///
-/// A reference from `a::x` to `b::y` is an edge from `a` to `b`, the children of their closest common ancestor. References
-/// between a module and its own descendants are not edges.
+/// A reference from `a::x` to `b::y` is an edge from `a` to `b`, the children of their closest common
+/// ancestor. References between a module and its own descendants are not edges.
 pub(crate) struct Graph {
     tree: ModuleTree,
     /// For each dependency between two modules, the references in the source that cause it.
@@ -100,7 +100,8 @@ impl Graph {
         edges.flat_map(|(_, references)| references).collect()
     }
 
-    /// Returns whether there is one type that every file in the cycle defines or has an inherent `impl` block for.
+    /// Returns whether there is one type that every file in the cycle defines or has an inherent `impl` block
+    /// for.
     fn implements_one_type(&self, cycle: &BTreeSet<&Segments>) -> bool {
         let references = self.references_within(cycle);
         let files: BTreeSet<_> =

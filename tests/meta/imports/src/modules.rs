@@ -50,7 +50,8 @@ impl ModuleTree {
         tree
     }
 
-    /// Resolves `path` as written in module `from`, following re-exports. Returns `None` for names outside this crate.
+    /// Resolves `path` as written in module `from`, following re-exports. Returns `None` for names outside
+    /// this crate.
     pub(crate) fn resolve(&self, from: &[String], path: &[String]) -> Option<Definition> {
         self.resolve_path(from, path, false, &mut Pending::new())
     }
@@ -96,8 +97,8 @@ impl ModuleTree {
         }
     }
 
-    /// Resolves a path. `is_prefix` means that more segments follow `path`, in which case a module takes precedence
-    /// over a function of the same name.
+    /// Resolves a path. `is_prefix` means that more segments follow `path`, in which case a module takes
+    /// precedence over a function of the same name.
     fn resolve_path(
         &self,
         from: &[String],
@@ -229,8 +230,8 @@ impl Visit<'_> for Module {
     }
 
     fn visit_expr_path(&mut self, expression: &syn::ExprPath) {
-        // Skip a single identifier: it is usually a local variable, and an imported name is already recorded through
-        // its `use`.
+        // Skip a single identifier: it is usually a local variable, and an imported name is already recorded
+        // through its `use`.
         if expression.path.get_ident().is_none() {
             visit::visit_expr_path(self, expression);
         }

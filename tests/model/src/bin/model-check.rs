@@ -1,4 +1,5 @@
-//! The `model-check` acceptance test: explores small state spaces exhaustively, and large ones until a time limit.
+//! The `model-check` acceptance test: explores small state spaces exhaustively, and large ones until a time
+//! limit.
 
 use balsa_model::bounds;
 use balsa_model::search::{End, Limits, Report, search};
@@ -44,8 +45,8 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<String, String> {
-    // Panics in the Raft core are caught and reported as violations, so suppress the default message. If panics abort
-    // the process, print the verdict in the panic hook instead.
+    // Panics in the Raft core are caught and reported as violations, so suppress the default message. If
+    // panics abort the process, print the verdict in the panic hook instead.
     std::panic::set_hook(Box::new(|panic| {
         if cfg!(panic = "abort") {
             println!("model-check: FAIL assertion of the core: {panic}");

@@ -1,8 +1,8 @@
 //! The durability oracle: no node may acknowledge, vote or commit more than its disk holds.
 //!
-//! The oracle tracks the jobs that the log stage has finished, independently of the core's own view. A violation is
-//! therefore found when the message is sent, even if the power does not fail at that moment. The log stage's reports are in
-//! turn checked at the node's next start.
+//! The oracle tracks the jobs that the log stage has finished, independently of the core's own view. A
+//! violation is therefore found when the message is sent, even if the power does not fail at that moment. The
+//! log stage's reports are in turn checked at the node's next start.
 
 use super::Violation;
 use super::violated;
@@ -22,8 +22,8 @@ struct Durable {
     furthest: u64,
     /// The last index before the disk was rolled back, which a leader may still count.
     lost_up_to: u64,
-    /// The index and term up to which other nodes rely on this log, because the node acknowledged the entries or counted
-    /// itself as their leader. Lowered when a leader truncates the log.
+    /// The index and term up to which other nodes rely on this log, because the node acknowledged the entries
+    /// or counted itself as their leader. Lowered when a leader truncates the log.
     promised: Option<(u64, Term)>,
 }
 
@@ -75,7 +75,8 @@ impl Disks {
         Ok(())
     }
 
-    /// Releases a node from the promises that its rolled-back disk has forgotten. Its votes for other nodes still count.
+    /// Releases a node from the promises that its rolled-back disk has forgotten. Its votes for other nodes
+    /// still count.
     pub fn rolled_back(&mut self, node: NodeId) {
         let known = self.nodes.entry(node).or_default();
         *known = Durable { furthest: known.furthest, lost_up_to: known.last, ..Durable::default() };
@@ -97,7 +98,8 @@ impl Disks {
         }
     }
 
-    /// Checks that no committed entry is lost when a leader's log or snapshot replaces the entries after `index`.
+    /// Checks that no committed entry is lost when a leader's log or snapshot replaces the entries after
+    /// `index`.
     pub fn keeps(&mut self, node: NodeId, index: u64, is_committed: impl Fn(u64, Term) -> bool) {
         let known = self.nodes.entry(node).or_default();
         known.promised =
@@ -138,9 +140,10 @@ impl Disks {
                 return Ok(true);
             }
             Body::AppendAccepted { match_index } | Body::SnapshotInstalled { match_index } => {
-                // An acknowledgement that waited for the disk while the term changed was valid in its own term, so
-                // compare it with the highest index that the log ever reached. Its entries may have been overwritten
-                // since, but then no leader without those entries was elected by nodes that had them.
+                // An acknowledgement that waited for the disk while the term changed was valid in its own
+                // term, so compare it with the highest index that the log ever reached. Its entries may have
+                // been overwritten since, but then no leader without those entries was elected by nodes that
+                // had them.
                 let durable = if term < known.hard_state.term { known.furthest } else { known.last };
                 if match_index.0 > durable {
                     violated!(
@@ -183,9 +186,9 @@ impl Disks {
         }
     }
 
-    /// Checks that a leader's commit index is an entry of its own term that is durable on a quorum. `before` is the
-    /// membership at the start of the engine's turn; a membership appended after the commit in the same turn does not
-    /// count.
+    /// Checks that a leader's commit index is an entry of its own term that is durable on a quorum. `before`
+    /// is the membership at the start of the engine's turn; a membership appended after the commit in the
+    /// same turn does not count.
     pub fn committed(&mut self, raft: &Raft, index: Index, before: &Membership) -> Result<(), Violation> {
         let (leader, term) = (raft.id(), raft.term());
         if raft.term_at(index).is_some_and(|of| of != term) {

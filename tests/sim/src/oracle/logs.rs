@@ -1,8 +1,8 @@
-//! The log oracle: checks log matching, that each node uses the newest membership in its log, and that cluster time never
-//! runs faster than the leader's clock.
+//! The log oracle: checks log matching, that each node uses the newest membership in its log, and that
+//! cluster time never runs faster than the leader's clock.
 //!
-//! It records every appended entry by index and term, with the term of its predecessor. By the Log Matching Property (Raft
-//! thesis 3.5), index and term identify the entry and all entries before it.
+//! It records every appended entry by index and term, with the term of its predecessor. By the Log Matching
+//! Property (Raft thesis 3.5), index and term identify the entry and all entries before it.
 
 use super::{Violation, violated};
 use balsa_raft::membership::Membership;
@@ -26,7 +26,8 @@ struct Appended {
     hash: u64,
     /// The term of the preceding log entry, if known.
     before: Option<Term>,
-    /// The term and the timestamp of the newest command up to this entry; `None` if earlier entries are unknown.
+    /// The term and the timestamp of the newest command up to this entry; `None` if earlier entries are
+    /// unknown.
     stamp: Option<(Term, u64)>,
 }
 
@@ -47,8 +48,8 @@ impl Tenure {
 }
 
 impl Logs {
-    /// Checks the entries that a node appends while its clock reads `clock_ms`. `before` is the term of the preceding entry,
-    /// if known.
+    /// Checks the entries that a node appends while its clock reads `clock_ms`. `before` is the term of the
+    /// preceding entry, if known.
     pub fn appends(
         &mut self,
         node: NodeId,
@@ -91,8 +92,9 @@ impl Logs {
         self.tenures.entry(term).and_modify(|tenure| tenure.until_ms = clock_ms);
     }
 
-    /// Checks the timestamp of a leader's new entry, and returns the newest one. Cluster time must continue from a time that the
-    /// leaders since the log's last command have reached, and no faster than this leader's clock.
+    /// Checks the timestamp of a leader's new entry, and returns the newest one. Cluster time must continue
+    /// from a time that the leaders since the log's last command have reached, and no faster than this
+    /// leader's clock.
     fn check_timestamp(
         &mut self,
         leader: NodeId,

@@ -1,21 +1,25 @@
 //! The oracle: checks these guarantees throughout a run.
 //!
-//! - *Election safety*: each term has at most one leader, elected by a quorum, and each node votes at most once per term.
+//! - *Election safety*: each term has at most one leader, elected by a quorum, and each node votes at most
+//!   once per term.
 //! - *Durability*: no node promises more than its disk holds, or forgets a promise ([`disk`]).
-//! - *Commit rule*: a leader commits only an entry of its own term that is durable on a quorum, in both sets of voters if
-//!   the membership is joint.
-//! - *Log matching*, and membership and cluster time that follow the log, even when it is truncated ([`logs`]).
+//! - *Commit rule*: a leader commits only an entry of its own term that is durable on a quorum, in both sets
+//!   of voters if the membership is joint.
+//! - *Log matching*, and membership and cluster time that follow the log, even when it is truncated
+//!   ([`logs`]).
 //! - *Promotion*: a learner becomes a voter only once it has the data.
 //! - *Index order*: compacted <= applied <= commit <= last, and flushed <= applied.
 //! - *State machine safety*: all nodes apply the same entry at an index, and have the same digest there.
 //! - *Leader completeness*: a new leader has all committed entries.
 //! - *Store semantics*: every reply and every value that is read matches the model ([`balsa_store::model`]).
-//! - *Linearizability*: the linearization point of a write is its log index, and that of a read is the applied index of the
-//!   state that served it. An operation that starts after another has ended must not have an earlier point.
+//! - *Linearizability*: the linearization point of a write is its log index, and that of a read is the
+//!   applied index of the state that served it. An operation that starts after another has ended must not
+//!   have an earlier point.
 //! - *History*: a read at an old revision returns the value of that time.
-//! - *Watches* are ordered, unique, atomic, complete and resumable ([`balsa_check::watch`]), and their progress is fresh.
-//! - *Exactly once*: a write without deduplication is in the log at most once, and a write that was reported as not applied
-//!   is never in it.
+//! - *Watches* are ordered, unique, atomic, complete and resumable ([`balsa_check::watch`]), and their
+//!   progress is fresh.
+//! - *Exactly once*: a write without deduplication is in the log at most once, and a write that was reported
+//!   as not applied is never in it.
 
 pub mod disk;
 pub mod logs;
@@ -297,8 +301,8 @@ impl Oracle {
         let keys: Vec<Bytes> = match &command.operation {
             Some(Operation::Put(put)) => vec![put.key.clone()],
             Some(Operation::Delete(delete)) => vec![delete.key.clone()],
-            // For an operation other than a put or a delete, look for changes in all existing and former keys, because
-            // most such operations change many keys.
+            // For an operation other than a put or a delete, look for changes in all existing and former
+            // keys, because most such operations change many keys.
             _ => self.values.keys().chain(self.model.keys.keys()).cloned().collect(),
         };
         for key in keys {
@@ -330,7 +334,8 @@ impl Oracle {
         }
     }
 
-    /// Checks the time and author of a node's newest revision against the model, and now and then those of its oldest.
+    /// Checks the time and author of a node's newest revision against the model, and now and then those of
+    /// its oldest.
     pub fn check_stamps(&self, node: NodeId, view: &balsa_store::View) -> Result<(), Violation> {
         let oldest = view.applied_index().is_multiple_of(16).then(|| view.compacted_revision());
         for revision in
@@ -363,8 +368,8 @@ impl Oracle {
             violated!("operation {operation} was answered {reply:?}, but is not committed")
         };
         self.replays += u64::from(reply.replayed);
-        // A rejection at apply time concerns only one attempt of a write, so the client's reply may match that of any
-        // attempt.
+        // A rejection at apply time concerns only one attempt of a write, so the client's reply may match
+        // that of any attempt.
         let matches = |expected: &Reply| expected.result == reply.result;
         if !points.iter().any(|(_, expected)| matches(expected)) {
             violated!("operation {operation} was answered {reply:?}; the model says {expected:?}");
@@ -393,7 +398,8 @@ impl Oracle {
         }
     }
 
-    /// Records the failure of a write's only attempt. If the error means "not applied", the write must never be committed.
+    /// Records the failure of a write's only attempt. If the error means "not applied", the write must never
+    /// be committed.
     pub fn write_failed(&mut self, operation: u64, error: &WriteError) -> Result<(), Violation> {
         match error {
             WriteError::Unknown { .. } => Ok(()),
@@ -432,8 +438,8 @@ impl Oracle {
         self.check_value(&key, view)
     }
 
-    /// Checks one page of a key listing, ascending or descending, against the reference model at the index that the
-    /// store has applied.
+    /// Checks one page of a key listing, ascending or descending, against the reference model at the index
+    /// that the store has applied.
     fn check_page(&mut self, first: &Bytes, view: &View) -> Result<(), Violation> {
         let limit = self.random.between(1, 7) as usize;
         let order = if self.random.chance(500) { Order::Ascending } else { Order::Descending };
@@ -487,8 +493,8 @@ impl Oracle {
         self.floor
     }
 
-    /// Checks a key's value at a random readable revision, and that reads of compacted revisions are rejected. Returns
-    /// whether there was anything to read.
+    /// Checks a key's value at a random readable revision, and that reads of compacted revisions are
+    /// rejected. Returns whether there was anything to read.
     pub fn check_history(&mut self, key: &Bytes, view: &View) -> Result<bool, Violation> {
         let view = view.clone().with_kept_history((Bound::Included(key), Bound::Included(key)));
         let (oldest, newest) = (view.compacted_revision(), view.revision());
@@ -561,8 +567,8 @@ impl Oracle {
     pub fn check_indexes(&self, raft: &Raft, store: &Store) -> Result<(), Violation> {
         let (applied, durable) = (store.applied_index(), store.durable_index());
         let (commit, first) = (raft.commit_index().0, raft.first_index().0);
-        // The applied index may be ahead of the commit index, because a snapshot is installed in the store before the
-        // Raft core knows of it.
+        // The applied index may be ahead of the commit index, because a snapshot is installed in the store
+        // before the Raft core knows of it.
         let ahead = applied > commit && applied > self.committed.len() as u64;
         if ahead || durable > applied || first > applied + 1 || commit > raft.last_index().0 {
             violated!(
@@ -589,8 +595,8 @@ fn is_rejection(reply: &Reply) -> bool {
     reply.result.as_ref().is_some_and(CommandResult::is_rejection)
 }
 
-/// Returns the number of the client operation that a command belongs to. Clients put that number into the request
-/// fingerprint or the value.
+/// Returns the number of the client operation that a command belongs to. Clients put that number into the
+/// request fingerprint or the value.
 fn operation_of(command: &command::Command) -> Option<u64> {
     let fingerprint = match &command.request {
         Some(RequestId::Key(key)) => Some(&key.fingerprint),

@@ -4,8 +4,8 @@ use super::*;
 use balsa_engine::boot::BootError;
 
 impl World {
-    /// Makes one of the next calls to a node's disk fail. The failure must stop a running process, or prevent the node
-    /// from starting.
+    /// Makes one of the next calls to a node's disk fail. The failure must stop a running process, or prevent
+    /// the node from starting.
     pub(super) fn fail_call(&mut self, slot: Slot, time: Micros) {
         let nth = self.random.between(1, 30);
         let node = &mut self.nodes[slot];
@@ -27,8 +27,8 @@ impl World {
         Ok(delivered.is_some())
     }
 
-    /// Stops a node cleanly, which marks the end of its log, and then corrupts a part of its disk. The node must not
-    /// mistake the corruption for a torn write: either it fails to start, or no data is missing.
+    /// Stops a node cleanly, which marks the end of its log, and then corrupts a part of its disk. The node
+    /// must not mistake the corruption for a torn write: either it fails to start, or no data is missing.
     pub(super) fn rot(&mut self, slot: Slot, time: Micros) -> Result<bool, Violation> {
         let waits = self.nodes[slot].process.as_ref().is_none_or(|process| !process.log_running.is_empty());
         if waits || self.nodes[slot].disk_is_full || !self.may_destroy(slot) {
@@ -60,7 +60,8 @@ impl World {
         Ok(true)
     }
 
-    /// Makes the keys, the history or the metadata in a node's store unreadable. Often the node also crashes soon afterwards.
+    /// Makes the keys, the history or the metadata in a node's store unreadable. Often the node also crashes
+    /// soon afterwards.
     pub(super) fn damage_store(&mut self, slot: Slot, time: Micros) -> Result<bool, Violation> {
         if !self.may_destroy(slot) {
             return Ok(false);
@@ -75,7 +76,8 @@ impl World {
         Ok(true)
     }
 
-    /// Makes all reads of the stores in `mask` fail for a while. The scrub often notices that before any other read.
+    /// Makes all reads of the stores in `mask` fail for a while. The scrub often notices that before any
+    /// other read.
     pub(super) fn make_unreadable(&mut self, mask: u64, time: Micros) -> Result<bool, Violation> {
         let is_hit = |slot: &Slot| mask >> slot & 1 == 1 && self.nodes[*slot].lifecycle == Lifecycle::Running;
         let slots: Vec<Slot> = (0..self.nodes.len()).filter(is_hit).collect();

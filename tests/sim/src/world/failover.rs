@@ -1,5 +1,5 @@
-//! The check that a noticed crash of the leader needs no election timeout, if a connected majority may vote and no message is
-//! lost.
+//! The check that a noticed crash of the leader needs no election timeout, if a connected majority may vote
+//! and no message is lost.
 
 use super::*;
 
@@ -45,7 +45,8 @@ impl World {
         Ok(())
     }
 
-    /// Kills the leader. The followers' streams to it break at once, and its own streams close one by one after their messages.
+    /// Kills the leader. The followers' streams to it break at once, and its own streams close one by one
+    /// after their messages.
     fn crash_with_late_messages(&mut self, leader: Slot) -> Result<(), Violation> {
         let id = self.nodes[leader].id;
         let is_follower = |slot: &Slot| *slot != leader && self.nodes[*slot].process.is_some();

@@ -1,7 +1,9 @@
-//! The last phase of a run: faults that can fork the log, so that the oracle's single history no longer applies.
+//! The last phase of a run: faults that can fork the log, so that the oracle's single history no longer
+//! applies.
 //!
-//! Either all volumes are restored from different moments, or a member runs twice. Writes may then be lost, but no member may
-//! discard a write that it had recorded as committed, and the members that still serve must agree, or report that they do not.
+//! Either all volumes are restored from different moments, or a member runs twice. Writes may then be lost,
+//! but no member may discard a write that it had recorded as committed, and the members that still serve must
+//! agree, or report that they do not.
 
 use super::*;
 use balsa_engine::evidence::NoticeKind;
@@ -60,7 +62,8 @@ impl World {
         Ok(recorded)
     }
 
-    /// Starts a copy of a member in `spare`, and splits the other members between the two. Then stops one of the two.
+    /// Starts a copy of a member in `spare`, and splits the other members between the two. Then stops one of
+    /// the two.
     fn run_a_clone(&mut self, members: &[Slot], spare: Slot) -> Result<Recorded, Violation> {
         self.report.saw("member cloned");
         let image = self.nodes[members[0]].image();

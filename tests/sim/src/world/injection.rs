@@ -15,8 +15,8 @@ impl World {
             let fault = self.fault_generator.next(self.nodes.len());
             let (kind, words) = (fault.kind(), format!("{fault:?}"));
             let down = matches!(fault, Fault::Kill(..) | Fault::PowerLoss(..) | Fault::PowerLossOfAll(_));
-            // Network partitions and pauses can isolate a leader. Clients must keep reading from the old leader while a
-            // new one leads, so these faults get longer bursts of load.
+            // Network partitions and pauses can isolate a leader. Clients must keep reading from the old
+            // leader while a new one leads, so these faults get longer bursts of load.
             let apart = matches!(
                 fault,
                 Fault::Split(..) | Fault::Mute(..) | Fault::Deaf(..) | Fault::CutLinks(..) | Fault::Pause(..)
@@ -49,8 +49,8 @@ impl World {
         }
     }
 
-    /// Defers most power losses and kills to a critical moment, such as a log write or a vote, and returns whether
-    /// `fault` was deferred. A node's earlier pending crash is replaced.
+    /// Defers most power losses and kills to a critical moment, such as a log write or a vote, and returns
+    /// whether `fault` was deferred. A node's earlier pending crash is replaced.
     fn waits_for_a_bad_moment(&mut self, fault: &Fault) -> bool {
         match *fault {
             Fault::Kill(slot, time) | Fault::PowerLoss(slot, time) => {
@@ -227,8 +227,8 @@ impl World {
                 let incarnation = self.nodes[slot].incarnation;
                 self.ends_after(SECOND, move |world| {
                     if world.is_current(slot, incarnation) {
-                        // A node with the older build restarts with the newer one half of the time, as in a rolling
-                        // upgrade.
+                        // A node with the older build restarts with the newer one half of the time, as in a
+                        // rolling upgrade.
                         let node = &mut world.nodes[slot];
                         if node.feature_level < FEATURE_LEVEL && world.random.chance(500) {
                             node.feature_level = FEATURE_LEVEL;
@@ -287,10 +287,10 @@ impl World {
                 jobs.append(&mut process.log_queue);
             }
             if !jobs.is_empty() {
-                // Choose the disk call at which the process ends. A log write takes one call to write and one to sync;
-                // sometimes a call first reserves space, and a new segment needs a few more. Usually everything is
-                // written but nothing synced when the process ends: then each block of a batch may be kept, lost or
-                // torn.
+                // Choose the disk call at which the process ends. A log write takes one call to write and one
+                // to sync; sometimes a call first reserves space, and a new segment needs a few more. Usually
+                // everything is written but nothing synced when the process ends: then each block of a batch
+                // may be kept, lost or torn.
                 let call = if self.random.chance(600) { 2 } else { self.random.between(1, 6) };
                 node.disk.halt_at(call);
                 let _ = process.log.run(&mut jobs); // the log write may stop at any point

@@ -1,6 +1,6 @@
-//! The liveness checks at the end of a run. The faults stop, and a random quorum is healed and must make progress. Then the
-//! other nodes are healed, and all nodes must converge. Finally, the idle cluster gets a few more faults, after each
-//! of which every member must become ready without a write.
+//! The liveness checks at the end of a run. The faults stop, and a random quorum is healed and must make
+//! progress. Then the other nodes are healed, and all nodes must converge. Finally, the idle cluster gets a
+//! few more faults, after each of which every member must become ready without a write.
 
 use super::*;
 use balsa_store::command::{Operation, Put};
@@ -22,8 +22,8 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    /// Records that a client's write was committed, even if it was then rejected because the table of recorded replies
-    /// is full.
+    /// Records that a client's write was committed, even if it was then rejected because the table of
+    /// recorded replies is full.
     pub(super) fn wrote(&mut self, client: usize, operation: u64) {
         if self.since.is_some_and(|since| operation >= since) {
             self.wrote.insert(client);
@@ -37,8 +37,8 @@ impl Liveness {
         }
     }
 
-    /// Returns the request that a client still has to complete for the liveness check. The request never needs a new
-    /// feature level, because a node that is down can delay raising the level.
+    /// Returns the request that a client still has to complete for the liveness check. The request never
+    /// needs a new feature level, because a node that is down can delay raising the level.
     pub(super) fn wanted(&self, client: usize, operation: u64) -> Option<Request> {
         self.since?;
         let key = Bytes::from_static(b"key/0");
@@ -51,8 +51,8 @@ impl Liveness {
         })
     }
 
-    /// Returns whether a client has completed both the write and the read of the liveness check, and so sends no more
-    /// requests.
+    /// Returns whether a client has completed both the write and the read of the liveness check, and so sends
+    /// no more requests.
     pub(super) fn is_done(&self, client: usize) -> bool {
         self.wrote.contains(&client) && self.read.contains(&client)
     }
@@ -96,15 +96,16 @@ impl World {
         (0..self.nodes.len()).try_for_each(|slot| self.start_if_down(slot))
     }
 
-    /// Returns whether the committed membership and any newer one keep a quorum without the node in `slot`, the nodes
-    /// already kept down, and the nodes with lost or corrupted disks.
+    /// Returns whether the committed membership and any newer one keep a quorum without the node in `slot`,
+    /// the nodes already kept down, and the nodes with lost or corrupted disks.
     fn may_be_absent(&self, slot: Slot) -> bool {
         let absent = self.absent.iter().chain([&slot]).map(|slot| self.nodes[*slot].id);
         let absent: BTreeSet<NodeId> = absent.collect();
         self.nodes[slot].lifecycle == Lifecycle::Running && self.survive_without(&absent)
     }
 
-    /// Under a quota, pauses the clients until their recorded replies have expired, which alone may fill the store.
+    /// Under a quota, pauses the clients until their recorded replies have expired, which alone may fill the
+    /// store.
     pub(super) fn wait_for_space(&mut self) -> Result<(), Violation> {
         if self.settings.quota_bytes > 0 {
             let StoreConfig { reply_ttl_ms, session_ttl_ms, .. } = self.settings.store;
@@ -152,7 +153,8 @@ impl World {
         Ok(())
     }
 
-    /// Injects passing faults while no client runs. After each, every member must become ready without a write.
+    /// Injects passing faults while no client runs. After each, every member must become ready without a
+    /// write.
     pub(super) fn must_recover_while_idle(&mut self) -> Result<(), Violation> {
         self.report.saw("last faults without clients");
         self.must_become_ready()?;

@@ -1,12 +1,12 @@
 //! The simulated operator: adds and removes members, and replaces nodes that have lost their disks.
 //!
-//! The operator has one task at a time, and sends its request to random nodes until the task is done or rejected. It takes
-//! only the precautions that a person must take: it never destroys the disks of a majority, and removes no member while a
-//! disk is being replaced.
+//! The operator has one task at a time, and sends its request to random nodes until the task is done or
+//! rejected. It takes only the precautions that a person must take: it never destroys the disks of a
+//! majority, and removes no member while a disk is being replaced.
 //!
-//! A removed node keeps running for a while. If it crashes before it learns of its removal, it restarts with its old disk.
-//! After that, its slot is free for another node. This is deliberately simple: bootstrap, joining and setting a disk aside
-//! are implemented in `node/src/membership`, which has its own tests.
+//! A removed node keeps running for a while. If it crashes before it learns of its removal, it restarts with
+//! its old disk. After that, its slot is free for another node. This is deliberately simple: bootstrap,
+//! joining and setting a disk aside are implemented in `node/src/membership`, which has its own tests.
 
 use super::*;
 use balsa_engine::request::{AdminError, AdminReply};
@@ -33,7 +33,8 @@ pub(super) struct Operator {
     destroyed: BTreeSet<NodeId>,
     /// No disk is destroyed before this time, because a membership change request may still be in transit.
     quiet_until: Micros,
-    /// The generation of the periodic check of the operator's task, so that only one series of checks runs at a time.
+    /// The generation of the periodic check of the operator's task, so that only one series of checks runs at
+    /// a time.
     round: u64,
 }
 
@@ -52,7 +53,8 @@ impl World {
         true
     }
 
-    /// Starts to remove a member. Sometimes the member is stopped first, so that it learns of its removal when it returns.
+    /// Starts to remove a member. Sometimes the member is stopped first, so that it learns of its removal
+    /// when it returns.
     pub(super) fn remove(&mut self, slot: Slot) -> Result<bool, Violation> {
         let id = self.nodes[slot].id;
         let membership = &self.oracle.membership.1;
@@ -96,8 +98,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether the disk in a member slot may be destroyed: every voter set of the committed membership and of
-    /// any newer one must keep a majority of its disks.
+    /// Returns whether the disk in a member slot may be destroyed: every voter set of the committed
+    /// membership and of any newer one must keep a majority of its disks.
     pub(super) fn may_destroy(&self, slot: Slot) -> bool {
         let id = self.nodes[slot].id;
         let running = self.nodes[slot].lifecycle == Lifecycle::Running;
@@ -113,8 +115,8 @@ impl World {
         self.operator.task.is_some() || self.now < self.operator.quiet_until || !self.corrupted.is_empty()
     }
 
-    /// Returns whether every voter set of the committed membership and of any newer one keeps a majority without the
-    /// `absent` nodes, and without the nodes with lost or corrupted disks.
+    /// Returns whether every voter set of the committed membership and of any newer one keeps a majority
+    /// without the `absent` nodes, and without the nodes with lost or corrupted disks.
     pub(super) fn survive_without(&self, absent: &BTreeSet<NodeId>) -> bool {
         let newest = self.oracle.membership.0;
         let of_nodes = self.nodes.iter().map(|node| match node.raft() {
@@ -267,13 +269,14 @@ impl World {
         }
     }
 
-    /// Handles a node that has learned of its removal. If it has just been restarted, it sets its disk aside now. Otherwise,
-    /// it does so when it is stopped.
+    /// Handles a node that has learned of its removal. If it has just been restarted, it sets its disk aside
+    /// now. Otherwise, it does so when it is stopped.
     pub(super) fn removal_known(&mut self, slot: Slot, returned: bool) -> Result<(), Violation> {
         let id = self.nodes[slot].id;
         self.trace.line(self.now, format_args!("node {slot} knows that {id} was removed"));
         self.nodes[slot].knows_removal = true;
-        // The node may learn of its removal before any node has applied it. The removal must then be applied soon.
+        // The node may learn of its removal before any node has applied it. The removal must then be applied
+        // soon.
         self.ends_after(30 * SECOND, move |world| match world.oracle.membership.1.is_member(id) {
             true => Err(Violation(format!("{id} was told that it was removed, but is a member"))),
             false => Ok(()),
@@ -309,8 +312,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether all membership changes are complete: the operator is idle, no member has lost its disk, and the
-    /// membership is not joint and has no learners.
+    /// Returns whether all membership changes are complete: the operator is idle, no member has lost its
+    /// disk, and the membership is not joint and has no learners.
     pub(super) fn is_settled(&self) -> bool {
         let membership = &self.oracle.membership.1;
         let gone = self.operator.destroyed.iter().any(|id| membership.is_member(*id));

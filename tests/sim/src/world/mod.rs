@@ -187,8 +187,8 @@ pub struct World {
     cuts: u64,
     /// The next snapshot transfer will be interrupted.
     cuts_next: bool,
-    /// If set, all nodes will lose power just after the next acknowledgement of log entries, and stay down for this
-    /// long.
+    /// If set, all nodes will lose power just after the next acknowledgement of log entries, and stay down
+    /// for this long.
     pending_crash_of_all: Option<Micros>,
     /// If set, the next leader with a joint membership will crash, and stay down for this long.
     pending_joint_crash: Option<Micros>,
@@ -209,8 +209,8 @@ pub struct World {
 /// Runs one simulation from `seed`, and returns its report.
 pub fn run_hour(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
-    // Report a panic in a node as a violation. After a panic, only the report is used, so inconsistent state does no
-    // harm.
+    // Report a panic in a node as a violation. After a panic, only the report is used, so inconsistent state
+    // does no harm.
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| world.run(options.length)));
     world.report.violation = match outcome {
         Ok(outcome) => outcome.err().map(|Violation(what)| what),

@@ -286,15 +286,16 @@ impl World {
         self.nodes.iter().position(|node| node.id == id && id != NodeId(0))
     }
 
-    /// Returns the slot that `from` reaches when it dials a node. Of a node and its clone, that is the one on its side of the
-    /// network.
+    /// Returns the slot that `from` reaches when it dials a node. Of a node and its clone, that is the one on
+    /// its side of the network.
     pub(super) fn route(&self, from: Slot, id: NodeId) -> Option<Slot> {
         let is_reached = |slot: &Slot| self.nodes[*slot].id == id && self.network.is_open(from, *slot);
         (0..self.nodes.len()).find(is_reached).or_else(|| self.slot_of(id))
     }
 
-    /// Reports an unsent message to its engine in a later turn, as in production, where the engine may learn first that the
-    /// connection is gone. An immediate report could make the engine retry forever while no time passes.
+    /// Reports an unsent message to its engine in a later turn, as in production, where the engine may learn
+    /// first that the connection is gone. An immediate report could make the engine retry forever while no
+    /// time passes.
     fn tell_not_sent(
         &mut self,
         after: Micros,

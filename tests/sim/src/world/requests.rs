@@ -26,8 +26,8 @@ const HOUR: Micros = 3_600 * SECOND;
 
 /// The way in which an attempt failed.
 enum AttemptError {
-    /// A node returned an error with this code. The outcome (whether the request took effect) is meaningful only for
-    /// writes.
+    /// A node returned an error with this code. The outcome (whether the request took effect) is meaningful
+    /// only for writes.
     Failed(Code, Outcome),
     /// The request was not sent, because there was no connection to the node.
     NotSent,
@@ -35,7 +35,8 @@ enum AttemptError {
     Broken,
 }
 
-/// Authorizes a write against the node's current roles, as a node does on arrival, and adds the caller to the command.
+/// Authorizes a write against the node's current roles, as a node does on arrival, and adds the caller to the
+/// command.
 fn authorize(command: Command, name: &str, view: &View) -> Result<Command, Forbidden> {
     let judged_at = view.position().access;
     if let Some(operation) = &command.operation {
@@ -55,8 +56,8 @@ impl World {
         self.now < self.burst_until
     }
 
-    /// Returns whether the run has completed too few operations so far, after long outages or with slow clients. Clients
-    /// then speed up.
+    /// Returns whether the run has completed too few operations so far, after long outages or with slow
+    /// clients. Clients then speed up.
     fn is_behind(&self) -> bool {
         self.report.operations * HOUR < self.now * OPERATIONS_AN_HOUR
     }
@@ -156,7 +157,8 @@ impl World {
                 self.give(slot, Event::Write { ticket, command, repeatable, deadline_ms })
             }
             Delivered::Read => self.give(slot, Event::Read { ticket, deadline_ms }),
-            // The client times out. Reads do not reveal damage here, so that applying, flushing and snapshots get to meet it.
+            // The client times out. Reads do not reveal damage here, so that applying, flushing and snapshots
+            // get to meet it.
             Delivered::StaleRead(_) if self.nodes[slot].is_faulty() => Ok(()),
             Delivered::StaleRead(key) => {
                 let view = self.process(slot).reader.view();
@@ -173,8 +175,8 @@ impl World {
         }
     }
 
-    /// Returns the name of the client that sent the request with this ticket. After the faults have ended, every client
-    /// is the administrator, so that all can make progress.
+    /// Returns the name of the client that sent the request with this ticket. After the faults have ended,
+    /// every client is the administrator, so that all can make progress.
     fn name_of(&self, ticket: u64) -> &'static str {
         match self.tickets.get(&ticket) {
             _ if self.faults_ended => "root",
@@ -365,8 +367,8 @@ impl World {
                 self.plan(wait.max(MILLI), SimEvent::Client { client, turn });
             }
             Step::NewSession => {
-                // The write was not applied, and its session has expired. The clients that shared the session open a
-                // new one, and the write is abandoned.
+                // The write was not applied, and its session has expired. The clients that shared the session
+                // open a new one, and the write is abandoned.
                 self.forget_session(client);
                 self.oracle.denied(operation, "session expired")?;
                 self.finished(client);

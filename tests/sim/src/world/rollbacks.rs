@@ -1,6 +1,8 @@
-//! One disk goes back in time. All of the oracle's checks stay in force, and any other node that raises an alarm is a violation.
+//! One disk goes back in time. All of the oracle's checks stay in force, and any other node that raises an
+//! alarm is a violation.
 //!
-//! Crashes and network faults continue meanwhile, but no other disk is lost and the membership stays until the node has healed.
+//! Crashes and network faults continue meanwhile, but no other disk is lost and the membership stays until
+//! the node has healed.
 
 use super::*;
 use crate::node::Image;
@@ -15,8 +17,8 @@ pub(super) enum Lost {
 }
 
 impl World {
-    /// Copies a voter's disk, and returns the node to that copy after `time`. Often a minority is down meanwhile, so that together they
-    /// could form a quorum that lacks the writes in between.
+    /// Copies a voter's disk, and returns the node to that copy after `time`. Often a minority is down
+    /// meanwhile, so that together they could form a quorum that lacks the writes in between.
     pub(super) fn plan_rollback(&mut self, slot: Slot, time: Micros, lost: Lost) -> Result<bool, Violation> {
         if !self.may_roll_back(slot) {
             return Ok(false);

@@ -17,7 +17,8 @@ impl World {
             // The production values, without which no cluster works at these latencies.
             (settings.election_stretch_max, settings.max_inflight_appends) = (4, 64);
         }
-        // A request through a follower takes two round trips, so a less patient client would complete almost nothing.
+        // A request through a follower takes two round trips, so a less patient client would complete almost
+        // nothing.
         let attempt_timeout_min = slow_links.as_ref().map_or(0, |links| 3 * links.round_trip);
         if seed.is_multiple_of(7) {
             // The keys and their kept history fit, but the rest of the history does not.
@@ -80,8 +81,8 @@ impl World {
     }
 }
 
-/// Chooses small size limits for logs, memtables and margins, so that a simulated hour covers as much as months of a
-/// production cluster.
+/// Chooses small size limits for logs, memtables and margins, so that a simulated hour covers as much as
+/// months of a production cluster.
 fn draw_settings(random: &mut Random) -> Settings {
     Settings {
         log: LogConfig {

@@ -83,7 +83,8 @@ impl World {
         }
     }
 
-    /// Handles a disk error: it ends the process if an injected fault explains it, and is a violation otherwise.
+    /// Handles a disk error: it ends the process if an injected fault explains it, and is a violation
+    /// otherwise.
     pub(super) fn disk_failed(&mut self, slot: Slot, error: &dyn std::fmt::Display) -> Result<(), Violation> {
         match self.stops_for_its_disk(slot)? {
             true => Ok(()),
@@ -111,8 +112,9 @@ impl World {
         Ok(())
     }
 
-    /// Applies committed entries. As in production, work that needs only memory is applied inline if the writer is idle,
-    /// unless another thread holds the store. The simulator assumes such contention at every other index.
+    /// Applies committed entries. As in production, work that needs only memory is applied inline if the
+    /// writer is idle, unless another thread holds the store. The simulator assumes such contention at every
+    /// other index.
     pub(super) fn apply(
         &mut self,
         slot: Slot,
@@ -272,8 +274,8 @@ impl World {
         let pending_crash =
             self.nodes[slot].pending_crash.take_if(|crash| crash.at == Moment::Install && !stale);
         if pending_crash.is_some() {
-            // Crash before or while the snapshot's index is recorded, or after the state is installed but before the
-            // log is reset.
+            // Crash before or while the snapshot's index is recorded, or after the state is installed but
+            // before the log is reset.
             if self.random.chance(600) {
                 let nth = self.random.between(1, 22);
                 self.nodes[slot].disk.halt_at(nth);

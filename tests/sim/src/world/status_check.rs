@@ -1,8 +1,10 @@
-//! Checks the cluster status report against ground truth: every claim that it makes under lasting faults is tested.
+//! Checks the cluster status report against ground truth: every claim that it makes under lasting faults is
+//! tested.
 //!
-//! A [`Scenario`] injects faults and keeps them unchanged for 30 s. By then, each node's status and log must show them.
-//! Every claim, such as "any one may fail" or "this is safe", then becomes an `Action`. The simulation is
-//! deterministic, so each action runs on its own replay of the scenario, and the cluster must commit writes after it.
+//! A [`Scenario`] injects faults and keeps them unchanged for 30 s. By then, each node's status and log must
+//! show them. Every claim, such as "any one may fail" or "this is safe", then becomes an `Action`. The
+//! simulation is deterministic, so each action runs on its own replay of the scenario, and the cluster must
+//! commit writes after it.
 
 use super::*;
 use balsa_engine::status::Status;
@@ -47,14 +49,16 @@ pub struct Scenario {
     pub nodes: usize,
     /// Whether clients stay idle until a claim of the status report is tested.
     pub is_idle: bool,
-    /// Each fault with the rank of its member: 0 is the leader when the faults begin, and the followers are 1, 2, ...
+    /// Each fault with the rank of its member: 0 is the leader when the faults begin, and the followers are
+    /// 1, 2, ...
     pub faults: Vec<(usize, LastingFault)>,
 }
 
 /// An operator action that the status report has declared safe.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Action {
-    /// Stop the nodes in these member slots. An empty list tests the claim that the cluster accepts writes as it is.
+    /// Stop the nodes in these member slots. An empty list tests the claim that the cluster accepts writes as
+    /// it is.
     Stop(Vec<Slot>),
     /// Replace a member's disk with an empty one.
     ReplaceDisk(Slot),
@@ -114,8 +118,8 @@ impl Settled {
         Ok(Settled { world, faulty, warnings })
     }
 
-    /// Checks that each node names every fault in its status and in exactly one warning. A node without a leader can
-    /// only report that it has no leader.
+    /// Checks that each node names every fault in its status and in exactly one warning. A node without a
+    /// leader can only report that it has no leader.
     fn must_show_faults(&self) -> Result<(), Violation> {
         for (slot, status) in self.world.statuses() {
             let (verdict, findings) =

@@ -1,5 +1,5 @@
-//! Snapshot transfers between stores. Cut links, absent receivers and corrupted chunks interrupt them, and they must resume
-//! where they stopped.
+//! Snapshot transfers between stores. Cut links, absent receivers and corrupted chunks interrupt them, and
+//! they must resume where they stopped.
 
 use super::*;
 use balsa_engine::snapshot_frame::Response;
@@ -64,7 +64,8 @@ impl World {
         let Some(frame) = frame else { return Ok(()) };
         let is_chunk = matches!(frame, SnapshotFrame::Chunk { .. });
         let cut = std::mem::replace(&mut sending.cuts, cuts) != cuts;
-        // A link that holds back messages delays the snapshot stream, and the sender waits as for any slow receiver.
+        // A link that holds back messages delays the snapshot stream, and the sender waits as for any slow
+        // receiver.
         let held_up = self.route(from, to).map_or(0, |to| self.network.leaves(from, to, now) - now);
         let delay = held_up + self.random.between(MILLI, interval);
         let carried = !cut && self.carry_bulk(from, to, frame, delay);
@@ -83,8 +84,8 @@ impl World {
         Ok(())
     }
 
-    /// Sends a snapshot frame, and returns whether the link accepted it. A cut link or a dead receiver breaks the
-    /// transfer.
+    /// Sends a snapshot frame, and returns whether the link accepted it. A cut link or a dead receiver breaks
+    /// the transfer.
     fn carry_bulk(&mut self, from: Slot, to: NodeId, mut frame: SnapshotFrame, delay: Micros) -> bool {
         let Some(to) = self.route(from, to) else { return false };
         let probe = PeerMessage::ReadIndexReply { id: 0, index: None };

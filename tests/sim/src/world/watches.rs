@@ -18,8 +18,8 @@ pub(super) enum ConfirmReason {
 pub(super) struct PendingConfirm {
     watcher: usize,
     reason: ConfirmReason,
-    /// The latest linearization point of all client operations that had ended when the watcher's ReadIndex request
-    /// began.
+    /// The latest linearization point of all client operations that had ended when the watcher's ReadIndex
+    /// request began.
     floor: u64,
 }
 
@@ -62,7 +62,8 @@ impl World {
         }
     }
 
-    /// Runs an action of the watch stream with this index on a node, if the stream exists and the node is running.
+    /// Runs an action of the watch stream with this index on a node, if the stream exists and the node is
+    /// running.
     fn with_stream<T>(
         &mut self,
         number: usize,

@@ -1,7 +1,7 @@
 //! The choice of the cluster to restore, in a destination with backups of several.
 //!
-//! The clusters form a *chain* if the newest one descends from all others, and none has a backup from after the state that its
-//! successor started from. Anything else is a *fork*, which only the operator can resolve.
+//! The clusters form a *chain* if the newest one descends from all others, and none has a backup from after
+//! the state that its successor started from. Anything else is a *fork*, which only the operator can resolve.
 
 use crate::{Ancestry, BackupName, Catalog, Destination, Error, ErrorKind, ReadOptions};
 use balsa_wire::time;

@@ -1,4 +1,5 @@
-//! Storage in a local or mounted directory. An upload is a hidden temporary file that is synced and then renamed.
+//! Storage in a local or mounted directory. An upload is a hidden temporary file that is synced and then
+//! renamed.
 
 use super::{Capacity, MapError, Storage, Upload};
 use crate::catalog::Entry;
@@ -8,8 +9,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The number of bytes written between syncs. The node's log may be on the same disk, and its next sync would wait for a
-/// larger burst.
+/// The number of bytes written between syncs. The node's log may be on the same disk, and its next sync would
+/// wait for a larger burst.
 const SYNC_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! The operations that a destination needs from a directory or an S3 prefix.
 //!
-//! Readers and writers report their failures as an [`Error`] inside the [`io::Error`], so that a caller can tell them from
-//! corruption.
+//! Readers and writers report their failures as an [`Error`] inside the [`io::Error`], so that a caller can
+//! tell them from corruption.
 
 mod directory;
 mod s3;
@@ -17,7 +17,8 @@ use std::path::PathBuf;
 pub struct Capacity {
     /// An estimate of the size of the upload, in bytes.
     pub expected_bytes: u64,
-    /// The node's data directory. An upload to the same file system fails before it takes the space that the node needs.
+    /// The node's data directory. An upload to the same file system fails before it takes the space that the
+    /// node needs.
     pub data: PathBuf,
     /// The free space to leave on the file system of `data`, in bytes.
     pub reserved_bytes: u64,

@@ -98,8 +98,8 @@ impl Prefix {
         })
     }
 
-    /// Returns a client that sends the signed `Content-MD5` of `body`. A bucket with Object Lock requires a checksum, and many
-    /// stores reject the newer kinds that the library offers.
+    /// Returns a client that sends the signed `Content-MD5` of `body`. A bucket with Object Lock requires a
+    /// checksum, and many stores reject the newer kinds that the library offers.
     fn store_for(&self, body: &[u8]) -> Result<AmazonS3, Error> {
         let mut headers = HeaderMap::new();
         headers.insert(
@@ -113,7 +113,8 @@ impl Prefix {
             .map_err(failure::setup)
     }
 
-    /// Returns the size of an object from a listing. Some stores answer a HEAD request for a prefix as if it were an object.
+    /// Returns the size of an object from a listing. Some stores answer a HEAD request for a prefix as if it
+    /// were an object.
     fn size(&self, name: &str) -> Result<Option<u64>, Error> {
         let (path, objects) = (self.path(name)?, self.list_page(name, None)?.result.objects);
         Ok(objects.iter().find(|object| object.location == path).map(|object| object.size))
@@ -138,7 +139,8 @@ impl Storage for Prefix {
             let page = self.list_page("", token)?;
             objects += page.result.objects.len().max(10);
             for object in page.result.objects.iter().filter(|object| object.location != folder) {
-                // Skipping a key that the store has encoded in an unexpected way could make a destination look empty.
+                // Skipping a key that the store has encoded in an unexpected way could make a destination
+                // look empty.
                 let name = object
                     .location
                     .as_ref()
@@ -215,7 +217,8 @@ fn ignore_not_found(result: Result<(), Error>) -> Result<(), Error> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// A download, which is resumed for as long as it makes progress. The library alone resumes it only three times.
+/// A download, which is resumed for as long as it makes progress. The library alone resumes it only three
+/// times.
 struct ObjectReader {
     chunks: BoxStream<'static, object_store::Result<Bytes>>,
     chunk: Bytes,
@@ -230,7 +233,8 @@ struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// Requests the rest of the object after `error`, or returns that error. No name is ever used for other contents.
+    /// Requests the rest of the object after `error`, or returns that error. No name is ever used for other
+    /// contents.
     fn resume(&mut self, error: Error) -> Result<(), Error> {
         self.fruitless = if self.received == self.resumed_at { self.fruitless + 1 } else { 0 };
         if self.fruitless > FRUITLESS_RESUMES_MAX {
@@ -319,7 +323,8 @@ impl Upload for MultipartUpload<'_> {
             wait = if failure::may_be_in_progress(error) { ASSEMBLY_TIMEOUT } else { Duration::ZERO };
         });
         let Err(error) = storage.run("write to", "", request) else { return Ok(()) };
-        // The request is not idempotent. If a response was lost, the retry fails although the object exists, or soon will.
+        // The request is not idempotent. If a response was lost, the retry fails although the object exists,
+        // or soon will.
         let until = Instant::now() + wait;
         loop {
             match storage.size(&self.name) {

@@ -1,7 +1,8 @@
-//! A seeded model test of one destination that several clusters share, with restores, outages, restarts and wrong clocks.
+//! A seeded model test of one destination that several clusters share, with restores, outages, restarts and
+//! wrong clocks.
 //!
-//! The model knows every intact backup, and which backups each cluster's data contains. `BALSA_MODEL_SEEDS` sets the number of
-//! histories.
+//! The model knows every intact backup, and which backups each cluster's data contains. `BALSA_MODEL_SEEDS`
+//! sets the number of histories.
 
 mod store;
 
@@ -18,7 +19,8 @@ const NO_HOLDS: &str = "last=1,hourly=2,daily=0,weekly=0,drop_days=0";
 
 struct Cluster {
     ancestry: Ancestry,
-    /// The backups of other clusters whose data this cluster started with, or that its restore skipped as damaged.
+    /// The backups of other clusters whose data this cluster started with, or that its restore skipped as
+    /// damaged.
     inherited: HashSet<BackupName>,
     revision: u64,
     keys: u64,

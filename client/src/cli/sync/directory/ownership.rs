@@ -46,8 +46,9 @@ impl Directory {
         Ok(())
     }
 
-    /// Takes over the foreign files that equal their keys, and the files that an editor has put in the place of
-    /// links. The next version overwrites such edits, so this saves copies of them, and returns their paths.
+    /// Takes over the foreign files that equal their keys, and the files that an editor has put in the place
+    /// of links. The next version overwrites such edits, so this saves copies of them, and returns their
+    /// paths.
     pub(in crate::cli::sync) fn adopt(&self, files: &Files) -> anyhow::Result<Vec<String>> {
         let mut written = self.current.written();
         let names = files.keys().map(Path::new).chain(written.iter().map(PathBuf::as_path));
@@ -118,7 +119,8 @@ impl Directory {
             || names.iter().any(|name| written.contains(name) || equals_key(&self.root, name, files))
     }
 
-    /// Copies a top-level file into the state directory if it differs from its key, and returns the copy's path.
+    /// Copies a top-level file into the state directory if it differs from its key, and returns the copy's
+    /// path.
     fn save_edit(&self, top: &Path, files: &Files) -> io::Result<Option<String>> {
         let path = self.root.join(top);
         if path.is_dir() || equals_key(&self.root, top, files) {

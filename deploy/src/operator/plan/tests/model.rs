@@ -1,7 +1,8 @@
 //! A seeded test of the plan against a model of Kubernetes and the nodes.
 //!
-//! Edits, lost Pods, failed and cordoned machines, foreign changes, a deleted resource and operator crashes overlap at random. Every
-//! step is checked when it is executed. Once the faults end, the cluster must converge.
+//! Edits, lost Pods, failed and cordoned machines, foreign changes, a deleted resource and operator crashes
+//! overlap at random. Every step is checked when it is executed. Once the faults end, the cluster must
+//! converge.
 
 use super::*;
 use crate::objects::roles;
@@ -198,7 +199,8 @@ impl World {
         self.snapshot.foreign_change = self.has_foreign_field.then(|| "foreign".to_owned());
     }
 
-    /// Runs one reconciliation, in which the operator crashes after `steps_max` steps. Returns the reported state.
+    /// Runs one reconciliation, in which the operator crashes after `steps_max` steps. Returns the reported
+    /// state.
     fn reconcile(&mut self, steps_max: usize) -> State {
         self.observe();
         let plan = plan(&self.snapshot);
@@ -327,7 +329,8 @@ impl World {
         }
     }
 
-    /// Deletes the resource, and applies it again under a newer operator. Without a running cluster, nothing is checked.
+    /// Deletes the resource, and applies it again under a newer operator. Without a running cluster, nothing
+    /// is checked.
     fn recreate_resource(&mut self) {
         let spec = &mut self.snapshot.cluster.spec;
         (spec.config, spec.resources) = Default::default();

@@ -56,10 +56,11 @@ pub struct Op<'a> {
 pub enum Fault {
     /// No fault is injected, so the disk operation runs normally.
     None,
-    /// The disk operation fails without effect. If it is a sync, the unsynced data is lost at the next power loss.
+    /// The disk operation fails without effect. If it is a sync, the unsynced data is lost at the next power
+    /// loss.
     Fail(io::ErrorKind),
-    /// A torn write: the write fails after storing this many bytes. An operation that is not a write fails without
-    /// effect.
+    /// A torn write: the write fails after storing this many bytes. An operation that is not a write fails
+    /// without effect.
     Tear(usize),
 }
 

@@ -1,8 +1,8 @@
-//! The contents of a simulated file: the current data, and the versions to which each unsynced block can revert on
-//! power loss.
+//! The contents of a simulated file: the current data, and the versions to which each unsynced block can
+//! revert on power loss.
 //!
-//! Forked disks share blocks, and unwritten blocks are not stored, so an allocated but empty segment uses almost no
-//! memory.
+//! Forked disks share blocks, and unwritten blocks are not stored, so an allocated but empty segment uses
+//! almost no memory.
 
 use crate::files::BLOCK_BYTES;
 use std::collections::BTreeMap;
@@ -31,8 +31,8 @@ pub(super) struct Image {
 /// The earlier versions of a block that has been written since the last sync.
 #[derive(Clone, Default)]
 struct Unsynced {
-    /// The disk block's durable contents, followed by its later unsynced versions in write order. The current version
-    /// is not included.
+    /// The disk block's durable contents, followed by its later unsynced versions in write order. The current
+    /// version is not included.
     versions: Vec<Block>,
     /// Whether any unsynced write covered only part of the disk block.
     in_part: bool,
@@ -151,8 +151,8 @@ impl Image {
         }
         self.durable_len_bytes = self.len_bytes;
         self.charged_bytes = self.charged_bytes.min(self.len_bytes);
-        // Clear any torn bytes past the end of the file, because a real file system returns zeros there when the file
-        // grows.
+        // Clear any torn bytes past the end of the file, because a real file system returns zeros there when
+        // the file grows.
         self.blocks.resize((self.len_bytes as usize).div_ceil(BLOCK_BYTES), None);
         self.zero(self.len_bytes, self.len_bytes.next_multiple_of(BLOCK_BYTES as u64));
     }
@@ -181,8 +181,8 @@ impl Image {
     /// Saves the current version of each block in a byte range that is about to be overwritten.
     fn remember(&mut self, begin: u64, end: u64) {
         let (begin, end) = (begin as usize, end as usize);
-        // A write that reaches the end of the file counts as overwriting the file's whole last block, not just part of
-        // it.
+        // A write that reaches the end of the file counts as overwriting the file's whole last block, not
+        // just part of it.
         let covered = if end as u64 >= self.len_bytes { end.next_multiple_of(BLOCK_BYTES) } else { end };
         for at in begin / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let now = self.block(at);
@@ -255,8 +255,9 @@ mod tests {
         bytes(image).chunks(SECTOR_BYTES).map(|sector| sector[0]).collect()
     }
 
-    /// Returns a value for the random source that makes a simulated power loss tear a block. The value selects the
-    /// block's `version` for a sector, or fills the sector with `garbage` if there is no such version.
+    /// Returns a value for the random source that makes a simulated power loss tear a block. The value
+    /// selects the block's `version` for a sector, or fills the sector with `garbage` if there is no such
+    /// version.
     const fn torn(version: u64, garbage: u8) -> u64 {
         1 << 62 | (garbage as u64) << 32 | version
     }

@@ -1,5 +1,5 @@
-//! The simulated disk's directories: the visible file names, the durable ones, and the unsynced changes between the
-//! two.
+//! The simulated disk's directories: the visible file names, the durable ones, and the unsynced changes
+//! between the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +12,8 @@ pub(super) struct Names {
     /// Maps each file path that currently exists on the simulated disk, durably or not, to its inode.
     now: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
-    /// The unsynced directory changes, in order, that turn the durable file names into the currently visible ones.
+    /// The unsynced directory changes, in order, that turn the durable file names into the currently visible
+    /// ones.
     pending: Vec<Change>,
 }
 
@@ -40,8 +41,8 @@ impl Change {
                 names.remove(&path);
             }
             Change::Rename { from, to, inode } => {
-                // After a power loss, the rename's source path may refer to a different file. Remove that path only if
-                // it belongs to the renamed inode.
+                // After a power loss, the rename's source path may refer to a different file. Remove that
+                // path only if it belongs to the renamed inode.
                 if names.get(&from) == Some(&inode) {
                     names.remove(&from);
                 }

@@ -1,5 +1,5 @@
-//! Helpers for the log's tests: a small configuration, a reference model that records every state of the log, and a
-//! standard workload.
+//! Helpers for the log's tests: a small configuration, a reference model that records every state of the log,
+//! and a standard workload.
 
 use balsa_log::files::BLOCK_BYTES;
 use balsa_log::{
@@ -35,8 +35,8 @@ pub(crate) fn print_cases(what: &str, cases: u64) {
     println!("cases: {cases} ({what})");
 }
 
-/// Reads how many cases a test should try, such as its number of seeds, from an environment variable. The default keeps
-/// the test to a few seconds.
+/// Reads how many cases a test should try, such as its number of seeds, from an environment variable. The
+/// default keeps the test to a few seconds.
 pub(crate) fn thoroughness(variable: &str, default: u64) -> u64 {
     std::env::var(variable)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} is {text}")))
@@ -61,14 +61,14 @@ impl View {
     }
 }
 
-/// A reference model that records the log's state after each record, and which state was last acknowledged. After any
-/// crash, the log must recover that state or a later one.
+/// A reference model that records the log's state after each record, and which state was last acknowledged.
+/// After any crash, the log must recover that state or a later one.
 #[derive(Clone)]
 pub(crate) struct Model {
     pub(crate) states: Vec<View>,
     pub(crate) acknowledged: usize,
-    /// The latest log state that a later batch header recorded as durable. After corruption, the log must recover at
-    /// least this state or refuse to open.
+    /// The latest log state that a later batch header recorded as durable. After corruption, the log must
+    /// recover at least this state or refuse to open.
     pub(crate) vouched: usize,
     term: u64,
     fresh: u8,
@@ -81,26 +81,27 @@ pub(crate) enum Step {
     Vote,
     /// Appends entries, given as their number and the size of each in bytes.
     Append(usize, usize),
-    /// Votes in a new term, removes the given number of entries from the end of the log, and appends one entry fewer
-    /// than it removed.
+    /// Votes in a new term, removes the given number of entries from the end of the log, and appends one
+    /// entry fewer than it removed.
     Overwrite(usize),
     Sync,
     Mark,
     /// Releases (compacts) log entries until the given number are left.
     Release(usize),
-    /// Resets the log to a snapshot that lies the given number of entries past the log's end, and appends some entries.
+    /// Resets the log to a snapshot that lies the given number of entries past the log's end, and appends
+    /// some entries.
     Reset(usize),
-    /// Resets the log to a snapshot that lies the given number of entries before the log's end, and appends different
-    /// entries.
+    /// Resets the log to a snapshot that lies the given number of entries before the log's end, and appends
+    /// different entries.
     ResetBack(usize),
     Prepare,
-    /// Requests the next log segment. The flag chooses whether the test creates the segment now or leaves that to the
-    /// log.
+    /// Requests the next log segment. The flag chooses whether the test creates the segment now or leaves
+    /// that to the log.
     RequestSegment(bool),
 }
 
-/// Creates the next log segment as the background thread would. Returns `false` if the segment already existed or was
-/// already requested.
+/// Creates the next log segment as the background thread would. Returns `false` if the segment already
+/// existed or was already requested.
 pub(crate) fn prepare(log: &mut Log) -> Result<bool, LogError> {
     let Some(next) = log.next_segment()? else { return Ok(false) };
     let _ = next.make(); // the log reports a failed segment creation on its next use
@@ -183,8 +184,8 @@ impl Model {
         HardState { term: Term(self.term), vote: self.term.is_multiple_of(2).then_some(NodeId(7)) }
     }
 
-    /// Records in the reference model the log states that a workload operation (`step`) can produce, and then runs the
-    /// operation on the log.
+    /// Records in the reference model the log states that a workload operation (`step`) can produce, and then
+    /// runs the operation on the log.
     pub(crate) fn step(&mut self, log: &mut Log, step: Step) -> Result<(), LogError> {
         match step {
             Step::Vote => {
@@ -252,8 +253,8 @@ impl Model {
         result
     }
 
-    /// Checks that a recovered log is in the acknowledged state or a later one, and resets the model to the recovered
-    /// state.
+    /// Checks that a recovered log is in the acknowledged state or a later one, and resets the model to the
+    /// recovered state.
     pub(crate) fn recovered(&mut self, recovered: &Recovered, context: &str) {
         let view = View::of(recovered);
         let at = self.states[self.acknowledged..].iter().rposition(|state| *state == view);
@@ -315,8 +316,8 @@ pub(crate) fn script() -> Vec<Step> {
     ]
 }
 
-/// Runs a workload on a new log until an operation fails. Returns the reference model, the log if it could be created,
-/// and the workload's result.
+/// Runs a workload on a new log until an operation fails. Returns the reference model, the log if it could be
+/// created, and the workload's result.
 pub(crate) fn run(disk: &SimDisk, steps: &[Step]) -> (Model, Option<Log>, Result<(), LogError>) {
     let mut model = Model::new();
     let mut log = match model.create(disk) {

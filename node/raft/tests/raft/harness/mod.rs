@@ -1,6 +1,6 @@
-//! A single-threaded test cluster: Raft cores, disks that lose unsynced writes in a crash, and a network that holds
-//! each message until the test delivers or drops it. After every input, an oracle with a global view checks Raft's
-//! safety properties.
+//! A single-threaded test cluster: Raft cores, disks that lose unsynced writes in a crash, and a network that
+//! holds each message until the test delivers or drops it. After every input, an oracle with a global view
+//! checks Raft's safety properties.
 
 pub(crate) mod oracle;
 
@@ -54,8 +54,8 @@ impl Disk {
         Disk { hard_state, entries: vec![Raft::bootstrap_entry(membership)], ..Disk::blank() }
     }
 
-    /// Applies a write as the real log does: a snapshot resets the log, and new entries truncate overlapping ones.
-    /// Stops after `max_entries` entries, to simulate a torn write.
+    /// Applies a write as the real log does: a snapshot resets the log, and new entries truncate overlapping
+    /// ones. Stops after `max_entries` entries, to simulate a torn write.
     fn write(&mut self, persist: &Persist, max_entries: usize) {
         if let Some(hard_state) = persist.hard_state {
             self.hard_state = hard_state;
@@ -118,8 +118,8 @@ pub(crate) struct Cluster {
     /// The messages in flight, in the order in which they were sent.
     pub(crate) network: VecDeque<Message>,
     pub(crate) events: Vec<Event>,
-    /// Pending snapshot requests. Each holds the leader, the follower, and the leader's term at the time of the
-    /// request.
+    /// Pending snapshot requests. Each holds the leader, the follower, and the leader's term at the time of
+    /// the request.
     pub(crate) snapshots_wanted: Vec<(NodeId, NodeId, Term)>,
     pub(crate) oracle: Oracle,
     pub(crate) config: Config,
@@ -267,8 +267,8 @@ impl Cluster {
         }
     }
 
-    /// Crashes a node. Its oldest `writes` pending writes reach the disk first, followed by `entries` entries of the
-    /// next write.
+    /// Crashes a node. Its oldest `writes` pending writes reach the disk first, followed by `entries` entries
+    /// of the next write.
     pub(crate) fn crash(&mut self, id: NodeId, writes: usize, entries: usize) {
         let node = self.node_mut(id);
         if node.raft.take().is_none() {
@@ -362,7 +362,8 @@ impl Cluster {
         if to < raft.first_index() {
             return;
         }
-        // A pending write may start below the compaction point, so compact the durable log only if no write is pending.
+        // A pending write may start below the compaction point, so compact the durable log only if no write
+        // is pending.
         if !node.pending.is_empty() {
             return;
         }
@@ -469,7 +470,8 @@ impl Cluster {
     }
 }
 
-/// Asserts that the term, vote or entries that a message reports are on the sender's disk when it is sent (hazard 2).
+/// Asserts that the term, vote or entries that a message reports are on the sender's disk when it is sent
+/// (hazard 2).
 fn check_promise(disk: &Disk, message: &Message) {
     let HardState { term, vote } = disk.hard_state;
     let voted = |candidate: NodeId| term > message.term || (term, vote) == (message.term, Some(candidate));

@@ -1,4 +1,5 @@
-//! The test oracle: checks Raft's safety properties (figure 3.2 of the thesis) and the linearizability of reads.
+//! The test oracle: checks Raft's safety properties (figure 3.2 of the thesis) and the linearizability of
+//! reads.
 
 use super::State;
 use balsa_raft::{Entry, HardState, Index, NodeId, Raft, ReadConfirmed, ReadId, Role, Status, Term};
@@ -81,8 +82,8 @@ impl Oracle {
         self.reads_confirmed += 1;
     }
 
-    /// Checks log matching: two logs that have an entry with the same index and term must be identical up to that
-    /// entry.
+    /// Checks log matching: two logs that have an entry with the same index and term must be identical up to
+    /// that entry.
     pub(crate) fn check_log_matching<'a>(rafts: impl Iterator<Item = &'a Raft> + Clone) {
         for a in rafts.clone() {
             for b in rafts.clone().filter(|b| b.id() > a.id()) {

@@ -2,16 +2,17 @@
 //!
 //! The adapter compensates for the differences between the two implementations:
 //! - etcd's nodes persist within a step unless their storage is asynchronous, so the adapter does the same.
-//! - A script that disables CheckQuorum expects votes despite a live leader, so vote requests are delivered as
-//!   leadership transfers.
+//! - A script that disables CheckQuorum expects votes despite a live leader, so vote requests are delivered
+//!   as leadership transfers.
 //! - A script that disables pre-vote expects none, so each campaign starts with the pre-vote already granted.
-//! - etcd appends an entry for a rejected membership change, and to leave joint consensus after a one-voter change.
-//!   Balsa does not, so the adapter appends an empty command.
+//! - etcd appends an entry for a rejected membership change, and to leave joint consensus after a one-voter
+//!   change. Balsa does not, so the adapter appends an empty command.
 //! - To make a follower forget its leader, the adapter ticks until that leader no longer counts as alive.
 //! - An election timer that a script sets expires at the given tick.
-//! - A removed Balsa leader sends `TimeoutNow` to a successor and etcd's does not, so that message is dropped.
-//! - With `transition=explicit`, etcd leaves joint consensus on request. Balsa leaves automatically, so the adapter
-//!   holds those messages until the request.
+//! - A removed Balsa leader sends `TimeoutNow` to a successor and etcd's does not, so that message is
+//!   dropped.
+//! - With `transition=explicit`, etcd leaves joint consensus on request. Balsa leaves automatically, so the
+//!   adapter holds those messages until the request.
 
 use super::script::{Command, EtcdNodeState, Members};
 use crate::harness::{Cluster, Disk, State};
@@ -53,8 +54,8 @@ impl Group {
         self.cluster.as_ref().map_or(0, |cluster| cluster.nodes.len())
     }
 
-    /// Returns whether a membership change is in progress. Quorums can then differ, because a membership takes effect
-    /// in etcd when it is applied, and in Balsa when it is appended (hazard 15).
+    /// Returns whether a membership change is in progress. Quorums can then differ, because a membership
+    /// takes effect in etcd when it is applied, and in Balsa when it is appended (hazard 15).
     pub(crate) fn is_changing(&self) -> bool {
         self.changing
     }
@@ -210,8 +211,8 @@ impl Group {
             })
             .collect();
         let rejected = command.output.iter().any(|line| line.contains("ignoring conf change"));
-        // Balsa changes a single voter without joint consensus, so its log lacks the entry with which etcd leaves joint
-        // consensus.
+        // Balsa changes a single voter without joint consensus, so its log lacks the entry with which etcd
+        // leaves joint consensus.
         let leaves_at_once = command.option("transition") == Some("implicit") && changes.len() == 1;
         self.changing = true;
         let explicit = command.option("transition") == Some("explicit");
@@ -318,8 +319,8 @@ impl Group {
     fn tick(&mut self, id: NodeId, ticks: u32) {
         for _ in 0..ticks {
             if self.cluster().raft(id).is_some_and(balsa_raft::Raft::is_leader) {
-                // Process each tick separately, so that its heartbeats are sent even if the leader steps down on the
-                // next tick.
+                // Process each tick separately, so that its heartbeats are sent even if the leader steps down
+                // on the next tick.
                 self.cluster().input(id, |raft| raft.tick());
             } else {
                 self.cluster().input_only(id, |raft| raft.tick());
@@ -393,8 +394,8 @@ impl Group {
         Ok(compared)
     }
 
-    /// Compares a node's membership with the one that the etcd node has applied. Joint memberships are skipped, because
-    /// Balsa leaves joint consensus sooner.
+    /// Compares a node's membership with the one that the etcd node has applied. Joint memberships are
+    /// skipped, because Balsa leaves joint consensus sooner.
     fn compare_members(&self, node: u64, known: &Members) -> Result<usize, String> {
         let raft = self.cluster.as_ref().and_then(|cluster| cluster.raft(NodeId(node)));
         let Some(raft) = raft.filter(|_| !self.changing && !self.stays_joint) else { return Ok(0) };
@@ -419,7 +420,8 @@ impl Group {
         Ok(())
     }
 
-    /// Compares a Balsa leader's replication progress for a peer with the progress that the etcd leader reported.
+    /// Compares a Balsa leader's replication progress for a peer with the progress that the etcd leader
+    /// reported.
     pub(crate) fn compare_progress(
         &self,
         leader: u64,

@@ -1,11 +1,13 @@
-//! Conformance tests that replay the interaction scripts of etcd-io/raft, read from the directory in `BALSA_TESTDATA`.
+//! Conformance tests that replay the interaction scripts of etcd-io/raft, read from the directory in
+//! `BALSA_TESTDATA`.
 //!
-//! Each script drives a cluster step by step and records etcd's output. The tests run the same steps on Balsa's nodes
-//! and compare the resulting state, not the text: leaders, terms, commit indexes, replication progress and logs.
+//! Each script drives a cluster step by step and records etcd's output. The tests run the same steps on
+//! Balsa's nodes and compare the resulting state, not the text: leaders, terms, commit indexes, replication
+//! progress and logs.
 //!
-//! Terms are compared by order instead of by value. etcd's nodes start in term 0 with a snapshot of term 1, which Balsa
-//! rejects as inconsistent, so Balsa's terms are one higher. Balsa always uses pre-vote and CheckQuorum; [`group`]
-//! emulates scripts that disable them.
+//! Terms are compared by order instead of by value. etcd's nodes start in term 0 with a snapshot of term 1,
+//! which Balsa rejects as inconsistent, so Balsa's terms are one higher. Balsa always uses pre-vote and
+//! CheckQuorum; [`group`] emulates scripts that disable them.
 //!
 //! [`DIFFERENT`] lists the four scripts that are skipped.
 
@@ -15,7 +17,8 @@ mod script;
 use group::Group;
 use std::path::PathBuf;
 
-/// The etcd interaction scripts that are skipped because Balsa intentionally behaves differently, each with the reason.
+/// The etcd interaction scripts that are skipped because Balsa intentionally behaves differently, each with
+/// the reason.
 const DIFFERENT: [(&str, &str); 4] = [
     (
         "async_storage_writes_append_aba_race.txt",

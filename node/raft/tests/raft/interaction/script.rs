@@ -1,5 +1,5 @@
-//! Parses an etcd interaction script, runs its commands, and compares etcd's recorded output with the state of Balsa's
-//! nodes.
+//! Parses an etcd interaction script, runs its commands, and compares etcd's recorded output with the state
+//! of Balsa's nodes.
 
 use super::group::Group;
 
@@ -75,8 +75,8 @@ pub(crate) struct Members {
     pub(crate) learners: Vec<u64>,
 }
 
-/// Runs an etcd interaction script. Returns the number of values compared, or the first difference between etcd and
-/// Balsa.
+/// Runs an etcd interaction script. Returns the number of values compared, or the first difference between
+/// etcd and Balsa.
 pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
     let mut known: Vec<EtcdNodeState> = Vec::new();
     let mut compared = 0;
@@ -110,8 +110,8 @@ pub(crate) fn run(text: &str, group: &mut Group) -> Result<usize, String> {
             }
             _ => {}
         }
-        // Compare the nodes only when the cluster is idle: after `stabilize` without arguments, and at the end of the
-        // script.
+        // Compare the nodes only when the cluster is idle: after `stabilize` without arguments, and at the
+        // end of the script.
         let quiet = name == "stabilize" && command.nodes().is_empty();
         if quiet || at + 1 == commands.len() {
             for (node, known) in known.iter().enumerate() {
@@ -145,8 +145,8 @@ fn progress(line: &str, leader: u64, group: &Group) -> Result<usize, String> {
     group.compare_progress(leader, peer, state, matched)
 }
 
-/// Updates the known state of etcd's nodes from lines such as `INFO 1 became leader at term 1` and `HardState Term:1
-/// Vote:1 Commit:4`.
+/// Updates the known state of etcd's nodes from lines such as `INFO 1 became leader at term 1` and
+/// `HardState Term:1 Vote:1 Commit:4`.
 fn learn(command: &Command<'_>, known: &mut [EtcdNodeState]) {
     let mut handling = match command.words[..] {
         ["process-ready", node] => node.parse::<usize>().ok(),
@@ -186,8 +186,8 @@ fn value(text: &str, name: &str) -> Option<u64> {
     rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Parses a membership such as `voters=(1 2) learners=(3)`. Returns `None` for a joint one such as `voters=(2 3)&&(1
-/// 2)`.
+/// Parses a membership such as `voters=(1 2) learners=(3)`. Returns `None` for a joint one such as
+/// `voters=(2 3)&&(1 2)`.
 fn members_of(words: &[&str]) -> Option<Members> {
     let text = words.join(" ");
     let list = |name: &str| -> Vec<u64> {

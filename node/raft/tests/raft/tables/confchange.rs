@@ -4,8 +4,8 @@ use super::{Case, read_tables};
 use balsa_raft::{Change, ChangeError, Membership, NodeId};
 use std::collections::BTreeSet;
 
-/// Parses a test case's changes: `v1` adds node 1 as a voter, `l1` adds it as a learner, `r1` removes it, and `u1` does
-/// nothing.
+/// Parses a test case's changes: `v1` adds node 1 as a voter, `l1` adds it as a learner, `r1` removes it, and
+/// `u1` does nothing.
 fn changes(case: &Case) -> Vec<Change> {
     let words = case.input.iter().flat_map(|line| line.split_whitespace());
     words

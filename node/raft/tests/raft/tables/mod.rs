@@ -1,5 +1,6 @@
-//! Conformance tests against the quorum and membership tables of etcd-io/raft. The tables are not in this repository,
-//! and are read from the directory in `BALSA_TESTDATA`. Only results are compared, not wording or replication progress.
+//! Conformance tests against the quorum and membership tables of etcd-io/raft. The tables are not in this
+//! repository, and are read from the directory in `BALSA_TESTDATA`. Only results are compared, not wording or
+//! replication progress.
 
 mod confchange;
 mod quorum;

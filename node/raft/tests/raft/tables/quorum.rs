@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 /// Parses a list of node IDs, in which `zero` means the empty set.
 fn ids(list: &str) -> Vec<NodeId> {
-    // One of etcd's tables omits the commas in the voter list "123". Parsing it as one voter with ID 123 gives the same
-    // test result.
+    // One of etcd's tables omits the commas in the voter list "123". Parsing it as one voter with ID 123
+    // gives the same test result.
     let numbers = list.split([',', ' ']).filter(|word| !word.is_empty() && *word != "zero");
     numbers.map(|word| NodeId(word.parse().expect("a number"))).collect()
 }
 
-/// Parses a test case's membership and each voter's value (its vote or its log index). Values are listed in the order
-/// in which the voters first appear.
+/// Parses a test case's membership and each voter's value (its vote or its log index). Values are listed in
+/// the order in which the voters first appear.
 fn read(case: &Case, values: &str) -> (Membership, BTreeMap<NodeId, String>) {
     let (voters, outgoing) =
         (ids(case.argument("cfg").unwrap_or("")), ids(case.argument("cfgj").unwrap_or("")));

@@ -16,7 +16,8 @@ use crate::mvcc::layers;
 const ENTRY_BYTES: usize = 80;
 
 impl Sweeper<'_> {
-    /// Removes the garbage of a compacted change, unless a kept prefix needs it. Every kept prefix needs a clear.
+    /// Removes the garbage of a compacted change, unless a kept prefix needs it. Every kept prefix needs a
+    /// clear.
     pub(super) fn remove_or_spare(
         &mut self,
         mut entry: JournalEntry,

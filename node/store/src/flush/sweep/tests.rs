@@ -152,8 +152,8 @@ fn check(row_store: &MemoryRows, history: &History, compacted: u64) {
         let (row_key, row) = row.unwrap();
         let revision = rows::read_number(&row_key[1..]).unwrap();
         let row: HistoryRow = rows::decode(&row_key, row).unwrap();
-        // A change may lack the link to its key's previous change if that was a deletion which garbage collection
-        // has removed from both the key table and the history table.
+        // A change may lack the link to its key's previous change if that was a deletion which garbage
+        // collection has removed from both the key table and the history table.
         let at = (revision, row.key.clone());
         assert_eq!(row_key.len() > 9, history.shared.contains(&revision));
         let mut wanted = history.rows[&at].clone();
@@ -164,8 +164,8 @@ fn check(row_store: &MemoryRows, history: &History, compacted: u64) {
         found.insert(at);
     }
     let readable = history.readable(compacted);
-    // If a cleared key is set again above the compacted revision before the sweep's key scan reaches it, the key's
-    // old change stays until the new change is swept.
+    // If a cleared key is set again above the compacted revision before the sweep's key scan reaches it, the
+    // key's old change stays until the new change is swept.
     let mut late = readable.clone();
     let above = history.rows.range((compacted + 1, Bytes::new())..);
     late.extend(above.map(|(_, row)| (row.previous, row.key.clone())));

@@ -1,10 +1,11 @@
-//! The catalog of keyspaces of the fjall storage library, and the repair of names that released builds of Balsa lose in
-//! it.
+//! The catalog of keyspaces of the fjall storage library, and the repair of names that released builds of
+//! Balsa lose in it.
 //!
-//! The catalog is an LSM tree with the rows `n` ID → name and `c` ID option → value. After a restart, fjall 3.1 reuses
-//! the ID of a deleted keyspace, and continues from a sequence number that ignores the catalog. So the tombstone of the
-//! old name can outrank the new name, and the next start deletes the keyspace as unreferenced. A released build
-//! triggers this by aborting a snapshot, restarting, and installing another snapshot.
+//! The catalog is an LSM tree with the rows `n` ID → name and `c` ID option → value. After a restart, fjall
+//! 3.1 reuses the ID of a deleted keyspace, and continues from a sequence number that ignores the catalog. So
+//! the tombstone of the old name can outrank the new name, and the next start deletes the keyspace as
+//! unreferenced. A released build triggers this by aborting a snapshot, restarting, and installing another
+//! snapshot.
 //!
 //! fjall never discards old rows of the catalog, so the hidden name is still there.
 
@@ -36,8 +37,8 @@ impl Catalog {
         self.0.contains_key(key(NAME, id), SeqNo::MAX)
     }
 
-    /// Returns every name that was given to this keyspace ID, including deleted and hidden ones, in no meaningful
-    /// order.
+    /// Returns every name that was given to this keyspace ID, including deleted and hidden ones, in no
+    /// meaningful order.
     pub(super) fn names_ever(&self, id: KeyspaceId) -> lsm_tree::Result<Vec<String>> {
         let key = Slice::from(key(NAME, id));
         let mut names = Vec::new();

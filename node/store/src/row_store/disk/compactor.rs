@@ -1,9 +1,9 @@
 //! The compaction thread.
 //!
-//! The thread works in rounds. A round gives each section (the keys with the same first byte) a turn for each reason to
-//! compact, so that no kind of work starves another. A compaction step that runs out of disk space changes nothing and
-//! is retried with backoff. Damage pauses compaction until it is repaired. Any other failure ends the thread,
-//! and the next flush reports the failure.
+//! The thread works in rounds. A round gives each section (the keys with the same first byte) a turn for each
+//! reason to compact, so that no kind of work starves another. A compaction step that runs out of disk space
+//! changes nothing and is retried with backoff. Damage pauses compaction until it is repaired. Any other
+//! failure ends the thread, and the next flush reports the failure.
 
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -23,14 +23,14 @@ use super::tree::Tree;
 use super::version::{KeySpan, Run, max_key, min_key};
 use crate::error::{FailureKind, RowStoreError};
 
-/// A key range is rewritten when this percentage of it is garbage. Garbage then adds at most a third to the live data,
-/// and reclaiming a byte rewrites at most three.
+/// A key range is rewritten when this percentage of it is garbage. Garbage then adds at most a third to the
+/// live data, and reclaiming a byte rewrites at most three.
 const GARBAGE_PERCENT: u64 = 25;
-/// The percentage of garbage at which a key range is rewritten while disk space is scarce and writes have paused.
-/// Deleting a few keys must then be enough to free space.
+/// The percentage of garbage at which a key range is rewritten while disk space is scarce and writes have
+/// paused. Deleting a few keys must then be enough to free space.
 const GARBAGE_PERCENT_SCARCE: u64 = 5;
-/// Compaction treats disk space as scarce when fewer than this many bytes are free, or when the store exceeds a
-/// percentage of its quota.
+/// Compaction treats disk space as scarce when fewer than this many bytes are free, or when the store exceeds
+/// a percentage of its quota.
 const SCARCE_FREE_BYTES: u64 = 1 << 30;
 const SCARCE_QUOTA_PERCENT: u64 = 80;
 /// The free disk space that compaction leaves to flushes and the log, but at most half of all free space.
@@ -43,8 +43,8 @@ const IDLE: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(250);
 /// The longest pause before a step that ran out of space is repeated.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// The maximum number of tables that one compaction turn moves out of oversized levels. One compaction of level 0 adds
-/// about as many tables.
+/// The maximum number of tables that one compaction turn moves out of oversized levels. One compaction of
+/// level 0 adds about as many tables.
 const MOVES_PER_TURN: usize = 10;
 
 /// A function that returns the free disk space in bytes.
@@ -102,7 +102,8 @@ impl Compactor {
         self.shared.garbage_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the compaction thread's last round skipped a compaction of LSM level 0 for lack of disk space.
+    /// Returns whether the compaction thread's last round skipped a compaction of LSM level 0 for lack of
+    /// disk space.
     pub(super) fn lacks_space(&self) -> bool {
         self.shared.lacks_space.load(Ordering::Relaxed)
     }
@@ -164,8 +165,9 @@ struct Worker {
     backoff: Option<Backoff>,
 }
 
-/// The pause after a step has run out of space. Each attempt fills the disk for a while, so it is not repeated until more
-/// space is free or the delay has passed. Smaller steps still run, because they may free the space.
+/// The pause after a step has run out of space. Each attempt fills the disk for a while, so it is not
+/// repeated until more space is free or the delay has passed. Smaller steps still run, because they may free
+/// the space.
 #[derive(Clone, Copy)]
 struct Backoff {
     input_bytes: u64,
@@ -285,8 +287,8 @@ impl Worker {
         }
     }
 
-    /// Measures the garbage of new tables. The next flush cancels an exact measurement, because the flushed tables may
-    /// need compaction.
+    /// Measures the garbage of new tables. The next flush cancels an exact measurement, because the flushed
+    /// tables may need compaction.
     fn measure_garbage(&mut self, precision: Precision) -> Result<(), RowStoreError> {
         let shared = &self.shared;
         let is_cancelled =
@@ -298,8 +300,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Drops the tables that lie within `span`, which needs no free disk space. Tombstones stay, or the rows that they
-    /// delete would come back.
+    /// Drops the tables that lie within `span`, which needs no free disk space. Tombstones stay, or the rows
+    /// that they delete would come back.
     fn drop_tables(&self, span: &KeySpan) -> Result<(), RowStoreError> {
         let is_dropped = |table: &Arc<Table>| span.contains_table(table) && table.tombstone_count() == 0;
         let keep = |table: &Arc<Table>| if is_dropped(table) { Run::new() } else { vec![Arc::clone(table)] };
@@ -311,8 +313,8 @@ impl Worker {
             .map_err(self.generation.failed("compact"))
     }
 
-    /// Returns every first byte that a key in the tables may have. Each such byte identifies a section, which is
-    /// compacted on its own.
+    /// Returns every first byte that a key in the tables may have. Each such byte identifies a section, which
+    /// is compacted on its own.
     fn sections(&self) -> BTreeSet<u8> {
         self.tree.current().tables().flat_map(|table| min_key(table)[0]..=max_key(table)[0]).collect()
     }

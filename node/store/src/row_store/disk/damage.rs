@@ -1,5 +1,5 @@
-//! Damage: files that are corrupt or unreadable, as opposed to failures of the environment such as a lack of permissions or
-//! file descriptors.
+//! Damage: files that are corrupt or unreadable, as opposed to failures of the environment such as a lack of
+//! permissions or file descriptors.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -73,8 +73,8 @@ fn is_malformed(error: &io::Error) -> bool {
     matches!(error.kind(), InvalidData | InvalidInput | Other | UnexpectedEof)
 }
 
-/// Compares a table file with the checksum from the manifest, which covers every byte. `after_read` gets the size of each
-/// read, and may pause or fail.
+/// Compares a table file with the checksum from the manifest, which covers every byte. `after_read` gets the
+/// size of each read, and may pause or fail.
 pub(super) fn verify_table(
     path: &Path,
     checksum: u128,
@@ -88,7 +88,8 @@ pub(super) fn verify_table(
     if found == checksum { Ok(()) } else { Err(Damage::error(path, "its checksum does not match").into()) }
 }
 
-/// Opens a file for direct I/O. The page cache would hide damage on the disk, and filling it would evict useful pages.
+/// Opens a file for direct I/O. The page cache would hide damage on the disk, and filling it would evict
+/// useful pages.
 fn open_uncached(path: &Path) -> io::Result<File> {
     let mut options = fs::OpenOptions::new();
     #[cfg(target_os = "linux")]

@@ -7,12 +7,12 @@
 //! keyspaces/ID            the keyspace `rows-N`, which holds the rows
 //! ```
 //!
-//! Released builds install each snapshot into a new keyspace and then change the pointer. This build stays in one keyspace. It
-//! uses fjall only at startup, to create the layout or to find that keyspace.
+//! Released builds install each snapshot into a new keyspace and then change the pointer. This build stays in
+//! one keyspace. It uses fjall only at startup, to create the layout or to find that keyspace.
 //!
-//! fjall deletes every keyspace that has no name in the catalog, and released builds can lose the name of the current rows
-//! (see [`catalog`](super::catalog)). So unnamed keyspaces are quarantined before fjall sees the directory, and are deleted only
-//! after the current rows have been found.
+//! fjall deletes every keyspace that has no name in the catalog, and released builds can lose the name of the
+//! current rows (see [`catalog`](super::catalog)). So unnamed keyspaces are quarantined before fjall sees the
+//! directory, and are deleted only after the current rows have been found.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -37,16 +37,17 @@ const ROWS_PREFIX: &str = "rows-";
 const CATALOG_ID: KeyspaceId = 0;
 const LOCK_FILE: &str = "lock";
 const VERSION_FILE: &str = "version";
-/// The name prefix of a quarantined keyspace directory, which has been moved out of [`KEYSPACES`] so that fjall cannot
-/// delete it.
+/// The name prefix of a quarantined keyspace directory, which has been moved out of [`KEYSPACES`] so that
+/// fjall cannot delete it.
 const QUARANTINE_PREFIX: &str = "quarantined-";
-/// The name of the file that marks a directory as being initialised. fjall cannot open a half-initialised directory,
-/// which never contains data.
+/// The name of the file that marks a directory as being initialised. fjall cannot open a half-initialised
+/// directory, which never contains data.
 const INITIALISING_MARKER: &str = "being-made";
-/// The name of a directory that file systems create in their root directory, and that is not part of the row store.
+/// The name of a directory that file systems create in their root directory, and that is not part of the row
+/// store.
 const LOST_AND_FOUND: &str = "lost+found";
-/// The names of the subdirectory that holds the replacement of a damaged row store: while it is written, while the damaged
-/// files are deleted, and while its files move into their place.
+/// The names of the subdirectory that holds the replacement of a damaged row store: while it is written,
+/// while the damaged files are deleted, and while its files move into their place.
 pub(super) const REBUILD_STAGES: [&str; 3] = ["rebuild-staged", "rebuild-complete", "rebuild-moving"];
 const MEMTABLE_BYTES: u64 = 1 << 20;
 const JOURNAL_BYTES: u64 = 64 << 20;
@@ -57,7 +58,8 @@ pub(super) struct LockedKeyspace {
     _lock: Lock,
 }
 
-/// Finds the keyspace with the current rows, and deletes all other rows. Initialises a missing or empty directory.
+/// Finds the keyspace with the current rows, and deletes all other rows. Initialises a missing or empty
+/// directory.
 pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
     finish_rebuild(directory)?;
     if begin_initialisation(directory)? {
@@ -111,8 +113,8 @@ pub(super) fn commit_rebuild(directory: &Path) -> io::Result<()> {
     fs::rename(staged, complete)
 }
 
-/// Completes a committed rebuild, or deletes an uncommitted one. Every step can be repeated after a crash. The directory itself
-/// is not renamed, because it may be a mount point.
+/// Completes a committed rebuild, or deletes an uncommitted one. Every step can be repeated after a crash.
+/// The directory itself is not renamed, because it may be a mount point.
 fn finish_rebuild(directory: &Path) -> io::Result<()> {
     let [staged, complete, moving] = REBUILD_STAGES.map(|name| directory.join(name));
     if staged.try_exists()? {
@@ -161,9 +163,9 @@ fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
     let number = pointer.get(POINTER_KEY)?.map(|value| parse_pointer(&value)).transpose()?;
     let numbers: BTreeSet<u64> =
         database.list_keyspace_names().iter().filter_map(|name| rows_number(name)).collect();
-    // A power failure can tear the journal block with the pointer to the current keyspace, leaving an older number or
-    // none. Keyspace numbers only grow, and old rows are deleted only after the pointer has changed, so the first
-    // existing keyspace from that number on holds the current rows.
+    // A power failure can tear the journal block with the pointer to the current keyspace, leaving an older
+    // number or none. Keyspace numbers only grow, and old rows are deleted only after the pointer has
+    // changed, so the first existing keyspace from that number on holds the current rows.
     let current = numbers.range(number.unwrap_or(0)..).next().copied();
     let id = |number: u64| database.keyspace(&rows_name(number), keyspace_options).map(|rows| rows.id());
     Ok(Keyspaces {
@@ -187,8 +189,8 @@ fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
         let path = keyspace_path(directory, id);
         if catalog.is_named(id)? && path.join(POINTER_FILE).try_exists()? {
             pointer::verify(&path)?;
-            // A killed process may have renamed the pointer without syncing it. Opening the keyspace deletes the tables of the
-            // previous manifest, which a power failure must not bring back.
+            // A killed process may have renamed the pointer without syncing it. Opening the keyspace deletes
+            // the tables of the previous manifest, which a power failure must not bring back.
             sync_directory(&path)?;
         } else {
             quarantine(directory, id)?;
@@ -197,7 +199,8 @@ fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
     Ok(())
 }
 
-/// Looks for the keyspace `rows-N` with this number among the quarantined keyspaces, and restores it if it is there.
+/// Looks for the keyspace `rows-N` with this number among the quarantined keyspaces, and restores it if it is
+/// there.
 fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjall::Result<bool> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
@@ -209,8 +212,8 @@ fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjal
             candidates.push((numbers.iter().all(|&other| other <= number), id));
         }
     }
-    // A keyspace ID that was also named `rows-N` with a higher N probably holds a later, unfinished snapshot. Among the
-    // other candidates, the highest ID is the newest.
+    // A keyspace ID that was also named `rows-N` with a higher N probably holds a later, unfinished snapshot.
+    // Among the other candidates, the highest ID is the newest.
     let Some((_, id)) = candidates.into_iter().max() else { return Ok(false) };
     pointer::verify(&quarantine_path(directory, id))?;
     catalog.restore(id, &rows_name(number), pointer_id)?;
@@ -220,8 +223,8 @@ fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjal
     Ok(true)
 }
 
-/// Moves the quarantined keyspaces that have a name back, and fails with the file that they lack. It may be missing only for a
-/// while.
+/// Moves the quarantined keyspaces that have a name back, and fails with the file that they lack. It may be
+/// missing only for a while.
 fn restore_named(directory: &Path) -> fjall::Result<()> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
@@ -242,8 +245,8 @@ fn restore_named(directory: &Path) -> fjall::Result<()> {
 fn quarantine(directory: &Path, id: KeyspaceId) -> io::Result<()> {
     let target = quarantine_path(directory, id);
     if target.try_exists()? {
-        // An interrupted start left this quarantined directory behind, and a released build has reused its keyspace ID
-        // since.
+        // An interrupted start left this quarantined directory behind, and a released build has reused its
+        // keyspace ID since.
         fs::remove_dir_all(&target)?;
     }
     fs::rename(keyspace_path(directory, id), target)
@@ -263,8 +266,8 @@ fn begin_initialisation(directory: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Removes the initialisation marker durably. If the marker came back after a power failure, the next start would
-/// delete all data.
+/// Removes the initialisation marker durably. If the marker came back after a power failure, the next start
+/// would delete all data.
 fn end_initialisation(directory: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     sync(&directory.join(KEYSPACES))?;
     fs::remove_file(directory.join(INITIALISING_MARKER))?;
@@ -278,8 +281,8 @@ pub(super) fn open_database(directory: &Path) -> fjall::Result<Database> {
 
 /// Returns the keyspace options that a released build reads from fjall's catalog after a rollback.
 pub(super) fn keyspace_options() -> KeyspaceCreateOptions {
-    // Released builds of Balsa compact on their own thread, so this compaction strategy leaves the fjall library's
-    // workers almost nothing to do.
+    // Released builds of Balsa compact on their own thread, so this compaction strategy leaves the fjall
+    // library's workers almost nothing to do.
     let strategy = Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(1 << 40);
     KeyspaceCreateOptions::default()
         .max_memtable_size(MEMTABLE_BYTES)
@@ -347,7 +350,8 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // Unlock explicitly: closing the file is not enough while a child process that is being spawned shares it.
+        // Unlock explicitly: closing the file is not enough while a child process that is being spawned
+        // shares it.
         let _ = self.0.unlock();
     }
 }

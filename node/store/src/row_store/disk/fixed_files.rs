@@ -1,7 +1,7 @@
 //! The files that only a start reads: fjall's version, journal and catalog, and the keyspace `pointer`.
 //!
-//! They have a few kilobytes, and never change while the row store is open. The scrub therefore compares them with a copy in
-//! memory, and writes them again if they differ.
+//! They have a few kilobytes, and never change while the row store is open. The scrub therefore compares them
+//! with a copy in memory, and writes them again if they differ.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -55,7 +55,8 @@ impl FixedFiles {
     /// Writes every file again that is unreadable or has changed.
     pub(super) fn scrub(&self) -> io::Result<()> {
         for (path, content) in &self.files {
-            // Without the rows, the whole volume is probably unavailable, and its mount point must stay empty.
+            // Without the rows, the whole volume is probably unavailable, and its mount point must stay
+            // empty.
             if Content::read(path).is_ok_and(|found| found == *content) || !self.rows.try_exists()? {
                 continue;
             }

@@ -1,7 +1,8 @@
 //! Estimates of the disk space that compaction can reclaim.
 //!
-//! A tombstone takes a few bytes, but the row that it hides may take a megabyte. So the size of a level says nothing about
-//! its garbage. This module looks up the rows that a table hides, and remembers their size by key range.
+//! A tombstone takes a few bytes, but the row that it hides may take a megabyte. So the size of a level says
+//! nothing about its garbage. This module looks up the rows that a table hides, and remembers their size by
+//! key range.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -11,14 +12,15 @@ use lsm_tree::{Slice, Table, TableId};
 use super::table_writer::ROW_OVERHEAD_BYTES;
 use super::version::{KeySpan, LAST_LEVEL, Run, Version, min_key, newest_row, scan_table, total_bytes};
 
-/// A table's garbage is measured in this many chunks, plus one for each table of the last level that it overlaps.
+/// A table's garbage is measured in this many chunks, plus one for each table of the last level that it
+/// overlaps.
 const CHUNKS: u64 = 64;
 
 /// How a table's garbage is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precision {
-    /// Estimates garbage by looking up one row per chunk of a table. This can miss a few large rows among many small
-    /// ones.
+    /// Estimates garbage by looking up one row per chunk of a table. This can miss a few large rows among
+    /// many small ones.
     Sampled,
     /// Measures garbage by looking up every row of a table.
     Exact,
@@ -43,8 +45,8 @@ struct Chunk {
 }
 
 impl Garbage {
-    /// Measures the garbage of the tables that have not been measured with this precision, until `is_cancelled` returns
-    /// true.
+    /// Measures the garbage of the tables that have not been measured with this precision, until
+    /// `is_cancelled` returns true.
     pub(super) fn measure(
         &mut self,
         version: &Version,
@@ -99,15 +101,15 @@ impl Garbage {
     }
 }
 
-/// Returns the garbage within a table of the LSM tree's last level. Only earlier releases of Balsa leave tombstones in
-/// that level.
+/// Returns the garbage within a table of the LSM tree's last level. Only earlier releases of Balsa leave
+/// tombstones in that level.
 pub(super) fn within(table: &Table) -> u64 {
     // A deleted row counts twice as garbage: once for the row and once for its tombstone.
     row_bytes(table) * (2 * table.tombstone_count()).min(table.metadata.item_count)
 }
 
-/// Returns whether a table can make much more than its own size obsolete in deeper levels. Otherwise, the size limit of
-/// its level bounds its garbage.
+/// Returns whether a table can make much more than its own size obsolete in deeper levels. Otherwise, the
+/// size limit of its level bounds its garbage.
 fn may_hide_much(table: &Table, last_level: &Run) -> bool {
     let below = KeySpan::of(table).tables_in(last_level);
     let rows_below: u64 = below.iter().map(|table| table.metadata.item_count).sum();

@@ -1,5 +1,5 @@
-//! Generations. All versions of the tree between two repairs or snapshot installations form a generation. Facts about their
-//! rows are kept here, so that they never apply to later rows.
+//! Generations. All versions of the tree between two repairs or snapshot installations form a generation.
+//! Facts about their rows are kept here, so that they never apply to later rows.
 
 use parking_lot::Mutex;
 use std::fs;
@@ -13,7 +13,8 @@ use super::damage::Damage;
 use super::failed;
 use crate::error::RowStoreError;
 
-/// The file in the keyspace that holds the name of a damaged table. The next start verifies that table before it serves reads.
+/// The file in the keyspace that holds the name of a damaged table. The next start verifies that table before
+/// it serves reads.
 const SUSPECT_FILE: &str = "suspect";
 
 /// The state that the versions of one generation share.
@@ -43,7 +44,8 @@ impl Generation {
         self.damage.get().map(|(path, _)| path.as_path())
     }
 
-    /// Returns a function that converts an error of the operation `call`, and records the damage that it reports.
+    /// Returns a function that converts an error of the operation `call`, and records the damage that it
+    /// reports.
     pub(super) fn failed(&self, call: &'static str) -> impl Fn(lsm_tree::Error) -> RowStoreError {
         move |error| {
             if let lsm_tree::Error::Io(error) = &error

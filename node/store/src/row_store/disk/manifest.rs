@@ -1,7 +1,8 @@
 //! The manifest: the file that lists the tables of each level.
 //!
-//! The format is that of `lsm-tree` 3, which reads the manifest at each start. A keyspace has a manifest `vN` and a
-//! [pointer file](super::pointer). Renaming a new pointer over the old one is the commit point of every change.
+//! The format is that of `lsm-tree` 3, which reads the manifest at each start. A keyspace has a manifest `vN`
+//! and a [pointer file](super::pointer). Renaming a new pointer over the old one is the commit point of every
+//! change.
 
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read, Write};
@@ -19,7 +20,8 @@ const FORMAT_VERSION: u8 = 3;
 const TREE_TYPE_STANDARD: u8 = 0;
 const LEVEL_COUNT: u8 = LAST_LEVEL as u8 + 1;
 
-/// A manifest and its pointer file that are written, but not committed. Dropping this value removes both files.
+/// A manifest and its pointer file that are written, but not committed. Dropping this value removes both
+/// files.
 pub(super) struct PendingManifest {
     id: u64,
     keyspace: PathBuf,
@@ -28,8 +30,8 @@ pub(super) struct PendingManifest {
 }
 
 impl PendingManifest {
-    /// Writes the manifest for a version of the tree. This allocates all the disk space that committing the manifest
-    /// needs.
+    /// Writes the manifest for a version of the tree. This allocates all the disk space that committing the
+    /// manifest needs.
     pub(super) fn write(version: &Version) -> io::Result<Self> {
         let id = version.files().next_manifest_id();
         let manifest = encode(version)?;
@@ -46,8 +48,8 @@ impl PendingManifest {
 
     /// Makes this the current manifest, durably, and returns its ID.
     ///
-    /// `on_visible` runs as soon as a restart may find the new manifest. An error after that point is never reported as a full
-    /// disk, because the caller must not assume that nothing has changed.
+    /// `on_visible` runs as soon as a restart may find the new manifest. An error after that point is never
+    /// reported as a full disk, because the caller must not assume that nothing has changed.
     pub(super) fn commit(mut self, on_visible: impl FnOnce()) -> io::Result<u64> {
         self.files.iter().try_for_each(File::sync_all)?;
         sync_directory(&self.keyspace)?;
@@ -59,8 +61,8 @@ impl PendingManifest {
         Ok(self.id)
     }
 
-    /// Returns the paths of the uncommitted manifest and pointer file. Both names start with `v`, so `lsm-tree` removes
-    /// the files at the next start if the process is killed.
+    /// Returns the paths of the uncommitted manifest and pointer file. Both names start with `v`, so
+    /// `lsm-tree` removes the files at the next start if the process is killed.
     fn paths(&self) -> [PathBuf; 2] {
         let manifest = manifest_path(&self.keyspace, self.id);
         [manifest.clone(), manifest.with_extension(POINTER_FILE)]
@@ -82,7 +84,8 @@ pub(super) fn remove(files: &TableFiles, id: u64) {
     let _ = fs::remove_file(manifest_path(files.keyspace(), id));
 }
 
-/// Verifies a keyspace's manifest and all its tables. This names the damaged file of a keyspace that `lsm-tree` cannot open.
+/// Verifies a keyspace's manifest and all its tables. This names the damaged file of a keyspace that
+/// `lsm-tree` cannot open.
 pub(super) fn verify_all(keyspace: &Path) -> lsm_tree::Result<()> {
     let path = pointer::verify(keyspace)?;
     let archive = sfa::Reader::new(&path)?;

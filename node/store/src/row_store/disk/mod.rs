@@ -1,8 +1,9 @@
 //! The production [`RowStore`]: a leveled LSM tree without a memtable or a journal.
 //!
-//! The `lsm-tree` crate writes and reads the tables (SSTables). This module decides which tables exist, and records them in a
-//! manifest. Every change, whether a flush, a compaction or a snapshot, writes new tables and then replaces the manifest
-//! atomically. A change that fails, for example on a full disk, deletes its tables and can be retried.
+//! The `lsm-tree` crate writes and reads the tables (SSTables). This module decides which tables exist, and
+//! records them in a manifest. Every change, whether a flush, a compaction or a snapshot, writes new tables
+//! and then replaces the manifest atomically. A change that fails, for example on a full disk, deletes its
+//! tables and can be retried.
 //!
 //! The directory is also a valid fjall database, so released builds can open it after a rollback.
 //! `docs/internals/decisions/0001-state-engine.md` explains the design.
@@ -93,8 +94,8 @@ impl DiskRows {
         Self::open_with_table_bytes(directory, TABLE_BYTES)
     }
 
-    /// Opens the row store with a custom table size, which also scales every threshold of compaction. With small
-    /// tables, a test reaches all levels of the tree with little data.
+    /// Opens the row store with a custom table size, which also scales every threshold of compaction. With
+    /// small tables, a test reaches all levels of the tree with little data.
     pub fn open_with_table_bytes(directory: &Path, table_bytes: u64) -> Result<Self, RowStoreError> {
         let disk = directory.to_owned();
         Self::open_on(directory, table_bytes, Arc::new(move || free_bytes(&disk)))
@@ -130,8 +131,8 @@ impl DiskRows {
             .map_err(failed("verify"))
     }
 
-    /// Sets the row store's size limit in bytes. Near the limit, compaction reclaims space more eagerly. Default: no
-    /// limit.
+    /// Sets the row store's size limit in bytes. Near the limit, compaction reclaims space more eagerly.
+    /// Default: no limit.
     pub fn set_quota(&self, bytes: u64) {
         self.compactor.set_quota(bytes);
     }
@@ -177,7 +178,8 @@ impl RowStore for DiskRows {
         Ok(())
     }
 
-    /// Only reports a failure of the compaction thread: ingested rows are already durable, so there is nothing to sync.
+    /// Only reports a failure of the compaction thread: ingested rows are already durable, so there is
+    /// nothing to sync.
     fn persist(&self) -> Result<(), RowStoreError> {
         self.compactor.check()
     }
@@ -256,16 +258,17 @@ impl RowSnapshot for DiskSnapshot {
     }
 }
 
-/// Copies a small value out of its table file block. A slice would keep the whole block in memory, and the block may
-/// end with a large value.
+/// Copies a small value out of its table file block. A slice would keep the whole block in memory, and the
+/// block may end with a large value.
 fn detach(value: Slice) -> Bytes {
     if value.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&value) } else { value.into() }
 }
 
-/// A staged set of rows that will replace all current rows. Its manifest is written along with its tables, so that
-/// finishing the replacement needs no free disk space.
+/// A staged set of rows that will replace all current rows. Its manifest is written along with its tables, so
+/// that finishing the replacement needs no free disk space.
 struct DiskReplacement {
-    // The fields are dropped in this order, so that the staged files are removed while the directory is still locked.
+    // The fields are dropped in this order, so that the staged files are removed while the directory is still
+    // locked.
     manifest: PendingManifest,
     image: Version,
     tree: Arc<Tree>,
@@ -296,8 +299,8 @@ impl Replacement for DiskReplacement {
     }
 }
 
-/// Returns the free space on the disk of a directory, in bytes. An unavailable volume counts as full, so that flushes and
-/// compaction wait for it.
+/// Returns the free space on the disk of a directory, in bytes. An unavailable volume counts as full, so that
+/// flushes and compaction wait for it.
 fn free_bytes(directory: &Path) -> Result<u64, RowStoreError> {
     let stat = rustix::fs::statvfs(directory).map_err(|error| RowStoreError {
         call: "determine the free disk space",

@@ -1,7 +1,7 @@
 //! The compaction policy: chooses the next [`Step`] within one section (the keys with the same first byte).
 //!
-//! Compaction is leveled, with dynamic level sizes: the last level holds most of the data, and each level above it may
-//! hold an eighth of the next. A step has one of three reasons:
+//! Compaction is leveled, with dynamic level sizes: the last level holds most of the data, and each level
+//! above it may hold an eighth of the next. A step has one of three reasons:
 //!
 //! - Level 0 has too many tables, which slows down reads.
 //! - A level exceeds its size.
@@ -23,8 +23,8 @@ const LEVEL_RATIO: u64 = 8;
 const LEVEL_0_RATIO: u64 = 4;
 /// A compaction step takes at most this many full tables from each level.
 const STEP_TABLES: u64 = 10;
-/// A table file below this fraction of the usual size is merged with its neighbour when compaction rewrites the
-/// neighbour.
+/// A table file below this fraction of the usual size is merged with its neighbour when compaction rewrites
+/// the neighbour.
 const SMALL_DIVISOR: u64 = 4;
 /// Garbage below this fraction of a table does not justify a compaction step.
 const NEGLIGIBLE_DIVISOR: u64 = 256;
@@ -46,8 +46,8 @@ pub(super) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans to merge the level 0 tables of this section (the keys with the same first byte), if there are enough such
-    /// tables.
+    /// Plans to merge the level 0 tables of this section (the keys with the same first byte), if there are
+    /// enough such tables.
     pub(super) fn level_0(&self) -> Plan {
         let tables: Vec<_> =
             self.version.level_0().iter().flat_map(|run| self.section.tables_in(run)).collect();
@@ -57,11 +57,12 @@ impl Planner<'_> {
         let reach = (LEVEL_0_RATIO * total_bytes(tables.iter().copied()))
             .clamp(self.small_bytes(), LEVEL_RATIO * self.table_bytes());
         let deepest = (1..=LAST_LEVEL).rfind(|&level| self.capacity(level) <= reach).unwrap_or(1);
-        // If level 0 has too much data for one compaction step, start at the oldest table, so that newer tables cannot
-        // starve it.
+        // If level 0 has too much data for one compaction step, start at the oldest table, so that newer
+        // tables cannot starve it.
         let oldest = tables.last().expect("level 0 has tables");
         let from_oldest = self.within_section(KeySpan { start: min_key(oldest).clone(), end: None });
-        // Shallower LSM levels are smaller, so on a nearly full disk level 0 is merged into one of them instead.
+        // Shallower LSM levels are smaller, so on a nearly full disk level 0 is merged into one of them
+        // instead.
         self.first_that_fits((1..=deepest).rev().map(|level| {
             let whole = self.step(self.section.clone(), 0, level);
             if whole.span.end == self.section.end { whole } else { self.step(from_oldest.clone(), 0, level) }
@@ -107,8 +108,8 @@ impl Planner<'_> {
         self.first_that_fits(step.into_iter().filter(|step| step.input_bytes() > 0))
     }
 
-    /// Divides this section (the keys with the same first byte) into one key range for each of its tables in the last
-    /// level.
+    /// Divides this section (the keys with the same first byte) into one key range for each of its tables in
+    /// the last level.
     fn last_level_spans(&self) -> Vec<KeySpan> {
         let mut spans = vec![self.section.clone()];
         for table in self.section.tables_in(self.version.level(LAST_LEVEL)).iter().skip(1) {
@@ -120,8 +121,8 @@ impl Planner<'_> {
         spans
     }
 
-    /// Returns the key ranges of the last level with enough garbage to be worth compacting. Adjacent ranges are joined
-    /// up to the size of one compaction step.
+    /// Returns the key ranges of the last level with enough garbage to be worth compacting. Adjacent ranges
+    /// are joined up to the size of one compaction step.
     fn spans_with_garbage(&self, percent: u64) -> Vec<KeySpan> {
         let last_level = self.version.level(LAST_LEVEL);
         let mut spans: Vec<KeySpan> = Vec::new();
@@ -147,8 +148,9 @@ impl Planner<'_> {
         spans
     }
 
-    /// Builds the compaction step that moves `span` from `first_level` and all levels below it into `target_level`. To
-    /// stay within the step's size budget, it shortens the span and leaves out the newest runs of level 0.
+    /// Builds the compaction step that moves `span` from `first_level` and all levels below it into
+    /// `target_level`. To stay within the step's size budget, it shortens the span and leaves out the newest
+    /// runs of level 0.
     fn step(&self, mut span: KeySpan, first_level: usize, target_level: usize) -> Step {
         let levels = &self.version.deeper()[first_level.max(1) - 1..target_level];
         for run in levels {
@@ -191,7 +193,8 @@ impl Planner<'_> {
         plan
     }
 
-    /// Adds the adjacent tables of the target level if they are small, so that small tables do not accumulate.
+    /// Adds the adjacent tables of the target level if they are small, so that small tables do not
+    /// accumulate.
     fn with_small_neighbours(&self, mut step: Step) -> Step {
         let level = self.version.level(step.target_level);
         let is_small = |index: usize| {
@@ -224,7 +227,8 @@ impl Planner<'_> {
         KeySpan { start: span.start.max(self.section.start.clone()), end }
     }
 
-    /// Returns the size that this section (the keys with the same first byte) may have in a level of the LSM tree.
+    /// Returns the size that this section (the keys with the same first byte) may have in a level of the LSM
+    /// tree.
     fn capacity(&self, level: usize) -> u64 {
         let last = total_bytes(self.section.tables_in(self.version.level(LAST_LEVEL)));
         (level..LAST_LEVEL).fold(last, |bytes, _| bytes / LEVEL_RATIO)

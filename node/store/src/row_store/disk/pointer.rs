@@ -20,8 +20,8 @@ pub(super) fn encode(id: u64, manifest: &[u8]) -> Vec<u8> {
 
 /// Verifies the checksum of a keyspace's manifest, and returns the manifest's path.
 ///
-/// `lsm-tree` does not verify the checksum. A flipped bit could move a table to another level and bring old values back
-/// (hazards 28 and 39).
+/// `lsm-tree` does not verify the checksum. A flipped bit could move a table to another level and bring old
+/// values back (hazards 28 and 39).
 pub(super) fn verify(keyspace: &Path) -> lsm_tree::Result<PathBuf> {
     let path = keyspace.join(POINTER_FILE);
     let pointer = fs::read(&path).map_err(blame(&path))?;

@@ -1,7 +1,8 @@
 //! Repair of a row store that is too damaged to open.
 //!
 //! A snapshot is staged as a complete row store in a subdirectory, which then replaces all other files
-//! ([`directory::commit_rebuild`]). Until then the damaged files stay where they are, and every start and recheck tries them again.
+//! ([`directory::commit_rebuild`]). Until then the damaged files stay where they are, and every start and
+//! recheck tries them again.
 
 use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
@@ -13,8 +14,8 @@ use super::{DiskOptions, DiskRows, directory, failed, free_bytes};
 use crate::error::{FailureKind, RowStoreError};
 use crate::row_store::{Change, Replacement, RowIter, RowSnapshot, RowStore};
 
-/// Opens the row store of a running node. If its files are too damaged for that, returns a row store that reports the damage
-/// and fails every read until its rows are replaced, or its files can be opened after all.
+/// Opens the row store of a running node. If its files are too damaged for that, returns a row store that
+/// reports the damage and fails every read until its rows are replaced, or its files can be opened after all.
 pub fn open_or_rebuild(directory: &Path, options: DiskOptions) -> Result<Arc<dyn RowStore>, RowStoreError> {
     match DiskRows::open_with(directory, options) {
         Ok(rows) => Ok(Arc::new(rows)),

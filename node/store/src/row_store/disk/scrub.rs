@@ -1,8 +1,8 @@
-//! The scrub: a thread that verifies every file of the row store, so that damage in rarely read data is found while other
-//! members still have a good copy.
+//! The scrub: a thread that verifies every file of the row store, so that damage in rarely read data is found
+//! while other members still have a good copy.
 //!
-//! A pass starts when the store opens, and then twice per interval. It is paced to take a quarter of the interval, so damage
-//! is found within one interval of when it occurs.
+//! A pass starts when the store opens, and then twice per interval. It is paced to take a quarter of the
+//! interval, so damage is found within one interval of when it occurs.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};

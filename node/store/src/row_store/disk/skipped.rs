@@ -1,7 +1,8 @@
 //! Read-triggered compaction: finds the tombstones that slow down scans.
 //!
-//! A few thousand deleted keys may take too little space to be compacted, yet every scan of their range has to skip them.
-//! Sampling the skipped tombstones finds a range in proportion to the time that scans waste on it.
+//! A few thousand deleted keys may take too little space to be compacted, yet every scan of their range has
+//! to skip them. Sampling the skipped tombstones finds a range in proportion to the time that scans waste on
+//! it.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,8 +25,8 @@ impl SkippedTombstones {
         }
     }
 
-    /// Returns a key near which scans skip many tombstones, if one was sampled since the last call. The range around
-    /// that key is worth compacting.
+    /// Returns a key near which scans skip many tombstones, if one was sampled since the last call. The range
+    /// around that key is worth compacting.
     pub(super) fn take_sample(&self) -> Option<Slice> {
         self.sample.lock().take()
     }

@@ -1,7 +1,7 @@
 //! One step of compaction: moves the rows of a key span from upper levels into a target level.
 //!
-//! A step may take only part of an upper table, and writes the rest back as a smaller table. So its size is bounded even if
-//! that table spans the whole store, as a table of scattered tombstones does.
+//! A step may take only part of an upper table, and writes the rest back as a smaller table. So its size is
+//! bounded even if that table spans the whole store, as a table of scattered tombstones does.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -18,13 +18,14 @@ type Rows<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
 
 /// The input of a compaction step.
 ///
-/// Invariant: within `span`, every run between the first of `upper` and the target level contributes all its tables.
-/// Otherwise, a row would move below an older row of the same key.
+/// Invariant: within `span`, every run between the first of `upper` and the target level contributes all its
+/// tables. Otherwise, a row would move below an older row of the same key.
 pub(super) struct Step {
     pub(super) span: KeySpan,
     /// The tables whose rows within `span` move down to the target level, grouped by sorted run.
     pub(super) upper: Vec<Run>,
-    /// Consecutive tables of the target level, including all that overlap `span`. They are rewritten completely.
+    /// Consecutive tables of the target level, including all that overlap `span`. They are rewritten
+    /// completely.
     pub(super) target: Run,
     pub(super) target_level: usize,
 }
@@ -34,9 +35,9 @@ impl Step {
         total_bytes(self.inputs())
     }
 
-    /// Runs the compaction step and commits the result. If it needs more than `space_bytes`, it fails as on a full
-    /// disk. If `is_cancelled` returns true, it fails with [`ErrorKind::Interrupted`]. In both cases the tree is
-    /// unchanged.
+    /// Runs the compaction step and commits the result. If it needs more than `space_bytes`, it fails as on a
+    /// full disk. If `is_cancelled` returns true, it fails with [`ErrorKind::Interrupted`]. In both cases the
+    /// tree is unchanged.
     pub(super) fn run(
         &self,
         tree: &Tree,
@@ -111,8 +112,8 @@ fn select<'a>(rows: Rows<'a>, mut keep: impl FnMut(&InternalValue) -> bool + 'a)
     Box::new(rows.filter(move |row| row.as_ref().map_or(true, &mut keep)))
 }
 
-/// Keeps the first row of each key, which is the newest. A read snapshot never needs the older rows, because it keeps
-/// its own tables alive.
+/// Keeps the first row of each key, which is the newest. A read snapshot never needs the older rows, because
+/// it keeps its own tables alive.
 fn newest_only(rows: Rows<'_>) -> Rows<'_> {
     let mut previous: Option<Slice> = None;
     select(rows, move |row| previous.replace(row.key.user_key.clone()).as_ref() != Some(&row.key.user_key))

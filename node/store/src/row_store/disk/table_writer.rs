@@ -20,8 +20,8 @@ const BLOCK_BYTES: u32 = 4 << 10;
 const BLOOM_BITS_PER_KEY: f32 = 10.0;
 /// The approximate size of a row in a table, apart from its key and value.
 pub(super) const ROW_OVERHEAD_BYTES: u64 = 8;
-/// A table is synced in pieces of this size while it is written. One sync of the whole table would delay the next sync of
-/// the Raft log, and with it every client's write.
+/// A table is synced in pieces of this size while it is written. One sync of the whole table would delay the
+/// next sync of the Raft log, and with it every client's write.
 const SYNC_BYTES: u64 = 512 << 10;
 
 /// The state that all tables of a tree share.
@@ -74,14 +74,16 @@ impl TableFiles {
         self.next_manifest_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Opens a table that has just been written, and for which `lsm-tree` has computed the checksum `written`.
+    /// Opens a table that has just been written, and for which `lsm-tree` has computed the checksum
+    /// `written`.
     ///
-    /// After a short write, `lsm-tree` hashes the rest of the buffer twice. The checksum therefore comes from the file itself,
-    /// which is still in the page cache.
+    /// After a short write, `lsm-tree` hashes the rest of the buffer twice. The checksum therefore comes from
+    /// the file itself, which is still in the page cache.
     fn open_written(&self, path: &Path, written: Checksum) -> lsm_tree::Result<Table> {
         let checksum = Checksum::from_raw(hash(File::open(path)?, &mut |_| Ok(()))?);
         let (cache, descriptors) = (Arc::clone(&self.cache), self.descriptors.clone());
-        // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the data.
+        // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the
+        // data.
         let table =
             Table::recover(path.to_owned(), checksum, 0, self.tree_id, cache, descriptors, false, false)?;
         if checksum != written {
@@ -92,10 +94,11 @@ impl TableFiles {
     }
 }
 
-/// Writes rows in ascending order to as many tables as they need. All keys in a table have the same first byte
-/// (section).
+/// Writes rows in ascending order to as many tables as they need. All keys in a table have the same first
+/// byte (section).
 ///
-/// The tables are durable but marked as deleted, so they disappear unless a manifest that lists them is committed.
+/// The tables are durable but marked as deleted, so they disappear unless a manifest that lists them is
+/// committed.
 pub(super) struct TableWriter<'a> {
     files: &'a TableFiles,
     /// The disk space left for the table files that this writer has yet to write.
@@ -185,8 +188,8 @@ impl OpenTable {
         Ok(Self { writer, file, path, row_bytes: 0, unsynced_bytes: 0, next_sync: Instant::now() })
     }
 
-    /// Syncs the part of the table written so far. On a slow disk, skips some syncs so that syncing takes at most half
-    /// of the time.
+    /// Syncs the part of the table written so far. On a slow disk, skips some syncs so that syncing takes at
+    /// most half of the time.
     fn sync_piece(&mut self) -> io::Result<()> {
         self.unsynced_bytes = 0;
         let start = Instant::now();

@@ -61,8 +61,8 @@ fn a_keyspace_without_its_manifest_pointer_is_kept_for_the_operator() {
     assert_eq!(disk_usage(directory.path()), before);
 }
 
-/// The store keeps some keys in memory for a long time, so they must not pin their table block, which may be megabytes
-/// large.
+/// The store keeps some keys in memory for a long time, so they must not pin their table block, which may be
+/// megabytes large.
 #[test]
 fn a_small_row_does_not_keep_its_block_in_memory() {
     let directory = tempfile::tempdir().unwrap();

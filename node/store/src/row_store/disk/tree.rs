@@ -1,9 +1,10 @@
 //! The current [`Version`] of the tree, and the one way to change it.
 //!
-//! Readers load the current version without a lock. Writers take turns to commit a manifest and publish its version.
+//! Readers load the current version without a lock. Writers take turns to commit a manifest and publish its
+//! version.
 //!
-//! A table that is not part of the current version is marked as deleted, and `lsm-tree` removes its file when the last
-//! reference is dropped. That covers tables of a failed change as well as replaced ones.
+//! A table that is not part of the current version is marked as deleted, and `lsm-tree` removes its file when
+//! the last reference is dropped. That covers tables of a failed change as well as replaced ones.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashSet;
@@ -27,10 +28,11 @@ use crate::row_store::Change;
 
 /// The size of the block cache.
 const CACHE_BYTES: u64 = 24 << 20;
-/// The maximum number of table files that are kept open for reads. macOS allows a process only 256 files by default.
+/// The maximum number of table files that are kept open for reads. macOS allows a process only 256 files by
+/// default.
 const OPEN_TABLES_MAX: usize = if cfg!(target_os = "macos") { 150 } else { 900 };
-/// A table of keys that sort after all existing ones bypasses compaction if it has at least this fraction of the usual
-/// size.
+/// A table of keys that sort after all existing ones bypasses compaction if it has at least this fraction of
+/// the usual size.
 const APPEND_DIVISOR: u64 = 16;
 
 pub(super) struct Tree {
@@ -42,13 +44,14 @@ pub(super) struct Tree {
 struct Committed {
     /// The ID of the manifest that lists the tree's current tables.
     manifest_id: u64,
-    /// Tables that are no longer in the tree. They are kept here so that a reader never drops a table's last reference,
-    /// which deletes its file.
+    /// Tables that are no longer in the tree. They are kept here so that a reader never drops a table's last
+    /// reference, which deletes its file.
     obsolete: Run,
 }
 
 impl Tree {
-    /// Opens the tree. An error that is caused by damage names the damaged file if possible, and the directory otherwise.
+    /// Opens the tree. An error that is caused by damage names the damaged file if possible, and the
+    /// directory otherwise.
     pub(super) fn open(directory: &Path, table_bytes: u64) -> fjall::Result<Self> {
         let error = match Self::load(directory, table_bytes) {
             Err(fjall::Error::Io(error)) => error.into(),
@@ -78,8 +81,8 @@ impl Tree {
                 .index_block_pinning_policy(PinningPolicy::all(false))
                 .open()?;
         let stored = opened.current_version();
-        // This build allows several sorted runs only in level 0. If a deeper level has several, it becomes part of
-        // level 0, along with all levels above it.
+        // This build allows several sorted runs only in level 0. If a deeper level has several, it becomes
+        // part of level 0, along with all levels above it.
         let stacked = (1..=LAST_LEVEL).rfind(|&level| stored.level(level).is_some_and(|runs| runs.len() > 1));
         let mut levels = stored
             .iter_levels()
@@ -143,17 +146,17 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns a sequence number above those of all stored rows. Compaction uses sequence numbers to find the newest
-    /// row of a key.
+    /// Returns a sequence number above those of all stored rows. Compaction uses sequence numbers to find the
+    /// newest row of a key.
     pub(super) fn next_seqno(&self) -> SeqNo {
         self.next_seqno.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Adds sorted rows atomically and durably. Calls must not overlap.
     ///
-    /// Rows above the last key of their section (the keys with the same first byte) go directly to the last level.
-    /// History grows this way, so most of the store's bytes are written only once. Compaction cannot interfere, because
-    /// it never extends a section.
+    /// Rows above the last key of their section (the keys with the same first byte) go directly to the last
+    /// level. History grows this way, so most of the store's bytes are written only once. Compaction cannot
+    /// interfere, because it never extends a section.
     pub(super) fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> lsm_tree::Result<()> {
         let before = self.current();
         let seqno = self.next_seqno();
@@ -182,8 +185,8 @@ impl Tree {
         self.update(|current| Some(current.with_added(0, &level_0).with_added(LAST_LEVEL, &appended)))
     }
 
-    /// Commits the version of the tree that `change` derives from the current one. Does nothing if `change` returns
-    /// `None`.
+    /// Commits the version of the tree that `change` derives from the current one. Does nothing if `change`
+    /// returns `None`.
     pub(super) fn update(&self, change: impl FnOnce(&Version) -> Option<Version>) -> lsm_tree::Result<()> {
         let mut committed = self.lock();
         let Some(next) = change(&self.current()) else { return Ok(()) };

@@ -1,10 +1,11 @@
 //! An immutable list of the tree's tables, and reads from them.
 //!
-//! A *run* is a sorted list of tables whose key ranges do not overlap. Level 0 has any number of runs, and levels 1 to 6 have
-//! one each. Runs are ordered from newest to oldest: the first run that has a key has its newest row.
+//! A *run* is a sorted list of tables whose key ranges do not overlap. Level 0 has any number of runs, and
+//! levels 1 to 6 have one each. Runs are ordered from newest to oldest: the first run that has a key has its
+//! newest row.
 //!
-//! A *section* consists of all keys with the same first byte. New tables never span sections, so each section is compacted on
-//! its own. Tables that a released build wrote may span sections until they are rewritten.
+//! A *section* consists of all keys with the same first byte. New tables never span sections, so each section
+//! is compacted on its own. Tables that a released build wrote may span sections until they are rewritten.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use super::table_writer::TableFiles;
 /// The deepest level of the LSM tree. The manifest format fixes the number of levels.
 pub(super) const LAST_LEVEL: usize = 6;
 
-/// Sorted tables whose key ranges do not overlap. The reference count shows when a replaced table has no readers left.
+/// Sorted tables whose key ranges do not overlap. The reference count shows when a replaced table has no
+/// readers left.
 pub(super) type Run = Vec<Arc<Table>>;
 
 /// The tables of the tree at one point in time.
@@ -36,7 +38,8 @@ pub(super) struct Version {
 }
 
 impl Version {
-    /// Builds a version of the tree from the tables of level 0, newest first, and the sorted runs of levels 1 to 6.
+    /// Builds a version of the tree from the tables of level 0, newest first, and the sorted runs of levels 1
+    /// to 6.
     pub(super) fn new(
         files: Arc<TableFiles>,
         generation: Arc<Generation>,
@@ -45,7 +48,8 @@ impl Version {
     ) -> Self {
         let mut runs: Vec<Run> = Vec::new();
         for table in level_0 {
-            // In level 0, a table goes into a sorted run that is searched after every newer table that it overlaps.
+            // In level 0, a table goes into a sorted run that is searched after every newer table that it
+            // overlaps.
             let span = KeySpan::of(&table);
             let depth = runs.iter().rposition(|run| !span.tables_in(run).is_empty()).map_or(0, |run| run + 1);
             if depth == runs.len() {
@@ -77,15 +81,16 @@ impl Version {
         Self { generation: Arc::new(generation), ..self.clone() }
     }
 
-    /// Returns a version of the tree in which `replace` has turned each table into any number of tables within the same
-    /// key range.
+    /// Returns a version of the tree in which `replace` has turned each table into any number of tables
+    /// within the same key range.
     pub(super) fn with_replaced(&self, replace: impl Fn(&Arc<Table>) -> Run) -> Self {
         let level_0 = self.level_0().iter().flatten().flat_map(&replace);
         let deeper = self.deeper().iter().map(|run| run.iter().flat_map(&replace).collect());
         Self::new(Arc::clone(&self.files), Arc::clone(&self.generation), level_0, deeper.collect())
     }
 
-    /// Returns a version of the tree with `tables` added to a level. In level 0, they become the newest tables.
+    /// Returns a version of the tree with `tables` added to a level. In level 0, they become the newest
+    /// tables.
     pub(super) fn with_added(&self, level: usize, tables: &[Arc<Table>]) -> Self {
         let mut level_0: Run = self.level_0().concat();
         let mut deeper = self.deeper().to_vec();
@@ -194,7 +199,8 @@ pub(super) fn max_key(table: &Table) -> &Slice {
     table.metadata.key_range.max()
 }
 
-/// Returns the size of a table's file. `metadata.file_size` covers only the rows, without the index and the filter.
+/// Returns the size of a table's file. `metadata.file_size` covers only the rows, without the index and the
+/// filter.
 fn file_bytes(table: &Table) -> u64 {
     let last_block = &table.regions.metadata;
     *last_block.offset() + u64::from(last_block.size())

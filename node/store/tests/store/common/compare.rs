@@ -11,8 +11,8 @@ use balsa_store::{
 };
 use bytes::Bytes;
 
-/// Compares the store's applied leases and locks with the model's. Only clears (delete-all) that have been published
-/// count.
+/// Compares the store's applied leases and locks with the model's. Only clears (delete-all) that have been
+/// published count.
 pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
     let view = store.reader().view();
     let shown = |at: &LeaseInfo| (at.number, at.ttl_ms, at.deadline_ms, at.kind == LeaseKind::OfKey);
@@ -243,7 +243,8 @@ fn bytes_of(what: &Changed) -> usize {
     }
 }
 
-/// Compares the times, authors and summaries of the newest revisions, and the keys that reverting them would cover.
+/// Compares the times, authors and summaries of the newest revisions, and the keys that reverting them would
+/// cover.
 fn check_stamps(view: &View, model: &Model) {
     let after = model.compacted.max(model.revision.saturating_sub(6));
     let keys = (Bound::Excluded(&b"a"[..]), Bound::Unbounded);

@@ -19,8 +19,8 @@ use proptest::prelude::*;
 #[derive(Debug, Clone)]
 #[expect(clippy::large_enum_variant, reason = "a history has few steps")]
 pub(crate) enum Step {
-    /// Apply a log entry, this many milliseconds after the previous one. A session request refers to its session by its
-    /// position among all sessions ever opened, newest first.
+    /// Apply a log entry, this many milliseconds after the previous one. A session request refers to its
+    /// session by its position among all sessions ever opened, newest first.
     Apply {
         after_ms: u64,
         command: Command,
@@ -52,7 +52,8 @@ fn any_value() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         4 => "[a-z]{0,8}".prop_map(|value| text(&value)),
         1 => "[-+ ]?[019]{1,2}\n?".prop_map(|value| text(&value)),
-        // Values can be too large to be stored in a key's row, and too large for a chunk of the memtable's arena.
+        // Values can be too large to be stored in a key's row, and too large for a chunk of the memtable's
+        // arena.
         1 => (1000usize..20_000, any::<u8>()).prop_map(|(len, byte)| Bytes::from(vec![byte; len])),
     ]
 }
@@ -66,7 +67,8 @@ fn any_condition() -> impl Strategy<Value = Option<Condition>> {
     prop_oneof![3 => Just(None), 1 => kind.prop_map(|kind| Some(Condition { kind: Some(kind) }))]
 }
 
-/// Generates how a key or lock expires: a lease by its position among those granted (0: none), or a time to live.
+/// Generates how a key or lock expires: a lease by its position among those granted (0: none), or a time to
+/// live.
 fn any_end() -> impl Strategy<Value = (u64, u64)> {
     prop_oneof![
         6 => Just((0, 0)),
@@ -294,7 +296,8 @@ fn any_change_of_access() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// Generates a caller. With `judged_at` 0, it was authorized under older roles, and otherwise under the current ones.
+/// Generates a caller. With `judged_at` 0, it was authorized under older roles, and otherwise under the
+/// current ones.
 fn any_caller() -> impl Strategy<Value = Option<Caller>> {
     let caller = (
         prop::sample::select(NAMES.to_vec()),
@@ -364,8 +367,8 @@ fn any_prefix_rule() -> impl Strategy<Value = Operation> {
         .prop_map(|(prefix, rule)| Operation::PutPrefixRule(PutPrefixRule { prefix: text(prefix), rule }))
 }
 
-/// Generates a step for a store at the newest feature level, where prefix rules change and compaction is frequent. A kept
-/// history is referred to by its position.
+/// Generates a step for a store at the newest feature level, where prefix rules change and compaction is
+/// frequent. A kept history is referred to by its position.
 pub(crate) fn any_step_with_rules() -> impl Strategy<Value = Step> {
     let operation = prop_oneof![
         12 => (any_key(), any_value()).prop_map(|(key, value)| Operation::Put(Put { key, value, ..Put::default() })),

@@ -24,7 +24,8 @@ pub(super) fn check_quotas(view: &View, model: &Model) {
     assert!(expected.values().all(|(_, used)| *used == Footprint::default()), "{expected:?}");
 }
 
-/// Checks that a rewound store has the model's rules, no kept history, and exact counts once it has counted again.
+/// Checks that a rewound store has the model's rules, no kept history, and exact counts once it has counted
+/// again.
 pub(super) fn check_rewound(store: &mut Store, model: &Model) {
     while store.leader_hints().cleanup_ms == Some(0) {
         let expire = command::encode(&Command::of(Operation::Expire(Expire { limit: 1 })));
@@ -39,7 +40,8 @@ pub(super) fn check_rewound(store: &mut Store, model: &Model) {
     assert!(view.prefix_rules().kept().all(|(_, kept)| kept.floor == model.revision));
 }
 
-/// Checks that each kept prefix has all its values, changes, times and authors from its floor on, and nothing older.
+/// Checks that each kept prefix has all its values, changes, times and authors from its floor on, and nothing
+/// older.
 pub(super) fn check_kept_history(view: &View, model: &Model) {
     let kept = model.prefixes.iter().filter_map(|(prefix, state)| Some((prefix, state.kept?)));
     assert!(

@@ -12,7 +12,8 @@ use bytes::Bytes;
 #[derive(Clone)]
 pub(crate) struct Probe {
     row_store: MemoryRows,
-    /// The number of reads that still succeed before reads start to fail. Reaching the end of a scan counts as a read.
+    /// The number of reads that still succeed before reads start to fail. Reaching the end of a scan counts
+    /// as a read.
     pub(crate) reads_left: Arc<AtomicI64>,
     /// The bytes of all rows read. A scan that finds nothing counts as one byte.
     pub(crate) read: Arc<AtomicUsize>,

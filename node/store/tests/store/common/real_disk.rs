@@ -14,8 +14,8 @@ use super::rig::Disk;
 /// With tables this small, a short history fills several levels, and compaction runs all the time.
 const TABLE_BYTES: u64 = 8 << 10;
 
-/// A test disk backed by real files. A crash is a `kill -9`: the next start finds the files as they were at one moment,
-/// even during a compaction.
+/// A test disk backed by real files. A crash is a `kill -9`: the next start finds the files as they were at
+/// one moment, even during a compaction.
 pub(crate) struct RealDisk {
     directory: TempDir,
     frozen: Option<TempDir>,
@@ -50,8 +50,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates a temporary directory, preferably in memory, where syncs cost nothing. Surviving a `kill -9` does not depend
-/// on syncs.
+/// Creates a temporary directory, preferably in memory, where syncs cost nothing. Surviving a `kill -9` does
+/// not depend on syncs.
 fn temporary_directory() -> TempDir {
     TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap()
 }

@@ -55,7 +55,8 @@ pub(crate) struct Rig<D: Disk> {
     pub(crate) model: Model,
     published: Model,
     unflushed: Store,
-    /// The store that sends snapshots to the store under test. It catches up with the log only when it sends one.
+    /// The store that sends snapshots to the store under test. It catches up with the log only when it sends
+    /// one.
     leader: Store,
     /// A snapshot that has been received, but not installed.
     staged: Option<StagedSnapshot>,
@@ -119,8 +120,8 @@ impl<D: Disk> Rig<D> {
         match step {
             Step::Apply { after_ms, mut command } => {
                 if let Some(RequestId::Session(id)) = &mut command.request {
-                    // Replace the session's position (newest first) with its real number, or with a number that never
-                    // existed.
+                    // Replace the session's position (newest first) with its real number, or with a number
+                    // that never existed.
                     id.session = self.sessions.iter().rev().nth(id.session as usize).copied().unwrap_or(9999);
                 }
                 self.name_leases(&mut command);
@@ -218,8 +219,8 @@ impl<D: Disk> Rig<D> {
         self.tokens.iter().copied().chain([index]).map(|token| (token, standing(token))).collect()
     }
 
-    /// Replaces the command's placeholder numbers with real leases and lock tokens: 1 is the newest, 2 the second
-    /// newest. Does the same for the IDs of passwords.
+    /// Replaces the command's placeholder numbers with real leases and lock tokens: 1 is the newest, 2 the
+    /// second newest. Does the same for the IDs of passwords.
     fn name_leases(&mut self, command: &mut Command) {
         if let Some(caller) = command.caller.as_mut().filter(|caller| caller.token.ends_with("password"))
             && let Some(user) = self.model.users.get(&caller.name)
@@ -300,7 +301,8 @@ impl<D: Disk> Rig<D> {
         self.start(durable);
     }
 
-    /// Flushes, closes and reopens the store, as a graceful restart does. Also checks rewinds, which need a flushed store.
+    /// Flushes, closes and reopens the store, as a graceful restart does. Also checks rewinds, which need a
+    /// flushed store.
     pub(crate) fn restart(&mut self) {
         self.step(Step::Flush);
         self.store().flush().unwrap();
@@ -311,7 +313,8 @@ impl<D: Disk> Rig<D> {
         self.start(durable);
     }
 
-    /// Sweeps all garbage and trims the kept histories, as a leader would. Checks that they then fit their budgets.
+    /// Sweeps all garbage and trims the kept histories, as a leader would. Checks that they then fit their
+    /// budgets.
     pub(crate) fn settle(&mut self) {
         self.step(Step::Flush);
         loop {
@@ -342,8 +345,8 @@ impl<D: Disk> Rig<D> {
 
     fn start(&mut self, durable: u64) {
         let store = Store::open(self.disk.open(), self.config.clone()).unwrap();
-        // Check the reopened store's applied index before replaying the log, because the replay would hide lost rows. A
-        // real log has already released the durable entries.
+        // Check the reopened store's applied index before replaying the log, because the replay would hide
+        // lost rows. A real log has already released the durable entries.
         assert!(store.applied_index() >= durable, "durable entries are lost");
         self.replay(store);
     }

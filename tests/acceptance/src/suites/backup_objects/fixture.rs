@@ -189,13 +189,15 @@ impl Fixture {
             .await
     }
 
-    /// Waits until three intervals have passed without a backup, in which the node has had many chances to take one.
+    /// Waits until three intervals have passed without a backup, in which the node has had many chances to
+    /// take one.
     pub(super) async fn wait_until_overdue(&self) -> Outcome<()> {
         self.wait_for("backups to be overdue", WAIT_TIMEOUT, |status| status.is_overdue().then_some(())).await
     }
 }
 
-/// Returns the names of the verified backups in a listing: those without a claim for the same time and cluster.
+/// Returns the names of the verified backups in a listing: those without a claim for the same time and
+/// cluster.
 pub(super) fn verified(listing: &[Object]) -> Vec<&str> {
     let backups = listing.iter().map(|object| object.name.as_str()).filter(|name| name.starts_with("balsa-"));
     backups.filter(|name| claim_of(listing, name).is_none()).collect()

@@ -73,7 +73,8 @@ fn markers(bytes: &[u8]) -> usize {
     bytes.windows(MARKER.len()).filter(|window| *window == MARKER.as_bytes()).count()
 }
 
-/// Decrypts a backup with the tool in `BALSA_AGE`, or `age` from the `PATH`. Checks and returns the plaintext.
+/// Decrypts a backup with the tool in `BALSA_AGE`, or `age` from the `PATH`. Checks and returns the
+/// plaintext.
 async fn decrypt_with_age(fixture: &Fixture, encrypted: &[u8], key: &Path) -> Outcome<Vec<u8>> {
     let (input, output) = (fixture.path("input.age"), fixture.path("output.backup"));
     std::fs::write(&input, encrypted).context("write a backup")?;

@@ -57,7 +57,8 @@ async fn run_on(fixture: &mut Fixture, store: &Seaweed) -> Outcome<String> {
     Ok("an interrupted upload is invisible and removed".to_owned())
 }
 
-/// Kills the node that uploads a backup, once the store has a part of it. Returns the node and the unfinished upload.
+/// Kills the node that uploads a backup, once the store has a part of it. Returns the node and the unfinished
+/// upload.
 async fn kill_uploader(fixture: &mut Fixture, bucket: &Bucket) -> Outcome<(usize, Object)> {
     let mut ids = Vec::new();
     for node in 0..NODES {

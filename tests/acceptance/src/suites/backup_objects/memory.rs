@@ -1,8 +1,9 @@
 //! Measures the memory that backups need.
 //!
-//! A thread samples each node's anonymous memory, which excludes the page cache. The cost of backups is the highest peak
-//! of any node with backups, minus the lowest peak of any node under the same load without them. Both measurements start
-//! with new processes. The result errs on the high side, because it includes any other growth and the cost of leading.
+//! A thread samples each node's anonymous memory, which excludes the page cache. The cost of backups is the
+//! highest peak of any node with backups, minus the lowest peak of any node under the same load without them.
+//! Both measurements start with new processes. The result errs on the high side, because it includes any
+//! other growth and the cost of leading.
 
 use super::Report;
 use super::fixture::{Fixture, Settings};
@@ -78,7 +79,8 @@ impl Baseline {
         Ok(Baseline(peaks))
     }
 
-    /// Compares the `peaks` during backups of `megabytes` with the baseline, and adds the result to the report.
+    /// Compares the `peaks` during backups of `megabytes` with the baseline, and adds the result to the
+    /// report.
     pub(super) fn judge(&self, peaks: &[u64], megabytes: u64, report: &mut Report) {
         let list = |peaks: &[u64]| peaks.iter().map(|bytes| mib(*bytes)).collect::<Vec<_>>().join(", ");
         println!("  peak anonymous memory: {} with backups; {} without", list(peaks), list(&self.0));

@@ -1,7 +1,7 @@
 //! The `backup-objects` test: scheduled backups to a real S3-compatible store.
 //!
-//! Each `Part` has its own module, cluster and bucket. The test inspects buckets with `curl`, and uses Balsa only through
-//! its binaries and APIs.
+//! Each `Part` has its own module, cluster and bucket. The test inspects buckets with `curl`, and uses Balsa
+//! only through its binaries and APIs.
 
 mod data;
 mod fixture;

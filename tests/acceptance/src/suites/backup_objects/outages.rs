@@ -1,5 +1,5 @@
-//! Stores that are down, silent or misconfigured. The node must keep serving, name the cause in one sentence, and reveal
-//! no credentials, although it logs at the level `trace`.
+//! Stores that are down, silent or misconfigured. The node must keep serving, name the cause in one sentence,
+//! and reveal no credentials, although it logs at the level `trace`.
 
 use super::Report;
 use super::fixture::{Fixture, OFTEN, PREFIX, Settings};
@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 const WRONG_KEY_ID: &str = "BALSATESTUNKNOWNKEYID";
 const WRONG_SECRET: &str = "wrongsecretwrongsecret";
 const SESSION_TOKEN: &str = "sessiontokensessiontoken";
-/// The longest time that a write and a graceful shutdown may take while the store is silent. A request to the store
-/// times out only after 20 s.
+/// The longest time that a write and a graceful shutdown may take while the store is silent. A request to the
+/// store times out only after 20 s.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 const SHUTDOWN_MAX: Duration = Duration::from_secs(3);
 const WRITES: usize = 50;
@@ -87,7 +87,8 @@ async fn ensure_working(fixture: &Fixture, case: &str) -> Outcome<()> {
     ensure_no_secret_served(fixture).await
 }
 
-/// Checks that the node reports `cause` in one sentence, which `balsa status` shows, and that it keeps serving.
+/// Checks that the node reports `cause` in one sentence, which `balsa status` shows, and that it keeps
+/// serving.
 async fn ensure_reported(fixture: &Fixture, case: &str, cause: &str) -> Outcome<()> {
     let error = fixture.wait_for_error(cause).await?;
     println!("outages: {case}: {error}");

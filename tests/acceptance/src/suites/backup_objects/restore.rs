@@ -10,7 +10,8 @@ use balsa_harness::http::Request;
 use balsa_harness::seaweed::Bucket;
 use std::time::{Duration, Instant};
 
-/// Destroys the cluster, which takes backups with `settings`, and restores it in both ways. Returns the figures.
+/// Destroys the cluster, which takes backups with `settings`, and restores it in both ways. Returns the
+/// figures.
 pub(super) async fn run(
     fixture: &mut Fixture,
     bucket: &Bucket,

@@ -1,4 +1,5 @@
-//! Retention, checked against a table of dates: for a cluster's own backups, an ancestor's, and an unrelated cluster's.
+//! Retention, checked against a table of dates: for a cluster's own backups, an ancestor's, and an unrelated
+//! cluster's.
 
 use super::fixture::{Fixture, ONCE, POLL_INTERVAL, PREFIX, Settings};
 use balsa_harness::cluster::{WAIT_TIMEOUT, eventually_at};
@@ -9,8 +10,9 @@ use std::collections::BTreeSet;
 
 const KEPT: bool = true;
 const DELETED: bool = false;
-/// The dates and times of old backups, and their fate after one new backup. The policy keeps the last 3 backups, and the
-/// newest of 24 hours, 7 days and 5 weeks that have one. The new backup is the first of each kind.
+/// The dates and times of old backups, and their fate after one new backup. The policy keeps the last 3
+/// backups, and the newest of 24 hours, 7 days and 5 weeks that have one. The new backup is the first of each
+/// kind.
 const TABLE: &[(&str, &str, bool)] = &[
     ("20240306", "1040", KEPT), // the second backup, hour, day and week
     ("20240306", "1020", KEPT), // the third backup
@@ -90,7 +92,8 @@ async fn plant(bucket: &Bucket, names: impl Iterator<Item = &str>) -> Outcome<()
     Ok(())
 }
 
-/// Lets the cluster take one backup, and checks that exactly the `kept` ones remain beside it. Returns its name.
+/// Lets the cluster take one backup, and checks that exactly the `kept` ones remain beside it. Returns its
+/// name.
 async fn ensure_pruned(
     fixture: &mut Fixture,
     store: &Seaweed,

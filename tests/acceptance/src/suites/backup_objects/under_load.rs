@@ -20,7 +20,8 @@ const NODES: usize = 3;
 const GAP_MAX: u32 = 3;
 /// The fraction by which the number of backups may differ from the number of intervals.
 const COUNT_TOLERANCE: f64 = 0.3;
-/// The time between kills, in intervals. It is not a whole number, so that kills hit different phases of a backup.
+/// The time between kills, in intervals. It is not a whole number, so that kills hit different phases of a
+/// backup.
 const KILL_EVERY: f64 = 1.7;
 /// The time for which a killed node stays down, in intervals.
 const DOWN_FOR: f64 = 0.5;

@@ -1,4 +1,5 @@
-//! Rotates a certificate and its key under nginx, while leaders and `balsa sync` are killed. No handshake may fail.
+//! Rotates a certificate and its key under nginx, while leaders and `balsa sync` are killed. No handshake may
+//! fail.
 
 use super::{Lab, printed_undo};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};

@@ -138,7 +138,8 @@ async fn outlook(cluster: &Cluster, node: usize) -> Outcome<Outlook> {
     cluster.request_ok(node, Request::get("/v1/cluster")).await?.json()
 }
 
-/// Requests the ballast as a range, and its deletion as a watch event in both APIs, without reading the responses.
+/// Requests the ballast as a range, and its deletion as a watch event in both APIs, without reading the
+/// responses.
 async fn stall_readers(cluster: &Cluster, node: usize, revision: u64) -> Outcome<Injected> {
     let (etcd, mut request, mut watch) = (cluster.etcd_address(node)?, range("b"), range("b"));
     request["revision"] = json!(revision - 1);
@@ -157,7 +158,8 @@ async fn stall_readers(cluster: &Cluster, node: usize, revision: u64) -> Outcome
     Ok(Injected::Stalled { node, request, _connections: connections })
 }
 
-/// Sends large writes without end. Their precondition fails, so they fill the log but add no revision to the checked history.
+/// Sends large writes without end. Their precondition fails, so they fill the log but add no revision to the
+/// checked history.
 async fn flood(mut connection: Connection) {
     let body = json!({"value": "x".repeat(500_000)}).to_string();
     loop {

@@ -50,7 +50,8 @@ impl Holders {
     }
 }
 
-/// Renews a lease as etcd's Go client does: after a third of its TTL, and on the next node half a second after a failure.
+/// Renews a lease as etcd's Go client does: after a third of its TTL, and on the next node half a second
+/// after a failure.
 async fn renew(addresses: Vec<String>, mut node: usize, lease: u64, ttl: Duration) {
     let request = json!({"ID": lease.to_string()});
     loop {

@@ -1,8 +1,9 @@
-//! The acceptance test `degraded`: pairs of partial faults, each on a new cluster that keeps its quorum, and slow links.
+//! The acceptance test `degraded`: pairs of partial faults, each on a new cluster that keeps its quorum, and
+//! slow links.
 //!
-//! The clients of the nemesis record a history through both APIs, while `Holders` keep locks and leases. The history must be
-//! linearizable and the watches complete. No holder may lose anything, memory must stay within its bound, and status must show
-//! each fault and then recover.
+//! The clients of the nemesis record a history through both APIs, while `Holders` keep locks and leases. The
+//! history must be linearizable and the watches complete. No holder may lose anything, memory must stay
+//! within its bound, and status must show each fault and then recover.
 
 mod faults;
 mod holders;
@@ -21,7 +22,8 @@ use faults::{Fault, Injected, is_healthy};
 use holders::Holders;
 use std::time::{Duration, Instant};
 
-/// The number of large values in each of two directories. They are deleted before the clients start, and stay in the history.
+/// The number of large values in each of two directories. They are deleted before the clients start, and stay
+/// in the history.
 const BALLAST_VALUES: usize = 48;
 /// Small limits, with which the ballast stands for a store of some GiB.
 const LIMITS: [[&str; 2]; 6] = [
@@ -32,14 +34,15 @@ const LIMITS: [[&str; 2]; 6] = [
     ["--log-margin-bytes", "9MiB"],
     ["--log-hold-bytes", "64MiB"],
 ];
-/// The bound of `docs/operating/sizing.md` for these limits: a small store, the retained log, writes in flight, the history
-/// index, unread responses and watch events.
+/// The bound of `docs/operating/sizing.md` for these limits: a small store, the retained log, writes in
+/// flight, the history index, unread responses and watch events.
 const MEMORY_BYTES_MAX: u64 = (103 + 64 + 72 + 16 + 288 + 192) << 20;
 /// The time to live of every lease.
 const TTL: Duration = Duration::from_secs(5);
 /// The shortest time for which a pair of faults lasts.
 const FAULT_TIME: Duration = TTL.saturating_mul(2);
-/// The time within which the cluster must be healthy after the faults, which includes the rest of a slow snapshot.
+/// The time within which the cluster must be healthy after the faults, which includes the rest of a slow
+/// snapshot.
 const RECOVERY: Duration = Duration::from_secs(120);
 
 /// The arguments of `degraded`.

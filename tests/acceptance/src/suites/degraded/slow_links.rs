@@ -1,4 +1,5 @@
-//! Members in different regions: every node serves reads and writes, and a burst of large writes costs no lease.
+//! Members in different regions: every node serves reads and writes, and a burst of large writes costs no
+//! lease.
 
 use super::holders::Holders;
 use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};

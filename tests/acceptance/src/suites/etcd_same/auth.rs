@@ -1,7 +1,8 @@
 //! Random calls that manage users and roles, mixed with logins and with the reads and writes of those users.
 //!
-//! The generator avoids the documented differences. It grants only keys and prefixes, never edits the role `root`, and gives no
-//! password to a user that was created without one. No key is also granted as a prefix, because etcd then lists duplicates.
+//! The generator avoids the documented differences. It grants only keys and prefixes, never edits the role
+//! `root`, and gives no password to a user that was created without one. No key is also granted as a prefix,
+//! because etcd then lists duplicates.
 
 use super::{WAIT_TIMEOUT, normal};
 use crate::support::etcd::Etcd;
@@ -97,7 +98,8 @@ pub(super) async fn compare(etcd: &Path, mut random: Random, count: u64) -> Outc
         {
             logins.insert(user, tokens);
         }
-        // Setting the same password invalidates logins only on etcd, so Balsa's earlier login must work like etcd's new one.
+        // Setting the same password invalidates logins only on etcd, so Balsa's earlier login must work like
+        // etcd's new one.
         if let Some([_, kept]) = earlier {
             let [renewed, _] =
                 servers.compare(&nobody, "auth/authenticate", &body).await?.unwrap_or_default();

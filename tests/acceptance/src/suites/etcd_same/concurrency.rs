@@ -1,7 +1,7 @@
 //! Random calls to the Lock and Election services, with waiting calls and an `Observe` stream.
 //!
-//! The generator avoids two documented differences: it never joins a queue with a lease that is already in it, and
-//! never revokes the lease of a waiting candidate in an election.
+//! The generator avoids two documented differences: it never joins a queue with a lease that is already in
+//! it, and never revokes the lease of a waiting candidate in an election.
 
 use super::{Pair, WAIT_TIMEOUT, normal};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
@@ -81,7 +81,8 @@ struct Queue<'a> {
     contenders: VecDeque<Contender>,
     /// Watches of the queue's keys, which show when a waiting call has written its key.
     watches: [Lines; 2],
-    /// The `Observe` streams. They are opened with the first leader, because etcd sends no headers until then.
+    /// The `Observe` streams. They are opened with the first leader, because etcd sends no headers until
+    /// then.
     observers: Option<[Lines; 2]>,
     /// The `LeaderKey` of an earlier leader.
     former: Value,

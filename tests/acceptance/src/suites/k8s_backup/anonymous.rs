@@ -12,8 +12,8 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// The timeout of a request. A Pod that was deleted does not respond at all.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Runs `steps`, and fails if one of the first `pods` Pods serves an anonymous client meanwhile. Also returns the number of
-/// requests that got a 401.
+/// Runs `steps`, and fails if one of the first `pods` Pods serves an anonymous client meanwhile. Also returns
+/// the number of requests that got a 401.
 pub(super) async fn never_served<T>(
     namespace: &Namespace,
     pods: u32,
@@ -42,7 +42,8 @@ pub(super) async fn ensure_served(namespace: &Namespace) -> Outcome<()> {
     ensure(status == Some(200), || format!("a cluster without authentication responds with {status:?}"))
 }
 
-/// Requests all keys, and returns the status of the response. A stale read needs no leader, so it is served the earliest.
+/// Requests all keys, and returns the status of the response. A stale read needs no leader, so it is served
+/// the earliest.
 async fn read(proxy: &Proxy, namespace: &Namespace, slot: u32) -> Option<u16> {
     let pod = format!("/api/v1/namespaces/{}/pods/{NAME}-{slot}:3000", namespace.name());
     let path = format!("{pod}/proxy/v1/kv?prefix=&consistency=stale");

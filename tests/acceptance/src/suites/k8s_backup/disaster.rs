@@ -1,4 +1,5 @@
-//! The main scenario: the same values on the first day and after a disaster, with authentication and encryption.
+//! The main scenario: the same values on the first day and after a disaster, with authentication and
+//! encryption.
 
 use super::anonymous::never_served;
 use super::steps::{
@@ -69,7 +70,8 @@ impl Scenario<'_> {
         self.namespace.kubectl(&["create", "secret", "generic", "backup-key", &file]).await.map(drop)
     }
 
-    /// Starts an empty cluster, but only once the store confirms that it has no backup. Returns a backup of the first writes.
+    /// Starts an empty cluster, but only once the store confirms that it has no backup. Returns a backup of
+    /// the first writes.
     async fn first_day(&self) -> Outcome<BackupName> {
         self.store.grant_access(self.namespace).await?;
         self.create_key_secret().await?;
@@ -166,7 +168,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Installs after a disaster while first the key and then the store is missing. The Pods recover without a restart.
+    /// Installs after a disaster while first the key and then the store is missing. The Pods recover without
+    /// a restart.
     async fn reinstall_without_key_and_store(&self) -> Outcome<()> {
         self.namespace.recreate().await?;
         self.store.grant_access(self.namespace).await?;

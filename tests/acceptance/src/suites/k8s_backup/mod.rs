@@ -1,9 +1,9 @@
 //! The `k8s-backup` test: scheduled backups and restores on Kubernetes, with a real SeaweedFS.
 //!
-//! After its namespace is deleted, the same values must bring a cluster's data and roles back within 60 s. A missing store,
-//! Secret or key must never lead to an empty cluster, and an installation with authentication must never serve an anonymous
-//! client. The full test also covers `kubectl balsa restore`, backups of a cluster without authentication, and a volume as
-//! the destination.
+//! After its namespace is deleted, the same values must bring a cluster's data and roles back within 60 s. A
+//! missing store, Secret or key must never lead to an empty cluster, and an installation with authentication
+//! must never serve an anonymous client. The full test also covers `kubectl balsa restore`, backups of a
+//! cluster without authentication, and a volume as the destination.
 
 mod anonymous;
 mod disaster;
@@ -19,7 +19,8 @@ use steps::{
 
 const VALUE: &str = "kept in a backup";
 
-/// Runs the `k8s-backup` test, and returns its measurements. `quick` runs only the first part of the main scenario.
+/// Runs the `k8s-backup` test, and returns its measurements. `quick` runs only the first part of the main
+/// scenario.
 pub(crate) async fn run(quick: bool) -> Outcome<String> {
     test_alerts().await?;
     Namespace::with("balsa-s3", async |namespace| {
@@ -35,8 +36,8 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
     .await
 }
 
-/// Restores the backup of a cluster without authentication into installations with it: first with `restore.from`, and then
-/// with the plugin and the user's own credentials.
+/// Restores the backup of a cluster without authentication into installations with it: first with
+/// `restore.from`, and then with the plugin and the user's own credentials.
 async fn from_open_cluster(namespace: &Namespace, store: &S3Store<'_>) -> Outcome<String> {
     let url = store.bucket().url("open/");
     let release = start_after_mistakes(namespace, store, &url).await?;
@@ -88,7 +89,8 @@ async fn start_after_mistakes<'a>(
     Ok(release)
 }
 
-/// Enables backups to a volume in a running cluster, and restores one with the plugin. The backup key is missing at first.
+/// Enables backups to a volume in a running cluster, and restores one with the plugin. The backup key is
+/// missing at first.
 async fn on_volume(namespace: &Namespace) -> Outcome<String> {
     namespace.create_claim("backups").await?;
     let release = Release::install(namespace, &["replicaCount=1,backup.existingClaim=backups"]).await?;

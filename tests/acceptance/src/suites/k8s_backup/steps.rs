@@ -8,7 +8,8 @@ use balsa_harness::k8s::{Forward, NAME, NODE_PODS, Namespace, Release, deploy};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The timeout for each step. The kubelet may take two minutes to mount a Secret that was created after its Pod.
+/// The timeout for each step. The kubelet may take two minutes to mount a Secret that was created after its
+/// Pod.
 pub(super) const LIMIT: Duration = Duration::from_secs(180);
 pub(super) const MEMBERS: u32 = 3;
 /// The pause between two runs of `kubectl balsa status`.
@@ -47,7 +48,8 @@ pub(crate) async fn wait_for_backup(release: &Release<'_>) -> Outcome<BackupName
     .await
 }
 
-/// Waits until the status gives `reason` for the wait, and checks that no cluster has started. Returns the status.
+/// Waits until the status gives `reason` for the wait, and checks that no cluster has started. Returns the
+/// status.
 pub(super) async fn ensure_waiting(release: &Release<'_>, reason: &str) -> Outcome<String> {
     let namespace = release.namespace();
     let mut status = String::new();

@@ -1,4 +1,5 @@
-//! Spreads the members over unevenly loaded hosts, loses a host, and repairs the cluster with the commands that status advises.
+//! Spreads the members over unevenly loaded hosts, loses a host, and repairs the cluster with the commands
+//! that status advises.
 
 use super::{MEMBERS, WAIT_TIMEOUT};
 use crate::suites::k8s_backup::steps::ensure_contains;
@@ -9,7 +10,8 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The limit for the write outage after a host is cut off. A client's attempt at a silent leader lasts a third of its timeout.
+/// The limit for the write outage after a host is cut off. A client's attempt at a silent leader lasts a
+/// third of its timeout.
 const GAP_MAX_MS: u64 = 3_000;
 
 pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {

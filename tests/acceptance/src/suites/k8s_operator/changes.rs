@@ -80,7 +80,8 @@ async fn restarts(
     ensure(seen == expected, || format!("expected {expected:?}, but saw {seen:?}"))
 }
 
-/// Makes and reverts invalid changes, and upgrades the operator. None of it may write to the cluster's objects.
+/// Makes and reverts invalid changes, and upgrades the operator. None of it may write to the cluster's
+/// objects.
 async fn harmless_changes(namespace: &Namespace) -> Outcome<()> {
     let kinds = "services,serviceaccounts,roles,rolebindings,secrets,networkpolicies,cronjobs,configmaps";
     let objects = async || -> Outcome<Value> {
@@ -107,7 +108,8 @@ async fn harmless_changes(namespace: &Namespace) -> Outcome<()> {
     ensure(objects().await? == before, || "an object of an unchanged cluster was written".into())
 }
 
-/// Returns the API server's counters of requests that apply a StatefulSet, which include those without an effect.
+/// Returns the API server's counters of requests that apply a StatefulSet, which include those without an
+/// effect.
 async fn apply_requests(namespace: &Namespace) -> Outcome<String> {
     let metrics = namespace.kubectl(&["get", "--raw=/metrics"]).await?;
     let parts = ["apiserver_request_total", "statefulsets", "APPLY"];
@@ -117,7 +119,8 @@ async fn apply_requests(namespace: &Namespace) -> Outcome<String> {
     Ok(counters)
 }
 
-/// Breaks a member with a change that passes the check. Only that member is replaced until the change is reverted.
+/// Breaks a member with a change that passes the check. Only that member is replaced until the change is
+/// reverted.
 async fn member_down(namespace: &Namespace) -> Outcome<()> {
     let release = Release::existing(namespace);
     let before = release.pods().await?;
@@ -135,7 +138,8 @@ async fn member_down(namespace: &Namespace) -> Outcome<()> {
     ensure(kept == 2, || format!("{kept} Pods were left alone while {down} was down"))
 }
 
-/// Changes a setting, the volume size and the replica count with two operators that are killed after every step.
+/// Changes a setting, the volume size and the replica count with two operators that are killed after every
+/// step.
 async fn with_crashing_operators(namespace: &Namespace) -> Outcome<u32> {
     let kills = Cell::new(0);
     let operator = async || -> Outcome<()> {
@@ -182,7 +186,8 @@ async fn create_storage_class(namespace: &Namespace) -> Outcome<()> {
     namespace.apply(&class).await
 }
 
-/// Grows the volumes. Local volumes cannot be expanded, so the test reports the new capacity in place of a CSI driver.
+/// Grows the volumes. Local volumes cannot be expanded, so the test reports the new capacity in place of a
+/// CSI driver.
 async fn grow(namespace: &Namespace) -> Outcome<()> {
     namespace
         .kubectl(&["patch", "storageclass", namespace.name(), r#"--patch={"allowVolumeExpansion": true}"#])

@@ -1,5 +1,5 @@
-//! Mistakes in a resource that comes from Git. `helm install --wait` judges its health with kstatus, as Flux does, and a
-//! Lua interpreter runs the health check for Argo CD.
+//! Mistakes in a resource that comes from Git. `helm install --wait` judges its health with kstatus, as Flux
+//! does, and a Lua interpreter runs the health check for Argo CD.
 
 use super::*;
 use crate::suites::k8s_backup::steps::{ensure_value, put};

@@ -1,4 +1,5 @@
-//! A cluster from `deploy/kind-up --operator` keeps its data and roles through the loss of its resource, its quorum and its namespace.
+//! A cluster from `deploy/kind-up --operator` keeps its data and roles through the loss of its resource, its
+//! quorum and its namespace.
 
 use super::*;
 use crate::suites::k8s_backup::steps::{ensure_value, put, wait_for_backup};

@@ -1,6 +1,7 @@
-//! The `k8s-operator` test. `objects` compares the operator with the chart, and `changes` changes a cluster under load.
-//! `gitops` makes mistakes in a resource that Helm installs, `releases` puts a Helm release and a resource side by side, and
-//! `losses` deletes the resource, the quorum and the namespace. `waiting` has temporary states, and `previous` upgrades 0.5.0.
+//! The `k8s-operator` test. `objects` compares the operator with the chart, and `changes` changes a cluster
+//! under load. `gitops` makes mistakes in a resource that Helm installs, `releases` puts a Helm release and a
+//! resource side by side, and `losses` deletes the resource, the quorum and the namespace. `waiting` has
+//! temporary states, and `previous` upgrades 0.5.0.
 
 mod changes;
 mod gitops;
@@ -83,7 +84,8 @@ async fn helm(namespace: &Namespace, arguments: &[&str], input: &str) -> Outcome
         .await
 }
 
-/// Uninstalls a release, and waits until `object` and its Pods are gone. The `--wait` of Helm 4 sometimes ends too early.
+/// Uninstalls a release, and waits until `object` and its Pods are gone. The `--wait` of Helm 4 sometimes
+/// ends too early.
 async fn uninstall(namespace: &Namespace, release: &str, object: &str) -> Outcome<()> {
     helm(namespace, &["uninstall", release, "--cascade=foreground"], "").await?;
     let wait = ["--namespace", namespace.name(), "wait", "--for=delete", object, "--timeout=5m"];

@@ -112,7 +112,8 @@ async fn compare(namespace: &Namespace, name: &str, mut spec: Value) -> Outcome<
     Ok(())
 }
 
-/// Removes what the API server assigns, and the fields for ownership and updates. Returns the object with its name.
+/// Removes what the API server assigns, and the fields for ownership and updates. Returns the object with its
+/// name.
 fn normalize(object: &Value) -> (String, Value) {
     let mut object = object.clone();
     object["metadata"]["annotations"]["balsa.kv/cluster"] = Value::Null;

@@ -1,4 +1,5 @@
-//! Upgrades a Helm release and an operator of 0.5.0, with that version's own binaries, authentication and load.
+//! Upgrades a Helm release and an operator of 0.5.0, with that version's own binaries, authentication and
+//! load.
 
 use super::*;
 use balsa_harness::failure::ensure;

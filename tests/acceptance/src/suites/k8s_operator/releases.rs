@@ -1,4 +1,5 @@
-//! A Helm release and a resource in one namespace: they never share a Service, and a release can move to the operator.
+//! A Helm release and a resource in one namespace: they never share a Service, and a release can move to the
+//! operator.
 
 use super::*;
 use balsa_harness::failure::ensure;
@@ -24,7 +25,8 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
         run_command(command, "", LIMIT).await
     };
 
-    // The resource comes first. Rendered manifests bypass the chart's check, so both sides report the collision.
+    // The resource comes first. Rendered manifests bypass the chart's check, so both sides report the
+    // collision.
     apply(namespace, "orders", json!({"replicaCount": 1})).await?;
     wait_for_cluster(namespace, "orders", "Healthy", "").await?;
     ensure_fails(install().await, "the StatefulSet orders has the labels")?;

@@ -1,4 +1,5 @@
-//! Temporary states that the operator must wait out, roles that must not wait, and the permissions that adoption needs.
+//! Temporary states that the operator must wait out, roles that must not wait, and the permissions that
+//! adoption needs.
 
 use super::*;
 use balsa_harness::failure::ensure;

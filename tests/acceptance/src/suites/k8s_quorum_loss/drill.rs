@@ -1,4 +1,5 @@
-//! The manual's restore drill: copies of the volumes and the key start in a second namespace, without a NetworkPolicy.
+//! The manual's restore drill: copies of the volumes and the key start in a second namespace, without a
+//! NetworkPolicy.
 
 use super::{MEMBERS, WAIT_TIMEOUT};
 use crate::suites::k8s_backup::steps::{ensure_value, put};
@@ -53,7 +54,8 @@ pub(super) async fn run(original: &Namespace, copy: &Namespace) -> Outcome<Strin
     Ok(format!("a restore drill beside {} writes without a failure", report.writes.ok))
 }
 
-/// Copies an idle member's volume into a claim of the same name. The lab's volumes are directories of this machine.
+/// Copies an idle member's volume into a claim of the same name. The lab's volumes are directories of this
+/// machine.
 async fn copy_volume(original: &Namespace, copy: &Namespace, slot: u32) -> Outcome<()> {
     let claim_name = format!("data-{NAME}-{slot}");
     let claim =

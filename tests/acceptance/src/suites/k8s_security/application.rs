@@ -1,4 +1,5 @@
-//! An application team's Pod in another namespace, set up from the manual: it gets its file, reloads it, and loses its access.
+//! An application team's Pod in another namespace, set up from the manual: it gets its file, reloads it, and
+//! loses its access.
 
 use super::LIMIT;
 use balsa_harness::cluster::eventually_at;

@@ -1,5 +1,5 @@
-//! Changes Helm values under load while a member is down. No request may fail, Helm must explain each rejection or
-//! wait, and a change that repairs the member must be accepted.
+//! Changes Helm values under load while a member is down. No request may fail, Helm must explain each
+//! rejection or wait, and a change that repairs the member must be accepted.
 
 use super::{CALM_WRITES, MEMBERS, ROLLOUT_LIMIT};
 use balsa_harness::cluster::eventually;
@@ -23,8 +23,8 @@ pub(super) async fn run(release: &Release<'_>) -> Outcome<String> {
     Ok(format!("changes with a member down: {} writes", report.writes.ok))
 }
 
-/// Drains Pod 0, and checks that every change to the Pod template is rejected, because Kubernetes would restart a
-/// healthy Pod first.
+/// Drains Pod 0, and checks that every change to the Pod template is rejected, because Kubernetes would
+/// restart a healthy Pod first.
 async fn lowest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     let namespace = release.namespace();
     for setting in [VALID, INVALID] {
@@ -40,8 +40,8 @@ async fn lowest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     release.upgrade(&["service.annotations.note=restarts-nothing"]).await
 }
 
-/// Drains the last Pod, and checks that a valid change is accepted, because Kubernetes waits for that Pod before it
-/// restarts another.
+/// Drains the last Pod, and checks that a valid change is accepted, because Kubernetes waits for that Pod
+/// before it restarts another.
 async fn highest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     ensure_rejected(release.upgrade(&[INVALID]).await, INVALID_ERROR)?;
     release.upgrade(&[VALID]).await?;
@@ -53,8 +53,8 @@ async fn highest_pod_is_down(release: &Release<'_>) -> Outcome<()> {
     release.namespace().kubectl(&updated).await.map(drop)
 }
 
-/// Lets an invalid setting crash a Pod. `status` must show the error before it offers to delete the volume, and an upgrade
-/// back to the previous value must need no override.
+/// Lets an invalid setting crash a Pod. `status` must show the error before it offers to delete the volume,
+/// and an upgrade back to the previous value must need no override.
 async fn repair(release: &Release<'_>) -> Outcome<()> {
     release.upgrade(&[INVALID, "upgrade.checkSettings=false"]).await?;
     let status = eventually("status to show the crash", ROLLOUT_LIMIT, async || {
@@ -70,8 +70,8 @@ async fn repair(release: &Release<'_>) -> Outcome<()> {
     wait_for_rollout(release).await
 }
 
-/// Runs `scenario` while the given Pod's Kubernetes node is drained, and checks that no other Pod is restarted
-/// meanwhile.
+/// Runs `scenario` while the given Pod's Kubernetes node is drained, and checks that no other Pod is
+/// restarted meanwhile.
 async fn while_drained(
     release: &Release<'_>,
     ordinal: u32,

@@ -32,7 +32,8 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     let kept = release.pods().await?.iter().filter(|pod| before.contains(pod)).count();
     ensure(kept == 2, || format!("{kept} Pods were left alone"))?;
 
-    // A misspelled setting fails every attempt at an installation, but blocks no change once a release has it.
+    // A misspelled setting fails every attempt at an installation, but blocks no change once a release has
+    // it.
     helm(&format!("uninstall {NAME} --wait --cascade foreground")).await?;
     let install = format!("upgrade --install {NAME} charts/balsa {image} --set {MISSPELLED}");
     for _ in 0..3 {

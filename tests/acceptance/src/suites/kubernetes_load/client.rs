@@ -69,8 +69,9 @@ impl Client {
         self.call("/etcdserverpb.KV/Txn", request).await
     }
 
-    /// Sets a key, or deletes it if `value` is `None`, provided that its modification revision is `expected`. As in the
-    /// etcd API, revision 0 means that the key does not exist, and lease 0 means no lease. Returns the new revision.
+    /// Sets a key, or deletes it if `value` is `None`, provided that its modification revision is `expected`.
+    /// As in the etcd API, revision 0 means that the key does not exist, and lease 0 means no lease. Returns
+    /// the new revision.
     pub(super) async fn compare_and_swap(
         &self,
         key: &str,
@@ -138,7 +139,8 @@ impl Client {
         let action = format!("watch {}", create.key);
         let requests = stream::iter([WatchRequest { create: Some(create) }]).chain(stream::pending());
         let mut request = Request::new(requests);
-        // The API server requires a leader, so that a watch on a partitioned member fails instead of going silent.
+        // The API server requires a leader, so that a watch on a partitioned member fails instead of going
+        // silent.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut grpc = self.0.clone();
         let open = async {

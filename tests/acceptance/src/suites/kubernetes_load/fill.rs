@@ -9,9 +9,9 @@ use futures_util::{StreamExt, TryStreamExt, future, stream};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
-/// The size at which a transaction is full. etcd keeps its last 5,000 log entries in memory, so transactions near the
-/// request limit would cost it gigabytes that it never needs for Kubernetes. With values of at least 600 bytes, this size
-/// also keeps a transaction below the default limit of 128 operations.
+/// The size at which a transaction is full. etcd keeps its last 5,000 log entries in memory, so transactions
+/// near the request limit would cost it gigabytes that it never needs for Kubernetes. With values of at least
+/// 600 bytes, this size also keeps a transaction below the default limit of 128 operations.
 const TXN_BYTES: usize = 64 << 10;
 const TXNS_IN_FLIGHT: usize = 48;
 const ATTEMPTS: u32 = 20;

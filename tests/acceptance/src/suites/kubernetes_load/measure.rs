@@ -1,7 +1,8 @@
 //! One run against one cluster: the fill, the initial lists, and the measured load.
 //!
-//! The load is open-loop: a write starts at its scheduled time even if earlier writes are still running, and its latency
-//! counts from that time. A write waits only for the previous write to the same key, whose revision it must compare.
+//! The load is open-loop: a write starts at its scheduled time even if earlier writes are still running, and
+//! its latency counts from that time. A write waits only for the previous write to the same key, whose
+//! revision it must compare.
 
 use super::client::Client;
 use super::fill;
@@ -19,7 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 const API_SERVERS: usize = 3;
-/// The time after its scheduled start at which a write fails. This also bounds the number of writes in flight.
+/// The time after its scheduled start at which a write fails. This also bounds the number of writes in
+/// flight.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that the watchers get to catch up after the last write.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,7 +113,8 @@ pub(super) async fn run(servers: &Servers, workload: Workload) -> Outcome<Figure
     Ok(figures)
 }
 
-/// Waits until the servers are nearly idle. etcd frees space before it confirms a compaction, and Balsa afterwards.
+/// Waits until the servers are nearly idle. etcd frees space before it confirms a compaction, and Balsa
+/// afterwards.
 async fn wait_for_background_work(servers: &Servers) -> Outcome<()> {
     let started = Instant::now();
     while let Some(before) = servers.cpu_time()? {
@@ -140,7 +143,8 @@ struct Writer {
     /// The time from which the schedule and the timestamps in values count.
     epoch: Instant,
     values: Values,
-    /// For each key, a channel that yields its modification revision once the last write that was started has finished.
+    /// For each key, a channel that yields its modification revision once the last write that was started has
+    /// finished.
     revisions: HashMap<String, oneshot::Receiver<i64>>,
     tasks: JoinSet<Outcome<Acknowledged>>,
 }
@@ -210,7 +214,8 @@ impl Writer {
     }
 }
 
-/// Lists like the `nth` API server in five minutes: the keys of every resource five times, and all objects once.
+/// Lists like the `nth` API server in five minutes: the keys of every resource five times, and all objects
+/// once.
 async fn list_periodically(client: &Client, nth: u32, workload: Workload, start: Instant) -> Outcome<()> {
     let minute = workload.duration / 5;
     for round in 0..5 {
@@ -231,8 +236,8 @@ async fn list_periodically(client: &Client, nth: u32, workload: Workload, start:
     Ok(())
 }
 
-/// Compacts like the API server: at each interval, it updates the compaction key, and discards the history before its
-/// previous update.
+/// Compacts like the API server: at each interval, it updates the compaction key, and discards the history
+/// before its previous update.
 async fn compact_periodically(client: &Client, workload: Workload, start: Instant) -> Outcome<()> {
     let mut previous = 0;
     let times = (0..).map(|nth| workload.compaction_interval() * nth);

@@ -1,13 +1,16 @@
-//! The `kubernetes-load` test: a benchmark with the requests that the API servers of a large Kubernetes cluster send.
+//! The `kubernetes-load` test: a benchmark with the requests that the API servers of a large Kubernetes
+//! cluster send.
 //!
-//! Balsa and etcd run one after the other, so that they do not compete for the machine. Each run has three phases:
+//! Balsa and etcd run one after the other, so that they do not compete for the machine. Each run has three
+//! phases:
 //!
 //! 1. `fill` writes all objects and overwrites them several times, with a compaction after each pass.
 //! 2. Three simulated API servers list every resource, and watch it from the revision of the list (`watch`).
 //! 3. `measure` sends the writes of the `workload` at a fixed rate, with periodic lists and compactions.
 //!
-//! The test fails if a write fails, if a watch does not deliver exactly the acknowledged writes in order, or if a system
-//! does not keep up with the schedule. The performance targets in the `report` do not affect the verdict.
+//! The test fails if a write fails, if a watch does not deliver exactly the acknowledged writes in order, or
+//! if a system does not keep up with the schedule. The performance targets in the `report` do not affect the
+//! verdict.
 
 pub(super) mod client;
 mod fill;
@@ -31,7 +34,8 @@ use std::time::Duration;
 use workload::Workload;
 
 const MEMBERS: usize = 3;
-/// etcd's default quota of 2 GiB is too small for the store and its history. 8 GiB is the largest recommended quota.
+/// etcd's default quota of 2 GiB is too small for the store and its history. 8 GiB is the largest recommended
+/// quota.
 const ETCD_ARGUMENTS: [&str; 2] = ["--quota-backend-bytes", "8589934592"];
 
 /// The arguments of the `kubernetes-load` test.
@@ -58,8 +62,8 @@ pub(crate) struct Arguments {
     /// Start and measure only this system.
     #[arg(long, conflicts_with = "endpoints")]
     only: Option<System>,
-    /// Measure a running cluster at these etcd v3 endpoints, without TLS. Its store must be empty, because the test
-    /// overwrites keys and compacts history.
+    /// Measure a running cluster at these etcd v3 endpoints, without TLS. Its store must be empty, because
+    /// the test overwrites keys and compacts history.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     endpoints: Vec<String>,
     /// The process of a member behind --endpoints, to measure CPU time and memory. Repeat for each member.

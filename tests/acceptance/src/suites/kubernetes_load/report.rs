@@ -17,7 +17,8 @@ pub(super) struct Figures {
     pub(super) watch_lag: Percentiles,
     /// The peak during the measured load.
     pub(super) memory: PeakMemory,
-    /// The use after the measured load. The peak can still include memory that is left over from the fill and the lists.
+    /// The use after the measured load. The peak can still include memory that is left over from the fill and
+    /// the lists.
     pub(super) final_anonymous_bytes: Option<u64>,
     /// The peak during the initial lists.
     pub(super) list_memory: PeakMemory,
@@ -68,7 +69,8 @@ impl Figures {
     }
 }
 
-/// Returns a table with the medians of each system. With two systems, it adds the ratio of the first to the second.
+/// Returns a table with the medians of each system. With two systems, it adds the ratio of the first to the
+/// second.
 pub(super) fn table(results: &[Figures]) -> Vec<String> {
     let names = Vec::from_iter(results.iter().map(|run| run.name).collect::<BTreeSet<_>>());
     let mut rows = vec![format!(

@@ -70,8 +70,8 @@ pub(super) async fn list_all(client: &Client) -> Outcome<Vec<List>> {
 }
 
 impl Watcher {
-    /// Watches the changes after `list`. The timestamps in values count from `epoch`, and the lag of values that are sent
-    /// during `warm_up` is not recorded.
+    /// Watches the changes after `list`. The timestamps in values count from `epoch`, and the lag of values
+    /// that are sent during `warm_up` is not recorded.
     pub(super) async fn start(
         client: &Client,
         list: &List,
@@ -94,8 +94,8 @@ impl Watcher {
         Ok(Watcher { resource: list.resource, received, task })
     }
 
-    /// Waits for the last of the `written` changes, which are ordered by revision, and checks that the watch delivered
-    /// exactly those changes.
+    /// Waits for the last of the `written` changes, which are ordered by revision, and checks that the watch
+    /// delivered exactly those changes.
     pub(super) async fn verify(&mut self, written: &[Change], deadline: Instant) -> Outcome<()> {
         let last = |changes: &[Change]| changes.last().map(|change| change.revision);
         let caught_up = self.received.wait_for(|received| last(&received.changes) >= last(written));

@@ -17,7 +17,8 @@ const WRITES_PER_POD: u64 = 16;
 const STARTUP_UPDATES: u64 = 10;
 /// The number of pods that are created between two updates of one pod.
 const UPDATE_SPACING: u64 = 10;
-/// The size of the random data that values are cut from. It is far larger than a storage engine's compression block.
+/// The size of the random data that values are cut from. It is far larger than a storage engine's compression
+/// block.
 const POOL_BYTES: usize = 8 << 20;
 
 /// The parameters of a run.
@@ -71,13 +72,14 @@ impl Workload {
         self.nodes * self.pods_per_node
     }
 
-    /// Returns how long the load runs before the measurement starts. During this time, the servers drop the large log
-    /// entries of the fill from their memory.
+    /// Returns how long the load runs before the measurement starts. During this time, the servers drop the
+    /// large log entries of the fill from their memory.
     pub(super) fn warm_up(self) -> Duration {
         self.duration / 15
     }
 
-    /// Returns the time between compactions. The API server's five minutes would put none inside the measurement.
+    /// Returns the time between compactions. The API server's five minutes would put none inside the
+    /// measurement.
     pub(super) fn compaction_interval(self) -> Duration {
         self.duration / 5
     }
@@ -112,7 +114,8 @@ impl Workload {
             Resource::Leases | Resource::Nodes => (nth % self.nodes, Action::Update),
             Resource::Events => (nth, Action::Create),
             Resource::Pods => {
-                // Each round creates a pod, updates some starting and some terminating pods, and deletes the oldest pod.
+                // Each round creates a pod, updates some starting and some terminating pods, and deletes the
+                // oldest pod.
                 let (oldest, step) = (nth / WRITES_PER_POD, nth % WRITES_PER_POD);
                 let newest = oldest + self.pods();
                 match step {
@@ -179,8 +182,8 @@ impl Object {
     }
 }
 
-/// A generator of incompressible values. It copies from a pool of random bytes, which takes little CPU time from the
-/// servers.
+/// A generator of incompressible values. It copies from a pool of random bytes, which takes little CPU time
+/// from the servers.
 pub(super) struct Values {
     pool: Bytes,
     random: Random,

@@ -1,6 +1,6 @@
-//! Team A, which has a quota, exhausts every limit that a principal can, through both APIs. Team B, whose history is kept, must
-//! see no failed request, keep its lock, and be able to undo a change that it made before.
-//! The quick form leaves out the tables with 100,000 entries or more.
+//! Team A, which has a quota, exhausts every limit that a principal can, through both APIs. Team B, whose
+//! history is kept, must see no failed request, keep its lock, and be able to undo a change that it made
+//! before. The quick form leaves out the tables with 100,000 entries or more.
 
 use crate::suites::accident::shell;
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT, eventually};

@@ -1,7 +1,7 @@
 //! Sends the OpenAPI document's examples to a node, and validates the responses against the document.
 //!
-//! Values that only a response can provide, such as a lease ID, a lock token or a member ID, are passed between
-//! requests through the document's links.
+//! Values that only a response can provide, such as a lease ID, a lock token or a member ID, are passed
+//! between requests through the document's links.
 
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::http::{Request, StreamingResponse, send};
@@ -37,8 +37,8 @@ pub(super) async fn run(address: &str, document: &Value) -> Outcome<u64> {
     Ok(sent)
 }
 
-/// Returns an operation's sort key. The examples are ordered so that each one reads data that has been written and not
-/// yet deleted.
+/// Returns an operation's sort key. The examples are ordered so that each one reads data that has been
+/// written and not yet deleted.
 fn turn(operation: &Operation<'_>) -> u32 {
     match (operation.method.as_str(), operation.path) {
         (_, "/clear") => 9,
@@ -113,7 +113,8 @@ impl Operation<'_> {
         let says = resolve(document, &self.says["responses"][&status]);
         let what = || format!("{path} {written} got the response {status} {}", response.text());
         ensure(says.is_object(), || format!("{}, a status that the document does not list", what()))?;
-        // The `promoteMember` example is expected to fail: it shows that a learner without data cannot be promoted.
+        // The `promoteMember` example is expected to fail: it shows that a learner without data cannot be
+        // promoted.
         let rejected = self.says["operationId"] == "promoteMember" && status == "409";
         ensure(response.is_success() || rejected, what)?;
         if let Some(content) = says.get("content") {

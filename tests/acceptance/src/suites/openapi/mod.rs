@@ -1,7 +1,8 @@
 //! The `openapi` test: checks that a node conforms to the OpenAPI document that it serves.
 //!
-//! The test first sends the document's examples verbatim. Then schemathesis generates valid and invalid requests, and
-//! validates every response against the document. Afterwards, the cluster must be as healthy as before.
+//! The test first sends the document's examples verbatim. Then schemathesis generates valid and invalid
+//! requests, and validates every response against the document. Afterwards, the cluster must be as healthy as
+//! before.
 
 mod examples;
 
@@ -67,8 +68,8 @@ async fn on_cluster(
     let operations = document["paths"].as_object().into_iter().flatten();
     let operations: usize =
         operations.filter_map(|(_, methods)| methods.as_object()).map(|all| all.len()).sum();
-    // Raise the feature level with a write now. One of the OpenAPI examples adds a member that does not exist, after
-    // which the level can no longer rise.
+    // Raise the feature level with a write now. One of the OpenAPI examples adds a member that does not
+    // exist, after which the level can no longer rise.
     cluster.request_ok(0, Request::put("/v1/kv/brief?ttl=1s", "{\"value\":1}")).await?;
     let sent = examples::run(cluster.address(0), &document).await?;
     println!("{operations} operations; {sent} requests from the document's examples answered as described");

@@ -1,11 +1,12 @@
-//! Parses `tests/released/corrections.txt`, the list of intentional differences from released builds. The file's header
-//! describes its format.
+//! Parses `tests/released/corrections.txt`, the list of intentional differences from released builds. The
+//! file's header describes its format.
 
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::transcript::{self, Step};
 use std::path::Path;
 
-/// The corrections (intentional differences from released builds), and a record of which ones the test has encountered.
+/// The corrections (intentional differences from released builds), and a record of which ones the test has
+/// encountered.
 #[derive(Debug, Default)]
 pub(super) struct Corrections {
     commands: Vec<(Step, Needed)>,

@@ -1,8 +1,9 @@
-//! Checks that this build reads the data of a release: the data directories of three nodes, one of which was killed,
-//! and a backup.
+//! Checks that this build reads the data of a release: the data directories of three nodes, one of which was
+//! killed, and a backup.
 //!
-//! For a release with feature level 3, the fixtures also include the cluster key, and recorded responses from the etcd
-//! API and for token-authenticated callers. Later releases add a directory of encrypted scheduled backups.
+//! For a release with feature level 3, the fixtures also include the cluster key, and recorded responses from
+//! the etcd API and for token-authenticated callers. Later releases add a directory of encrypted scheduled
+//! backups.
 
 use super::response;
 use balsa_harness::backup;
@@ -24,8 +25,8 @@ const NODES: usize = 3;
 struct Exchange {
     method: String,
     path: String,
-    /// The `Balsa-Session` header of a write that the release had already applied. Repeating the write must return the
-    /// recorded response.
+    /// The `Balsa-Session` header of a write that the release had already applied. Repeating the write must
+    /// return the recorded response.
     #[serde(default)]
     session: String,
     /// The caller's token, or `None` to send the request as an administrator.

@@ -1,12 +1,13 @@
 //! Compares a command's output or a response with the one recorded from a released build.
 //!
-//! JSON objects may gain fields. Everything else must match exactly, except where the recording contains the wildcard
-//! `…`.
+//! JSON objects may gain fields. Everything else must match exactly, except where the recording contains the
+//! wildcard `…`.
 
 use balsa_harness::page;
 use serde_json::Value;
 
-/// The wildcard in recorded output. It matches any text within a line or, as a whole JSON string, any JSON value.
+/// The wildcard in recorded output. It matches any text within a line or, as a whole JSON string, any JSON
+/// value.
 const ANY: &str = "…";
 
 /// Returns whether a command's output matches the output recorded from a released build.

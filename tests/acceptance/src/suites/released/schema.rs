@@ -1,13 +1,14 @@
 //! Detects breaking changes between two versions of a JSON Schema or OpenAPI document.
 //!
-//! Request schemas must not become stricter, and response schemas must not lose anything. Descriptions are ignored.
-//! Regular expressions cannot be compared semantically, so any changed pattern counts as a difference.
+//! Request schemas must not become stricter, and response schemas must not lose anything. Descriptions are
+//! ignored. Regular expressions cannot be compared semantically, so any changed pattern counts as a
+//! difference.
 
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// The side (client or server) that produces the data that a schema describes, which determines the direction of
-/// compatibility.
+/// The side (client or server) that produces the data that a schema describes, which determines the direction
+/// of compatibility.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Producer {
     Client,
@@ -42,7 +43,8 @@ pub(super) fn lost_by_schema(place: &str, released: &Value, today: &Value) -> Ve
     both.lost
 }
 
-/// A comparison of a released schema document with the current one, including the breaking changes found so far.
+/// A comparison of a released schema document with the current one, including the breaking changes found so
+/// far.
 struct Comparison<'a> {
     released: &'a Value,
     today: &'a Value,
@@ -98,7 +100,8 @@ impl<'a> Comparison<'a> {
                 let is_kept = members(&now["headers"]).any(|(now, _)| now.eq_ignore_ascii_case(header));
                 self.ensure(is_kept, &place, &format!("has lost the header {header}"));
             }
-            // Released error responses narrowed the problem's `code`, and today's list the codes in an extension.
+            // Released error responses narrowed the problem's `code`, and today's list the codes in an
+            // extension.
             match (response.pointer("/content/application~1problem+json/schema/allOf"), now.get("x-codes")) {
                 (Some(parts), Some(codes)) => {
                     self.schema(
@@ -126,8 +129,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Compares a released schema with the current one. A named schema is compared only once, and its differences are
-    /// reported under its name.
+    /// Compares a released schema with the current one. A named schema is compared only once, and its
+    /// differences are reported under its name.
     fn schema(&mut self, place: &str, by: Producer, released: &'a Value, today: &'a Value) {
         let named = released["$ref"].as_str().and_then(|path| path.rsplit('/').next());
         if named.is_some_and(|name| !self.seen.insert((name.to_owned(), by))) {
@@ -174,8 +177,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Checks that each alternative of a released union schema still exists, in any position. If one is missing,
-    /// reports how it differs from the alternative now in its position.
+    /// Checks that each alternative of a released union schema still exists, in any position. If one is
+    /// missing, reports how it differs from the alternative now in its position.
     fn alternatives(&mut self, place: &str, by: Producer, released: &'a [Value], today: &'a [Value]) {
         for (at, alternative) in released.iter().enumerate() {
             let place = format!("{place}/{at}");
@@ -286,8 +289,8 @@ mod tests {
         })
     }
 
-    /// Returns the breaking changes caused by setting the JSON pointer `place` in a sample OpenAPI document to `value`.
-    /// Null removes the field.
+    /// Returns the breaking changes caused by setting the JSON pointer `place` in a sample OpenAPI document
+    /// to `value`. Null removes the field.
     fn lost(place: &str, value: Value) -> Vec<String> {
         let mut today = api();
         let (parent, name) = place.rsplit_once('/').unwrap();

@@ -1,9 +1,9 @@
-//! Replays a release's recorded [transcripts](balsa_harness::transcript) with this build, to check that output for scripts is
-//! unchanged.
+//! Replays a release's recorded [transcripts](balsa_harness::transcript) with this build, to check that
+//! output for scripts is unchanged.
 //!
-//! Only standard output and the exit status are compared, because scripts depend on those. Standard error is ignored
-//! unless a command redirects it. A command that ends in `| among` prints one fact per line, and later builds may print
-//! additional lines.
+//! Only standard output and the exit status are compared, because scripts depend on those. Standard error is
+//! ignored unless a command redirects it. A command that ends in `| among` prints one fact per line, and
+//! later builds may print additional lines.
 
 use super::corrections::Corrections;
 use super::response;

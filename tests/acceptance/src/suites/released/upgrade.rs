@@ -1,9 +1,10 @@
-//! Performs a rolling upgrade from a released build to this one and a rolling rollback, neither of which may fail a
-//! request.
+//! Performs a rolling upgrade from a released build to this one and a rolling rollback, neither of which may
+//! fail a request.
 //!
-//! Two loads run meanwhile, one from this build's client crate and one from the released CLI. Each restarted node also
-//! flushes and compacts its store, so that each build opens tables that the other one wrote. The cluster is then
-//! upgraded and rolled back again without any load, because no write may be needed to make a node ready.
+//! Two loads run meanwhile, one from this build's client crate and one from the released CLI. Each restarted
+//! node also flushes and compacts its store, so that each build opens tables that the other one wrote. The
+//! cluster is then upgraded and rolled back again without any load, because no write may be needed to make a
+//! node ready.
 
 use balsa_client::failover::{self, Plan};
 use balsa_harness::binary;
@@ -40,7 +41,8 @@ const USERS_LEVEL: u32 = 6;
 pub(super) enum Security {
     /// A cluster without a cluster key, and without any write that needs feature level 3.
     Disabled,
-    /// Feature level 3: TLS between the peers, roles, a token for the released CLI, and writes through etcd's API.
+    /// Feature level 3: TLS between the peers, roles, a token for the released CLI, and writes through etcd's
+    /// API.
     Enabled,
 }
 
@@ -101,8 +103,8 @@ pub(super) async fn there_and_back(
     ))
 }
 
-/// Creates roles for the load generators of both builds, and returns the environment with which the released CLI
-/// authenticates over TLS. This build's load and the writes through etcd's API are anonymous.
+/// Creates roles for the load generators of both builds, and returns the environment with which the released
+/// CLI authenticates over TLS. This build's load and the writes through etcd's API are anonymous.
 async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, String); 3]> {
     let allow = |prefixes: &[&str]| -> Value {
         prefixes.iter().map(|prefix| json!({"prefix": prefix, "can": ["read", "write"]})).collect()
@@ -125,7 +127,8 @@ async fn grant_access(cluster: &Cluster, key: &Path) -> Outcome<[(&'static str, 
     ])
 }
 
-/// Performs a rolling restart onto each of the given builds in turn. Returns the times at which the nodes were stopped.
+/// Performs a rolling restart onto each of the given builds in turn. Returns the times at which the nodes
+/// were stopped.
 async fn go(
     cluster: &mut Cluster,
     builds: &[&PathBuf],
@@ -168,8 +171,8 @@ async fn go(
     Ok(stops)
 }
 
-/// Performs a rolling restart onto each of the given builds in turn, without a write. The followers go first, so that no
-/// election adds an entry before the leader's turn.
+/// Performs a rolling restart onto each of the given builds in turn, without a write. The followers go first,
+/// so that no election adds an entry before the leader's turn.
 async fn restart_while_idle(cluster: &mut Cluster, builds: &[&PathBuf]) -> Outcome<()> {
     for build in builds {
         let leader = cluster.wait_for_leader(&cluster.running()).await?;

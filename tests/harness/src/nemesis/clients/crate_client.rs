@@ -94,7 +94,8 @@ fn told(
         (_, Some(Code::PreconditionFailed)) => {
             Ok(OperationResult::condition_failed(kind, error.current_revision()))
         }
-        // These errors fail the test: the node's response was unreadable, or it rejected a valid request as malformed.
+        // These errors fail the test: the node's response was unreadable, or it rejected a valid request as
+        // malformed.
         (Truth::Applied, _)
         | (_, Some(Code::RequestMismatch | Code::Internal | Code::InvalidJson | Code::InvalidCondition)) => {
             Err(Failure(format!("{kind:?} failed: {error}")))

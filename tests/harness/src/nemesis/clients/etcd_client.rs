@@ -1,8 +1,8 @@
-//! A nemesis client for the etcd API's JSON gateway. It sends gets, puts, and compare-and-swap transactions like those
-//! of Kubernetes.
+//! A nemesis client for the etcd API's JSON gateway. It sends gets, puts, and compare-and-swap transactions
+//! like those of Kubernetes.
 //!
-//! The native API shows a value written through the etcd API as a JSON string, so this client omits the quotes to make
-//! all clients agree on values.
+//! The native API shows a value written through the etcd API as a JSON string, so this client omits the
+//! quotes to make all clients agree on values.
 
 use super::http_client::{Attempt, HttpClient, OwnedRequest};
 use super::{OperationResult, watchers::ObservedEvent};
@@ -12,7 +12,8 @@ use balsa_check::{Condition, Kind};
 use balsa_wire::base64;
 use serde_json::{Value, json};
 
-/// Runs an operation through the etcd API. That API has no safe retries, so `http` must not send any request twice.
+/// Runs an operation through the etcd API. That API has no safe retries, so `http` must not send any request
+/// twice.
 pub(super) async fn request(
     http: &mut HttpClient,
     kind: Kind,
@@ -70,8 +71,8 @@ fn read(response: &Response, kind: Kind) -> Outcome<Attempt<OperationResult>> {
     })
 }
 
-/// Returns the request stream for watching `prefix`. It includes a progress request that arrives while the watch is
-/// still catching up.
+/// Returns the request stream for watching `prefix`. It includes a progress request that arrives while the
+/// watch is still catching up.
 pub(super) fn watch(prefix: &str, after: u64) -> String {
     let end = balsa_store::access::end_of_prefix(prefix.as_bytes()).map(|end| base64::encode(&end));
     let create = json!({"key": encoded(prefix), "range_end": end, "start_revision": after + 1, "progress_notify": true});

@@ -104,7 +104,8 @@ impl HttpClient {
     }
 }
 
-/// Builds the HTTP request for an operation. With `shorthand`, it uses the short paths at the URL root where possible.
+/// Builds the HTTP request for an operation. With `shorthand`, it uses the short paths at the URL root where
+/// possible.
 fn request(kind: &Kind, condition: Option<&Condition>, shorthand: bool) -> Outcome<OwnedRequest> {
     let mut headers = vec![("content-type", "application/json".to_string())];
     match condition {
@@ -205,7 +206,8 @@ pub(super) fn trouble<T>(response: &Response, outcome: Option<Truth>) -> Option<
     }
 }
 
-/// Reads a key linearizably at one node, and fails if the read does. History timestamps are relative to `began`.
+/// Reads a key linearizably at one node, and fails if the read does. History timestamps are relative to
+/// `began`.
 pub async fn read_at(address: &str, client: u64, key: &str, began: Instant) -> Outcome<Operation> {
     let kind = Kind::Get { key: key.into(), value: None };
     let request = request(&kind, None, false)?;

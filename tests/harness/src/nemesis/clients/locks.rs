@@ -1,5 +1,5 @@
-//! Nemesis clients that compete for a lock and write to a key protected by the lock's fencing token. Some deliberately
-//! write after their lock has expired, and some never release it.
+//! Nemesis clients that compete for a lock and write to a key protected by the lock's fencing token. Some
+//! deliberately write after their lock has expired, and some never release it.
 
 use super::http_client::{Attempt, HttpClient, OwnedRequest, trouble};
 use super::{Known, Shared};

@@ -7,8 +7,8 @@ use balsa_check::{Condition, Step, Txn};
 use balsa_wire::txn::{self, KeyOp, Op, OpResult, PutOp, TxnAnswer, TxnRequest};
 use serde_json::value::RawValue;
 
-/// Generates a random transaction on three different keys, with `condition` on the first key. Each branch changes
-/// several keys at once.
+/// Generates a random transaction on three different keys, with `condition` on the first key. Each branch
+/// changes several keys at once.
 pub(super) fn draw(
     keys: [Text; 3],
     condition: Option<Condition>,

@@ -1,5 +1,5 @@
-//! Nemesis watchers. Each must receive every change to the clients' keys, while it reconnects to random nodes through
-//! the native API or the etcd API. The watchers record their events, and `verify` checks them.
+//! Nemesis watchers. Each must receive every change to the clients' keys, while it reconnects to random nodes
+//! through the native API or the etcd API. The watchers record their events, and `verify` checks them.
 
 use super::{Shared, etcd_client};
 use crate::failure::{Context, Failure, Outcome};
@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 pub const PREFIX: &str = "key-";
 /// The longest time that a watch stream may go without data.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// The range, in milliseconds, of the random time after which a watcher disconnects, so that its watch resumes on
-/// another connection.
+/// The range, in milliseconds, of the random time after which a watcher disconnects, so that its watch
+/// resumes on another connection.
 const HOLD_MS: (u64, u64) = (2_000, 30_000);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Once all faults have ended, a watcher must receive the last change within this time.

@@ -1,5 +1,5 @@
-//! Operator actions that the nemesis treats as faults: leadership transfers, disk replacement, and growing and
-//! shrinking the cluster.
+//! Operator actions that the nemesis treats as faults: leadership transfers, disk replacement, and growing
+//! and shrinking the cluster.
 
 use super::{Injector, names};
 use crate::cluster::{WAIT_TIMEOUT, eventually};

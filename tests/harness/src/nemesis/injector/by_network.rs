@@ -87,8 +87,8 @@ impl Injector<'_> {
         })
     }
 
-    /// Returns the links to cut for a ring topology, in which each node reaches only its two neighbours. Three nodes
-    /// already form a ring, so in that case the link between the leader and one follower is cut.
+    /// Returns the links to cut for a ring topology, in which each node reaches only its two neighbours.
+    /// Three nodes already form a ring, so in that case the link between the leader and one follower is cut.
     async fn circle(&self) -> Outcome<(Links, String)> {
         let size = self.members.len();
         if size <= 3 {

@@ -47,7 +47,8 @@ impl Injector<'_> {
         Ok("all nodes restarted in turn".into())
     }
 
-    /// Skews a running node's wall clock, keeps the skew across one restart, and removes it for the next restart.
+    /// Skews a running node's wall clock, keeps the skew across one restart, and removes it for the next
+    /// restart.
     pub(super) async fn shift_clock(
         &mut self,
         victim: usize,

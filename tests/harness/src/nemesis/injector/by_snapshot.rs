@@ -32,7 +32,8 @@ pub struct SnapshotRestarts {
     pub after: u32,
 }
 
-/// How a node is stopped. After SIGTERM, the node itself discards a partial snapshot; after SIGKILL, its next start does.
+/// How a node is stopped. After SIGTERM, the node itself discards a partial snapshot; after SIGKILL, its next
+/// start does.
 #[derive(Clone, Copy, Debug)]
 enum Stop {
     Kill,
@@ -40,8 +41,8 @@ enum Stop {
 }
 
 impl Injector<'_> {
-    /// Makes `victim` need a snapshot, restarts it twice during the transfer, lets it install the snapshot, and restarts it
-    /// again. Does all of this for both orders of SIGKILL and SIGTERM.
+    /// Makes `victim` need a snapshot, restarts it twice during the transfer, lets it install the snapshot,
+    /// and restarts it again. Does all of this for both orders of SIGKILL and SIGTERM.
     pub(super) async fn restart_around_snapshots(
         &mut self,
         victim: usize,
@@ -64,10 +65,11 @@ impl Injector<'_> {
         Ok(format!("node {victim} restarted {during} times during a snapshot and {after} times after one"))
     }
 
-    /// Starts `victim`, which needs a snapshot, and restarts it during the transfer, once for each of `stops`.
+    /// Starts `victim`, which needs a snapshot, and restarts it during the transfer, once for each of
+    /// `stops`.
     async fn interrupt_snapshot(&mut self, victim: usize, stops: [Stop; 2]) -> Outcome<()> {
-        // Only wait for received bytes if the store is large, because a small snapshot is complete as soon as its first
-        // chunk arrives.
+        // Only wait for received bytes if the store is large, because a small snapshot is complete as soon as
+        // its first chunk arrives.
         let store_bytes = self.cluster.metric(self.other(victim), STORE_BYTES).await?;
         let received_bytes = u64::from(store_bytes >= SEVERAL_CHUNKS_BYTES);
 
@@ -82,16 +84,18 @@ impl Injector<'_> {
             self.stop(victim, stop).await?;
             self.set_links_to(victim, SLOW)?;
             self.cluster.restart(victim)?;
-            // The restart interrupted the snapshot transfer only if the node still needs a snapshot afterwards.
+            // The restart interrupted the snapshot transfer only if the node still needs a snapshot
+            // afterwards.
             self.snapshot_restarts.during += u32::from(self.wait_until_receiving(victim, 0).await?);
         }
         self.set_links_to(victim, LinkState::default())
     }
 
-    /// Fills the log until all running members have discarded the log entries that the stopped member `absent` lacks.
+    /// Fills the log until all running members have discarded the log entries that the stopped member
+    /// `absent` lacks.
     async fn release_log_without(&self, absent: usize) -> Outcome<()> {
-        // Give the filler write a precondition that fails, so that it takes space in the log but creates no revision
-        // that the clients' recorded history would lack.
+        // Give the filler write a precondition that fails, so that it takes space in the log but creates no
+        // revision that the clients' recorded history would lack.
         let headers = [("content-type", "application/octet-stream"), ("if-match", "\"1\"")];
         let filler = "x".repeat(FILLER_BYTES);
         let mut missed = None;
@@ -124,8 +128,8 @@ impl Injector<'_> {
         .await
     }
 
-    /// Waits until `node` is receiving a snapshot and has at least `received_bytes` of it. Returns false if the node becomes
-    /// ready first.
+    /// Waits until `node` is receiving a snapshot and has at least `received_bytes` of it. Returns false if
+    /// the node becomes ready first.
     async fn wait_until_receiving(&mut self, node: usize, received_bytes: u64) -> Outcome<bool> {
         let what = format!("node {node} to receive a snapshot");
         eventually(&what, WAIT_TIMEOUT, async || {

@@ -27,7 +27,8 @@ impl Injector<'_> {
         std::fs::copy(mark, snapshot.path().join(MARK)).context("keep the mark")?;
         self.cluster.restore_volume(victim, &snapshot)?;
         lagging.iter().chain([&victim]).try_for_each(|node| self.cluster.restart(*node))?;
-        // Long enough for an election, but within the wait for all voters: the mark may be too old to show the loss.
+        // Long enough for an election, but within the wait for all voters: the mark may be too old to show
+        // the loss.
         self.hold(Duration::from_secs(1)).await;
         intact.iter().try_for_each(|node| self.cluster.restart(*node))?;
         Ok(format!("node {victim}: newest data lost"))

@@ -1,8 +1,9 @@
-//! Rolls back unsynced directory entries: creations, renames and deletions that were not followed by a sync of their
-//! directory.
+//! Rolls back unsynced directory entries: creations, renames and deletions that were not followed by a sync
+//! of their directory.
 //!
-//! The disk fault library records each directory's entries at its last sync (`tests/harness/disk-faults`, `dir_entries`).
-//! Recording must start on an empty tree, so a directory that was never synced counts as empty.
+//! The disk fault library records each directory's entries at its last sync (`tests/harness/disk-faults`,
+//! `dir_entries`). Recording must start on an empty tree, so a directory that was never synced counts as
+//! empty.
 
 use crate::failure::{Context, Outcome};
 use crate::random::Random;
@@ -12,13 +13,13 @@ use std::path::Path;
 
 const FOLDER: &str = "folder";
 
-/// Identifies a file or directory in the disk fault library's records, as `file-INODE-BORN` or `folder-INODE-BORN`,
-/// where `BORN` is its creation time.
+/// Identifies a file or directory in the disk fault library's records, as `file-INODE-BORN` or
+/// `folder-INODE-BORN`, where `BORN` is its creation time.
 type Id = String;
 type Names = BTreeMap<String, Id>;
 
-/// Rolls back the unsynced directory entries below `data`, except for a random subset. `kept` is the directory that
-/// holds the records. Returns the number of entries rolled back.
+/// Rolls back the unsynced directory entries below `data`, except for a random subset. `kept` is the
+/// directory that holds the records. Returns the number of entries rolled back.
 pub(super) fn lose(data: &Path, kept: &Path, random: &mut Random) -> Outcome<u64> {
     // Choose how many unsynced directory changes reached the disk: none, about half, or nearly all.
     let per_mille = *random.pick(&[0, 500, 970]);
@@ -36,8 +37,8 @@ struct Loss<'a> {
 }
 
 impl Loss<'_> {
-    /// Undoes unsynced changes in a directory and below. `id` identifies the directory in the records; the directory on
-    /// disk is a new one if its removal was undone.
+    /// Undoes unsynced changes in a directory and below. `id` identifies the directory in the records; the
+    /// directory on disk is a new one if its removal was undone.
     fn undo(&mut self, folder: &Path, id: &str) -> Outcome<()> {
         let (synced, mut names) = (self.synced(id)?, names(folder)?);
         let changed: BTreeSet<&String> =
@@ -85,8 +86,8 @@ impl Loss<'_> {
         }
     }
 
-    /// Removes a directory entry. A file is preserved, because it may have another name. A directory is deleted with
-    /// its contents.
+    /// Removes a directory entry. A file is preserved, because it may have another name. A directory is
+    /// deleted with its contents.
     fn remove(&self, path: &Path, id: &str) -> std::io::Result<()> {
         if id.starts_with(FOLDER) {
             return std::fs::remove_dir_all(path);

@@ -1,5 +1,6 @@
-//! Verification of a store's certificate. Like the AWS CLI, it also accepts the results of the usual `openssl req` commands: a
-//! certificate that is itself trusted, and one that names its host only in its common name.
+//! Verification of a store's certificate. Like the AWS CLI, it also accepts the results of the usual
+//! `openssl req` commands: a certificate that is itself trusted, and one that names its host only in its
+//! common name.
 
 use super::failure;
 use crate::{Error, ErrorKind};
@@ -14,7 +15,8 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStor
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// Returns a TLS configuration that trusts the public CAs, those of the system, and the certificates in the file `bundle`.
+/// Returns a TLS configuration that trusts the public CAs, those of the system, and the certificates in the
+/// file `bundle`.
 pub(super) fn config(bundle: Option<String>) -> Result<ClientConfig, Error> {
     let mut trusted = rustls_native_certs::load_native_certs().certs;
     trusted.extend(

@@ -1,6 +1,7 @@
 //! The S3 settings in the usual `AWS_…` environment variables.
 //!
-//! The library's own `from_env` is not used, because it falls back to the instance metadata service without being asked.
+//! The library's own `from_env` is not used, because it falls back to the instance metadata service without
+//! being asked.
 
 use super::transport::{Authorization, Transport};
 use super::{Bucket, certificates, failure};
@@ -32,8 +33,8 @@ const RETRY: RetryConfig = RetryConfig {
 /// A function that returns the value of an environment variable.
 pub(in crate::storage) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Returns the first of the variables `names` that is not empty. Whitespace and quotes are stripped, because Secrets and
-/// env files often pass them through.
+/// Returns the first of the variables `names` that is not empty. Whitespace and quotes are stripped, because
+/// Secrets and env files often pass them through.
 fn first(variables: Variables<'_>, names: &[&str]) -> Option<String> {
     let values = names.iter().filter_map(|name| variables(name));
     values
@@ -122,7 +123,8 @@ pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<Amazo
     Ok(builder.with_credentials(Arc::clone(source.credentials())))
 }
 
-/// Selects the source of credentials, in the order of the AWS SDKs. The last one is the instance metadata service.
+/// Selects the source of credentials, in the order of the AWS SDKs. The last one is the instance metadata
+/// service.
 fn with_credentials(
     builder: AmazonS3Builder,
     region: &str,
@@ -160,7 +162,8 @@ fn with_credentials(
     if let Some(uri) = get(RELATIVE_URI) {
         Ok(builder.with_config(Key::ContainerCredentialsRelativeUri, uri))
     } else if let Some(uri) = get(FULL_URI) {
-        // The transport adds the optional token. Without any file, the library would use the instance metadata service instead.
+        // The transport adds the optional token. Without any file, the library would use the instance
+        // metadata service instead.
         Ok(builder
             .with_config(Key::ContainerCredentialsFullUri, uri)
             .with_config(Key::ContainerAuthorizationTokenFile, "/dev/null"))

@@ -134,7 +134,8 @@ impl Request<'_> {
         Error::new(kind, message)
     }
 
-    /// Prepares text from the store for an error message: removes any credentials that it repeats, and shortens it.
+    /// Prepares text from the store for an error message: removes any credentials that it repeats, and
+    /// shortens it.
     fn quote(&self, text: &str) -> String {
         let AwsCredential { key_id, secret_key, token } = self.credential;
         let text = token
@@ -145,7 +146,8 @@ impl Request<'_> {
     }
 }
 
-/// Returns whether the store may still be working on a request that has failed, or on an earlier attempt at it.
+/// Returns whether the store may still be working on a request that has failed, or on an earlier attempt at
+/// it.
 pub(super) fn may_be_in_progress(error: &AnyError) -> bool {
     match innermost(error).downcast_ref() {
         Some(Failure::Connection(_)) => true,

@@ -3,7 +3,8 @@
 use super::failure::element;
 use object_store::path::Path;
 
-/// Returns a listing without subdirectories, and without objects whose names are not valid paths, such as macOS's `Icon\r`.
+/// Returns a listing without subdirectories, and without objects whose names are not valid paths, such as
+/// macOS's `Icon\r`.
 pub(super) fn without_foreign_entries(listing: &str) -> String {
     let mut entries = listing.split("<Contents>");
     let mut kept = entries.next().unwrap_or_default().to_owned();

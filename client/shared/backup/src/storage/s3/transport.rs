@@ -1,5 +1,5 @@
-//! The HTTP client under `object_store`. It adds our certificate checks, never follows a redirect, and keeps the details of a
-//! failure that the library would drop.
+//! The HTTP client under `object_store`. It adds our certificate checks, never follows a redirect, and keeps
+//! the details of a failure that the library would drop.
 
 use super::failure::{self, Failure, element};
 use super::listing::without_foreign_entries;
@@ -57,7 +57,8 @@ impl Transport {
         })
     }
 
-    /// Creates the transport to a container's or an instance's source of credentials, which must not go through a proxy.
+    /// Creates the transport to a container's or an instance's source of credentials, which must not go
+    /// through a proxy.
     pub(super) fn for_local_agent(
         tls: &ClientConfig,
         authorization: Authorization,
@@ -139,7 +140,8 @@ impl HttpService for Transport {
         let (mut head, body) = http::Response::<reqwest::Body>::from(sent.map_err(broken)?).into_parts();
         if is_download && head.status.is_success() {
             if !head.headers.contains_key(CONTENT_LENGTH) {
-                // A proxy has dropped the length, which the library requires. Without an entity tag, it does not try to resume.
+                // A proxy has dropped the length, which the library requires. Without an entity tag, it does
+                // not try to resume.
                 head.headers.insert(CONTENT_LENGTH, 0.into());
                 head.headers.remove(ETAG);
             }

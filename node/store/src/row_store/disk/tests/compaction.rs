@@ -6,7 +6,8 @@ use crate::{FlushJob, Store, StoreConfig};
 
 const SMALL_TABLE_BYTES: u64 = 128 << 10;
 
-/// Returns the free space of a disk of this size that holds only this directory. Panics if the disk overflows.
+/// Returns the free space of a disk of this size that holds only this directory. Panics if the disk
+/// overflows.
 pub(super) fn small_disk(directory: &Path, disk_bytes: u64) -> FreeBytes {
     let directory = directory.to_owned();
     Arc::new(move || {
@@ -162,8 +163,8 @@ fn on_a_full_disk_abandoned_rows_free_space_without_taking_any() {
     assert_eq!(present(&*before), [true, true]);
 }
 
-/// The rows hidden by a clear (delete-all) are removed with one tombstone each, which takes disk space before it frees
-/// any.
+/// The rows hidden by a clear (delete-all) are removed with one tombstone each, which takes disk space before
+/// it frees any.
 #[test]
 fn a_nearly_full_disk_has_space_again_after_a_clear() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! Upgrade and rollback tests: data directories that pass between this build and released builds, which use the fjall
-//! library for everything.
+//! Upgrade and rollback tests: data directories that pass between this build and released builds, which use
+//! the fjall library for everything.
 
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
 use lsm_tree::compaction::{Leveled, MoveDown};
@@ -87,8 +87,8 @@ enum Event {
     KillWhileStaging,
 }
 
-/// Runs the events on a released build. Returns the rows that the directory must then have, or `None` if that build
-/// lost them.
+/// Runs the events on a released build. Returns the rows that the directory must then have, or `None` if that
+/// build lost them.
 fn run_released(directory: &Path, events: &[Event]) -> Option<Rows> {
     let mut released = Released::create(directory);
     Released::ingest(&released.rows, one_row(0));
@@ -131,8 +131,8 @@ fn every_directory_that_a_released_build_leaves_opens_whole_and_can_go_back() {
         (0..4usize.pow(length))
             .map(move |number| (0..length).map(|at| all[number / 4usize.pow(at) % 4]).collect())
     });
-    // In this sequence of events, fjall reuses two keyspace IDs, and each has at some time had the name of the keyspace
-    // with the current rows.
+    // In this sequence of events, fjall reuses two keyspace IDs, and each has at some time had the name of
+    // the keyspace with the current rows.
     let ambiguous = vec![Abort, Abort, Restart, Install, KillWhileStaging];
     for events in exhaustive.chain([ambiguous]) {
         // Put the directory in memory if possible, where the many syncs cost nothing.
@@ -182,7 +182,8 @@ fn a_torn_pointer_does_not_lose_the_rows() {
     }
 }
 
-/// This build and a released build each overwrite and delete rows that the other wrote, and compact the other's tables.
+/// This build and a released build each overwrite and delete rows that the other wrote, and compact the
+/// other's tables.
 #[test]
 fn both_builds_take_turns_on_one_directory() {
     let directory = tempfile::tempdir().unwrap();
@@ -228,8 +229,8 @@ fn both_builds_take_turns_on_one_directory() {
     }
 }
 
-/// Checks that compaction reclaims space when one table of tombstones spans the whole last level, and the disk has
-/// space for only a few tables.
+/// Checks that compaction reclaims space when one table of tombstones spans the whole last level, and the
+/// disk has space for only a few tables.
 #[test]
 fn garbage_that_a_released_build_left_is_reclaimed_in_small_steps() {
     const TABLE_BYTES: u64 = 256 << 10;

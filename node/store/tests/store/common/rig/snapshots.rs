@@ -8,8 +8,8 @@ impl<D: Disk> Rig<D> {
     /// Receives a snapshot that is one entry ahead of the store, without installing it.
     fn stage_snapshot(&mut self) {
         catch_up(&mut self.leader, &self.log);
-        // The sending store keeps this extra entry, so the test rig's log must get the entry too before anything else
-        // is applied.
+        // The sending store keeps this extra entry, so the test rig's log must get the entry too before
+        // anything else is applied.
         self.leader.apply_empty(self.log.len() as u64 + 1);
         self.leader.flush().unwrap();
         let mut source = self.leader.begin_snapshot();
