@@ -220,10 +220,11 @@ impl Transport {
                 _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
             };
             let began = Instant::now();
-            let (attempt, response) = self.attempt(&endpoint, request, write_id, limit, left).await;
+            let (mut attempt, response) = self.attempt(&endpoint, request, write_id, limit, left).await;
             if self.had_outdated_token(&attempt, began) {
                 continue;
             }
+            self.keep_earlier_cause(&mut attempt, retry_state, &endpoint, left);
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             let retry_after = match step {
@@ -271,7 +272,7 @@ impl Transport {
                 }
             });
             let begun = tokio::time::timeout(limit, beginning).await;
-            let attempt = match begun {
+            let mut attempt = match begun {
                 Ok(Ok(response)) => return Ok((response, endpoint)),
                 Ok(Err(attempt)) => attempt,
                 Err(_) => Attempt::Broken(timed_out(&endpoint)),
@@ -279,6 +280,7 @@ impl Transport {
             if self.had_outdated_token(&attempt, began) {
                 continue;
             }
+            self.keep_earlier_cause(&mut attempt, &retry_state, &endpoint, left);
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             match step {
@@ -292,6 +294,27 @@ impl Transport {
     /// Returns whether a node rejected the token of an attempt, and the token file has another one by now.
     fn had_outdated_token(&self, attempt: &Attempt, began: Instant) -> bool {
         matches!(attempt, Attempt::Problem(problem) if problem.status == 401) && self.token.has_changed(began)
+    }
+
+    /// Replaces the "timed out" of a retry that had no more time `left` than connecting may take with the
+    /// earlier connection error, such as "Connection refused". Such a timeout says nothing about the node.
+    ///
+    /// Only the text of the error changes. The attempt keeps its kind, which determines the outcome, and its
+    /// cause remains a [`Cause::NoAnswer`], which callers match on.
+    fn keep_earlier_cause(
+        &self,
+        attempt: &mut Attempt,
+        retry_state: &RetryState,
+        endpoint: &str,
+        left: Duration,
+    ) {
+        if let Attempt::Broken(cause) | Attempt::NotSent(cause) = attempt
+            && *cause == timed_out(endpoint)
+            && left <= self.connect_timeout(endpoint)
+            && let (_, earlier @ Cause::NoAnswer { .. }) = retry_state.at_deadline()
+        {
+            *cause = earlier;
+        }
     }
 
     fn retry_state(&self, repeatable: bool) -> RetryState {

@@ -115,3 +115,54 @@ async fn a_write_that_was_rejected_stays_so_if_there_is_no_time_for_another_atte
     let rejected = Attempt::NotSent(Cause::Deadline);
     assert_eq!(resume_after(rejected, short, long).await, (Outcome::NotApplied, 0));
 }
+
+/// Returns a listener that never responds, its address, and a transport to it.
+async fn silent_node() -> (TcpListener, String, Arc<Transport>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let endpoints = Endpoints::new(vec![endpoint.clone()], 0);
+    let timeout = Duration::from_secs(20);
+    let transport = Transport::new(endpoints, Scheme::Http, Token::None, timeout, ExactlyOnce::Session);
+    (listener, endpoint, Arc::new(transport.unwrap()))
+}
+
+#[tokio::test]
+async fn a_retry_that_the_deadline_cuts_off_reports_the_earlier_cause() {
+    let (_listener, endpoint, transport) = silent_node().await;
+    let reset = Cause::NoAnswer { endpoint, error: "Connection reset by peer".to_owned() };
+    let mut retry_state = transport.retry_state(true);
+    retry_state.next_step(Attempt::Broken(reset.clone()), 0);
+
+    let request = plain(Method::DELETE, "/v1/kv/a".to_owned(), Retry::Deduplicated);
+    let mut call = CallState { retry_state, write_id: WriteId::key() };
+    let failed = transport.resume(&mut call, &request, Instant::now() + CONNECT_TIMEOUT_INITIAL / 10).await;
+    assert_eq!(failed.unwrap_err(), (Outcome::Unknown, reset));
+}
+
+#[tokio::test]
+async fn only_a_timeout_without_time_to_connect_takes_the_earlier_connection_error() {
+    let (_listener, endpoint, transport) = silent_node().await;
+    let error = |error: &str| Cause::NoAnswer { endpoint: endpoint.clone(), error: error.to_owned() };
+    let refused = error("Connection refused");
+    let reset = error("Connection reset by peer");
+    let timeout = timed_out(&endpoint);
+    let busy =
+        Cause::Problem(Box::new(balsa_wire::problem::Problem::new(Code::MembershipBusy, String::new())));
+    let short = CONNECT_TIMEOUT_INITIAL / 2;
+    let long = CONNECT_TIMEOUT_INITIAL * 2;
+
+    for (earlier, last, left, reported) in [
+        (&refused, &timeout, short, &refused),
+        (&refused, &timeout, long, &timeout),
+        (&refused, &reset, short, &reset),
+        (&busy, &timeout, short, &timeout),
+    ] {
+        let mut retry_state = transport.retry_state(true);
+        retry_state.next_step(Attempt::NotSent(earlier.clone()), 0);
+        let mut attempt = Attempt::Broken(last.clone());
+        transport.keep_earlier_cause(&mut attempt, &retry_state, &endpoint, left);
+        retry_state.next_step(attempt, 0);
+        // The last attempt may have been sent, whichever cause is reported.
+        assert_eq!(retry_state.at_deadline(), (Outcome::Unknown, reported.clone()), "{earlier}, then {last}");
+    }
+}
