@@ -1,6 +1,8 @@
 //! Tests of the retry loop against raw sockets.
 
+use super::attempt::URL_BYTES_MAX;
 use super::*;
+use balsa_wire::problem::Problem;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -146,8 +148,7 @@ async fn only_a_timeout_without_time_to_connect_takes_the_earlier_connection_err
     let refused = error("Connection refused");
     let reset = error("Connection reset by peer");
     let timeout = timed_out(&endpoint);
-    let busy =
-        Cause::Problem(Box::new(balsa_wire::problem::Problem::new(Code::MembershipBusy, String::new())));
+    let busy = Cause::Problem(Box::new(Problem::new(Code::MembershipBusy, String::new())));
     let short = CONNECT_TIMEOUT_INITIAL / 2;
     let long = CONNECT_TIMEOUT_INITIAL * 2;
 

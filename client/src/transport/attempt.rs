@@ -1,0 +1,266 @@
+//! One attempt of a call: builds the HTTP request, sends it to one endpoint, and classifies the result as an
+//! [`Attempt`]: success or error response, never connected or connection lost.
+
+use super::{
+    BufferedResponse, IDENTITY_PATH, Request, Retry, Transport, WriteId, invalid, no_response, text,
+    timed_out,
+};
+use crate::connections::{Permit, describe};
+use crate::error::Cause;
+use crate::retry::Attempt;
+use balsa_wire::header;
+use balsa_wire::problem::{CONTENT_TYPE, Problem};
+use bytes::{Bytes, BytesMut};
+use reqwest::{RequestBuilder, Response, StatusCode};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The longest URL that the `http` crate accepts.
+pub(super) const URL_BYTES_MAX: usize = 65_534;
+/// The timeout sent to the node is shorter than the client's attempt timeout by this margin, so that the
+/// node's error response arrives in time.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
+
+impl Transport {
+    /// Makes one attempt to send a request. `limit` bounds the wait for the response headers and for each
+    /// chunk of the body, and `left` bounds the whole attempt.
+    pub(super) async fn attempt(
+        self: &Arc<Self>,
+        endpoint: &str,
+        request: &Request,
+        write_id: &WriteId,
+        limit: Duration,
+        left: Duration,
+    ) -> (Attempt, Option<BufferedResponse>) {
+        let began = Instant::now();
+        let Some(mut permit) = self.permit(endpoint, request, limit).await else {
+            let error = "all connections are in use by earlier calls of this client; the node is slow, or this process lacks CPU time".to_owned();
+            return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
+        };
+        let (silence, end) = (limit, began + left);
+        let limit = || silence.min(left).saturating_sub(began.elapsed());
+        let beginning = self.at_expected_cluster(
+            endpoint,
+            request,
+            silence.min(self.attempt_timeout) / 2,
+            |request| async move {
+                let builder = with_attempt_headers(
+                    self.build_request(endpoint, &request)?,
+                    &request,
+                    write_id,
+                    limit(),
+                );
+                let begun = tokio::time::timeout(limit(), self.begin(builder, endpoint, &request)).await;
+                let response = begun.map_err(|_| Attempt::Broken(timed_out(endpoint)))??;
+                if is_success(response.status()) {
+                    Ok(response)
+                } else {
+                    Err(self.read_error(endpoint, response, silence, end).await)
+                }
+            },
+        );
+        let ended = match beginning.await {
+            Ok(mut response) => {
+                permit.responded();
+                let headers = std::mem::take(response.headers_mut());
+                match read_body(response, endpoint, silence, end).await {
+                    Ok(body) => (
+                        Attempt::Success,
+                        Some(BufferedResponse { headers, body, endpoint: endpoint.to_owned() }),
+                    ),
+                    Err(cause) => (Attempt::HalfSuccess(cause), None),
+                }
+            }
+            Err(attempt) => (attempt, None),
+        };
+        if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
+            permit.responded();
+            permit.release_connection();
+        }
+        ended
+    }
+
+    /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses,
+    /// tries each until one connects.
+    #[cfg(feature = "failover")]
+    pub(crate) async fn send_once(
+        self: &Arc<Self>,
+        endpoint: &str,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<BufferedResponse, Cause> {
+        let deadline = Instant::now() + limit;
+        let mut ended = self.attempt(endpoint, request, &WriteId::None, limit, limit).await;
+        for _ in 1..self.connections.connector(endpoint).address_count() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() || !matches!(ended.0, Attempt::NotSent(_)) {
+                break;
+            }
+            ended = self.attempt(endpoint, request, &WriteId::None, left, left).await;
+        }
+        match ended {
+            (Attempt::Success, Some(response)) => Ok(response),
+            (Attempt::Problem(problem), _) => Err(Cause::Problem(problem)),
+            (
+                Attempt::HalfSuccess(cause)
+                | Attempt::Foreign { cause, .. }
+                | Attempt::NotSent(cause)
+                | Attempt::Queued(cause)
+                | Attempt::Broken(cause),
+                _,
+            ) => Err(cause),
+            (Attempt::Success, None) => Err(Cause::Deadline),
+        }
+    }
+
+    /// Waits for a connection permit. The wait is at most half of the time that remains after reserving a
+    /// write's connect timeout.
+    ///
+    /// Requests that wait at the node need no permit, because they would hold it for too long. Neither does
+    /// plain HTTP, whose connections are cheap.
+    async fn permit(&self, endpoint: &str, request: &Request, limit: Duration) -> Option<Permit> {
+        if !request.server_wait.is_zero() || !self.connections.is_encrypted {
+            return Some(Permit::default());
+        }
+        let to_connect =
+            if request.retry == Retry::Idempotent { Duration::ZERO } else { self.connect_timeout(endpoint) };
+        let spare = limit.min(self.attempt_timeout).saturating_sub(to_connect);
+        tokio::time::timeout(spare / 2, self.connections.permit(endpoint, request.is_urgent)).await.ok()
+    }
+
+    /// Builds the HTTP request for this endpoint, with the caller's credentials.
+    pub(super) fn build_request(&self, endpoint: &str, request: &Request) -> Result<RequestBuilder, Attempt> {
+        // URL parsers resolve `.` and `..` path segments even if they are percent-encoded, so the request
+        // would reach another resource.
+        let path = request.target.split('?').next().unwrap_or_default();
+        if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
+            return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
+        }
+        let mut builder = self
+            .connections
+            .request(endpoint, request.method.clone(), &request.target)
+            .map_err(Attempt::NotSent)?;
+        if request.target != IDENTITY_PATH
+            && let Some(token) = self.token.for_endpoint(endpoint, self.connections.is_encrypted)
+        {
+            builder = builder.bearer_auth(token);
+        }
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
+        }
+        Ok(builder.body(request.body.clone()))
+    }
+
+    /// Sends a request, waits for the response headers, and records the leader address that they name.
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        builder: RequestBuilder,
+        endpoint: &str,
+        sent: &Request,
+    ) -> Result<Response, Attempt> {
+        // Validate the request before sending it. Once reqwest's `execute` has run, an error with
+        // `is_builder()` does not prove that nothing was sent, because a redirect can also cause such an
+        // error.
+        let (client, request) = builder.build_split();
+        let request =
+            request.map_err(|error| invalid(format!("the request cannot be sent: {}", describe(&error))))?;
+        if request.url().as_str().len() > URL_BYTES_MAX {
+            return Err(invalid("the request cannot be sent: uri too long".to_owned()));
+        }
+        match client.execute(request).await {
+            Ok(response) => {
+                let (status, is_node) =
+                    (response.status(), response.headers().contains_key(header::REVISION));
+                if is_node {
+                    match self.check_cluster(endpoint, &response, sent) {
+                        Ok(()) => self.note_response(endpoint, response.headers()),
+                        Err(_) if sent.target == IDENTITY_PATH => {}
+                        Err(attempt) => return Err(attempt),
+                    }
+                } else if is_success(status) {
+                    let what = format!("{status} without the header {}", header::REVISION);
+                    let cause = Cause::Foreign { endpoint: endpoint.to_owned(), what };
+                    return Err(Attempt::Foreign { status: status.as_u16(), cause });
+                }
+                Ok(response)
+            }
+            Err(error) if error.is_connect() => Err(Attempt::NotSent(no_response(endpoint, &error))),
+            Err(error) => Err(Attempt::Broken(no_response(endpoint, &error))),
+        }
+    }
+
+    /// Reads an error response, and classifies it as a node's problem document or as a response of another
+    /// server.
+    pub(super) async fn read_error(
+        &self,
+        endpoint: &str,
+        mut response: Response,
+        silence: Duration,
+        end: Instant,
+    ) -> Attempt {
+        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+        if status.as_u16() == 401 {
+            self.token.rejected();
+        }
+        let body = match read_body(response, endpoint, silence, end).await {
+            Ok(body) => body,
+            Err(cause) => return Attempt::Broken(cause),
+        };
+        let is_problem = text(&headers, "content-type").is_some_and(|kind| kind.starts_with(CONTENT_TYPE));
+        match serde_json::from_slice::<Problem>(&body) {
+            Ok(mut problem) if is_problem => {
+                self.token.explain(&mut problem, endpoint, self.connections.is_encrypted);
+                Attempt::Problem(Box::new(problem))
+            }
+            _ => {
+                let start = String::from_utf8_lossy(&body[..body.len().min(200)]).into_owned();
+                let cause =
+                    Cause::Foreign { endpoint: endpoint.to_owned(), what: format!("{status} {start}") };
+                Attempt::Foreign { status: status.as_u16(), cause }
+            }
+        }
+    }
+}
+
+/// Adds the write's ID, and the time within which the node must respond if the attempt has `limit`.
+fn with_attempt_headers(
+    builder: RequestBuilder,
+    request: &Request,
+    write_id: &WriteId,
+    limit: Duration,
+) -> RequestBuilder {
+    let builder = match write_id {
+        WriteId::None => builder,
+        WriteId::Key(key, _) => builder.header(header::IDEMPOTENCY_KEY, key),
+        WriteId::Ticket(ticket) => builder.header(header::SESSION, ticket.header()),
+    };
+    let responded_within = limit.saturating_sub(request.server_wait + RESPONSE_MARGIN).as_millis();
+    if responded_within < header::TIMEOUT_MS_MIN.into() {
+        return builder;
+    }
+    builder.header(header::TIMEOUT_MS, responded_within.min(header::TIMEOUT_MS_MAX.into()).to_string())
+}
+
+/// Reads a whole response body. Fails at the deadline `end`, or if no data arrives for the duration
+/// `silence`.
+async fn read_body(
+    mut response: Response,
+    endpoint: &str,
+    silence: Duration,
+    end: Instant,
+) -> Result<Bytes, Cause> {
+    let mut body = BytesMut::new();
+    while let Some(left) = end.checked_duration_since(Instant::now()) {
+        match tokio::time::timeout(silence.min(left), response.chunk()).await {
+            Ok(Ok(Some(piece))) => body.extend_from_slice(&piece),
+            Ok(Ok(None)) => return Ok(body.freeze()),
+            Ok(Err(error)) => return Err(no_response(endpoint, &error)),
+            Err(_) => break,
+        }
+    }
+    Err(timed_out(endpoint))
+}
+
+fn is_success(status: StatusCode) -> bool {
+    status.is_success() || status == StatusCode::NOT_MODIFIED
+}
