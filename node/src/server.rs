@@ -58,7 +58,7 @@ use std::path::Path;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 /// Interval between attempts to lock the data directory.
@@ -127,19 +127,35 @@ async fn serve_as_member(
     let key = ClusterKey::read(config).await?;
     let (mut listeners, mut queues) = Listeners::open(config, key).await?;
     let _systemd = systemd::report(listeners.status.clone(), listeners.engine_health.alive());
-    // Until the engine runs, reject client requests but serve the control requests for bootstrap.
-    let local = tokio::select! {
-        local = lock_and_become_member(config, &listeners, &mut queues.control) => local?,
+
+    // Until the engine runs, reject client requests.
+    let data = tokio::select! {
+        data = lock_data(config, &listeners) => data?,
         () = reject_all(&mut queues.requests) => return Ok(MemberExit::Stopped),
         () = &mut shutdown => return Ok(MemberExit::Stopped),
     };
-    let mut node = start(config, &mut listeners, queues, &local).await?;
-    let LocalMember { folder, settings, member, .. } = &local;
-    let (handle, api) = (&listeners.handle, settings.kubernetes.as_ref());
+    let LockedData { folder, settings, found_diverged, .. } = &data;
+    let handle = listeners.handle.clone();
+
+    // This check spans the join. It is not spawned, so that it cannot run while data is being set aside, or
+    // during `start`, which finds out whether the data was relocated.
+    let mut set_aside_check =
+        pin!(membership::check_set_aside_data(folder, settings, &handle, found_diverged));
+    let local = tokio::select! {
+        local = become_member(config, &data, &listeners, &mut queues.control) => local?,
+        never = &mut set_aside_check => match never {},
+        () = reject_all(&mut queues.requests) => return Ok(MemberExit::Stopped),
+        () = &mut shutdown => return Ok(MemberExit::Stopped),
+    };
+    let mut node = start(config, &mut listeners, queues, &data, &local).await?;
+
+    let member = &local.member;
+    let api = settings.kubernetes.as_ref();
     let outcome = tokio::select! {
+        never = &mut set_aside_check => match never {},
         reason = listeners.fatal.reported() => Err(ServeError::Fatal(reason)),
         () = shutdown => Ok(MemberExit::Stopped),
-        why = membership::wrong_cluster(member.cluster, member.slot, settings, handle) => Err(ServeError::Member(why)),
+        why = membership::wrong_cluster(member.cluster, member.slot, settings, &handle) => Err(ServeError::Member(why)),
         why = membership::wait_until_abandoned(member.cluster, api) => Err(ServeError::Member(why)),
         recorded = removal::returned(config, folder, settings, &mut node.removed) => recorded.map(|()| MemberExit::Returned),
     };
@@ -150,24 +166,25 @@ async fn serve_as_member(
     outcome
 }
 
-/// This node's cluster membership, together with its locked data directory.
-struct LocalMember {
+/// The locked data directory, and the settings with which this node becomes a member.
+struct LockedData {
     folder: DiskDir,
     settings: MembershipSettings,
-    member: Member,
-    /// Whether this process has created the member's log, so that it cannot have forgotten anything.
-    is_new: bool,
+    /// Notified when set-aside data in the directory has turned out to be diverged.
+    found_diverged: Arc<Notify>,
     /// The data directory's lock, held until shutdown is complete.
     _lock: DataDirLock,
 }
 
-/// Locks the data directory and becomes a cluster member, waiting without a timeout. Meanwhile, the node's
-/// status shows the reason for the wait.
-async fn lock_and_become_member(
-    config: &Config,
-    listeners: &Listeners,
-    calls: &mut mpsc::Receiver<ControlCall>,
-) -> Result<LocalMember, ServeError> {
+/// This node's cluster membership.
+struct LocalMember {
+    member: Member,
+    /// Whether this process has created the member's log, so that it cannot have forgotten anything.
+    is_new: bool,
+}
+
+/// Locks the data directory, waiting without a timeout, and prepares it for use.
+async fn lock_data(config: &Config, listeners: &Listeners) -> Result<LockedData, ServeError> {
     let mut lock = take_lock(&config.data).await?;
     lock.write_pid(&config.data);
     if let Err(error) = crate::data_dir::compat::restrict_permissions(&config.data) {
@@ -179,7 +196,19 @@ async fn lock_and_become_member(
     }
     let restore = BootstrapRestore::from_config(config, listeners.key.is_some());
     let settings = MembershipSettings { tls: listeners.tls(), restore, ..config.membership() };
-    let previous = identity::load(&folder).ok().flatten().filter(|identity| identity.begun);
+    Ok(LockedData { folder, settings, found_diverged: Arc::default(), _lock: lock })
+}
+
+/// Becomes a cluster member, waiting without a timeout. Meanwhile, serves the control requests in `calls`,
+/// and shows the reason for the wait in the node's status.
+async fn become_member(
+    config: &Config,
+    data: &LockedData,
+    listeners: &Listeners,
+    calls: &mut mpsc::Receiver<ControlCall>,
+) -> Result<LocalMember, ServeError> {
+    let LockedData { folder, settings, .. } = data;
+    let previous = identity::load(folder).ok().flatten().filter(|identity| identity.begun);
     let waiting = WaitReason::default();
     let callers = listeners.inbound.callers();
     let mut waits = waiting.subscribe();
@@ -190,13 +219,12 @@ async fn lock_and_become_member(
         }
     };
     let member = tokio::select! {
-        member = membership::become_member(&folder, &settings, calls, &callers, &waiting) => member,
-        never = membership::check_set_aside_data(&folder, &settings) => match never {},
+        member = membership::become_member(folder, settings, calls, &callers, &waiting) => member,
         () = telling => unreachable!("it is held until the wait ends"),
     };
     let member = member.map_err(|error| ServeError::Member(error.to_string()))?;
     let is_new = previous.is_none_or(|identity| identity.node != member.node);
-    Ok(LocalMember { folder, settings, member, is_new, _lock: lock })
+    Ok(LocalMember { member, is_new })
 }
 
 async fn take_lock(folder: &Path) -> Result<DataDirLock, ServeError> {
@@ -246,9 +274,11 @@ async fn start(
     config: &Config,
     listeners: &mut Listeners,
     queues: Queues,
+    data: &LockedData,
     local: &LocalMember,
 ) -> Result<Node, ServeError> {
-    let LocalMember { folder, settings, member, .. } = local;
+    let LockedData { folder, settings, found_diverged, .. } = data;
+    let member = &local.member;
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now_us = u64::try_from(since_1970.as_micros()).unwrap_or(u64::MAX);
     let incarnation = incarnation::next(folder, now_us).map_err(ServeError::Incarnation)?;
@@ -357,13 +387,7 @@ async fn start(
     background.spawn(disk_probe::run(folder.path.clone(), listeners.inputs.clone(), metrics.clone()));
     background.spawn(background::measure_space(folder.clone(), row_store, listeners.inputs.clone(), metrics));
     let notices = Notices(listeners.inputs.clone());
-    background.spawn(notices::report_set_aside_data(folder.clone(), notices.clone()));
-    background.spawn(notices::check_removed_data(
-        folder.clone(),
-        member.clone(),
-        handle.clone(),
-        notices.clone(),
-    ));
+    background.spawn(notices::report_set_aside_data(folder.clone(), found_diverged.clone(), notices.clone()));
     background.spawn(notices::leave_if_excluded(
         folder.clone(),
         settings.clone(),

@@ -3,6 +3,7 @@
 
 use crate::advice::{is_slow_disk, outlook, shell, wait_until_healthy};
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually, free_address};
+use balsa_harness::damage::SHORT_LOG;
 use balsa_harness::failure::Outcome;
 use balsa_harness::http::Request;
 use balsa_harness::keys::KeyFiles;
@@ -98,6 +99,24 @@ async fn replace_slot_2(cluster: &mut Cluster, id: &str) -> Outcome<()> {
     cluster.remove(0, id).await?;
     cluster.join_as(0, 2, &free_address()?)?;
     cluster.wait_for_voters(0, 3).await.map(drop)
+}
+
+/// Restarts an initial member at another peer address, and waits until node 2 knows that address.
+async fn move_member(cluster: &mut Cluster, node: usize) -> Outcome<()> {
+    let old = format!("{node}={}", cluster.argument(node, "--peer-listen")?);
+    let address = free_address()?;
+    let initial_peers =
+        cluster.argument(node, "--initial-peers")?.replace(&old, &format!("{node}={address}"));
+    cluster.process(node).set_argument("--peer-listen", &address);
+    cluster.process(node).set_argument("--initial-peers", &initial_peers);
+    cluster.restart_gracefully(node).await?;
+
+    eventually("the new address to be recorded", WAIT_TIMEOUT, async || {
+        let view = cluster.cluster_view(2).await?;
+        Ok(view.filter(|view| view.members.iter().any(|member| member.peer_address == address)))
+    })
+    .await?;
+    cluster.wait_for_voters(2, 3).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -346,6 +365,43 @@ async fn diverged_data_is_kept_if_its_member_was_removed_meanwhile() -> Outcome<
     cluster.remove(0, &id).await?;
     cluster.restart(2)?;
     assert!(finding(&cluster, 0, "set its old data aside").await?.sentence.contains("/diverged-"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_data_is_found_if_the_join_finishes_before_the_first_exchange() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &[SHORT_LOG, ["--voter-wait-ms", "500"]].concat()).await?;
+    let id = cluster.identity(2).await?;
+    fork(&mut cluster, "only").await?;
+    cluster.wait_until_ready(1).await?;
+    cluster.remove(0, &id).await?;
+    // The node rejoins from a snapshot, so only the other members' histories show the fork.
+    cluster.release_logs().await?;
+
+    // While the old data is out of sight, no exchange can take place, however long the join takes.
+    cluster.repair(2, "set-aside", &["--yes"]).await?;
+    let name = cluster.set_aside(2)?.remove(0);
+    let data = cluster.process(2).spec().data.clone();
+    let hidden = data.with_file_name("hidden");
+    std::fs::rename(data.join(&name), &hidden).unwrap();
+    cluster.restart(2)?;
+    cluster.wait_for_voters(0, 3).await?;
+
+    // Afterwards, neither the node's identities nor its settings have the address of another member.
+    move_member(&mut cluster, 0).await?;
+    move_member(&mut cluster, 1).await?;
+    stop(&mut cluster, 2).await?;
+    std::fs::rename(&hidden, data.join(&name)).unwrap();
+
+    // The first start finds the fork, and the second must still report it.
+    for _ in 0..2 {
+        cluster.restart(2)?;
+        assert!(finding(&cluster, 2, "set its old data aside").await?.sentence.contains("/diverged-"));
+        finding(&cluster, 0, "set its old data aside").await?;
+        let findings = outlook(&cluster, 0).await.unwrap().findings;
+        assert!(!findings.iter().any(|it| it.sentence.contains("a former member")), "{findings:#?}");
+        stop(&mut cluster, 2).await?;
+    }
     Ok(())
 }
 

@@ -3,6 +3,9 @@
 //! Members compare their histories over their Raft connections. A removed node has none, and may never get
 //! one again, for example because another node has taken its slot. It sends this control request instead.
 //! Builds that do not know the request reject it, so it needs no feature level.
+//!
+//! The reports on those connections describe only a member's current data. A node that has rejoined therefore
+//! keeps using this request for the data that it has set aside, until [`check_set_aside_data`] has a result.
 
 use super::control::{CONTROL_TIMEOUT, encode};
 use super::join::list_peer_addresses;
@@ -12,7 +15,7 @@ use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::set_aside;
 use crate::shell::Handle;
 use balsa_engine::evidence::{CommitHistory, DivergedData};
-use balsa_engine::status::{ClusterId, Status};
+use balsa_engine::status::{ClusterId, Phase, Status};
 use balsa_log::DiskDir;
 use balsa_peer::{Inbound, call_control};
 use balsa_raft::NodeId;
@@ -21,13 +24,16 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// The interval between a former member's requests.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The interval to which the requests slow down once the node is a member again.
+const INTERVAL_MAX: Duration = Duration::from_secs(16);
 /// The longest report that a member accepts, in bytes. A path and an address fit.
 const REPORT_BYTES_MAX: usize = 8 << 10;
 
@@ -57,8 +63,12 @@ struct Response {
 }
 
 impl Response {
+    fn decode_history(&self) -> Option<CommitHistory> {
+        CommitHistory::decode(self.history.as_slice()).ok()
+    }
+
     fn contradicts(&self, history: &CommitHistory) -> bool {
-        CommitHistory::decode(self.history.as_slice()).is_ok_and(|own| own.contradicts(history))
+        self.decode_history().is_some_and(|own| own.contradicts(history))
     }
 }
 
@@ -125,26 +135,128 @@ pub async fn wait_until_excluded(folder: &DiskDir, settings: &MembershipSettings
     }
 }
 
-/// Compares set-aside data with the cluster, keeps it if it has diverged, and reports diverged data to the
-/// members. Runs while this node waits to join.
-pub async fn check_set_aside_data(folder: &DiskDir, settings: &MembershipSettings) -> Infallible {
+/// Compares set-aside data with the cluster, before and after this node joins it. Keeps the data if it has
+/// diverged, and then notifies `found_diverged`.
+///
+/// The caller must not poll this future while the data is being set aside, or before
+/// `check_relocation` has recorded the addresses that a member must not dial.
+pub async fn check_set_aside_data(
+    folder: &DiskDir,
+    settings: &MembershipSettings,
+    handle: &Handle,
+    found_diverged: &Notify,
+) -> Infallible {
     loop {
         sleep(INTERVAL).await;
         let Ok(Some(own)) = identity::load(folder) else { continue };
-        let kept = set_aside::list_identities(folder);
-        if kept.is_empty() {
-            continue;
-        }
-        let peers = kept.iter().flat_map(peer_addresses).collect();
-        for response in exchange(folder, &own, settings, peers).await {
-            if let Some((node, old)) = set_aside::find_removed(folder, ClusterId(response.cluster))
-                && response.contradicts(&old)
-                && let Err(error) = set_aside::keep_as_diverged(folder, node)
-            {
-                tracing::error!(%error, %node, "cannot mark the data of a removed member as diverged");
+        match own.cluster {
+            Some(cluster) if own.begun => {
+                compare_as_member(folder, cluster, &own, settings, handle, found_diverged).await;
+                return std::future::pending().await;
             }
+            _ => compare_before_join(folder, &own, settings, found_diverged).await,
         }
     }
+}
+
+/// Runs one exchange for a node that waits to join. The exchange also reports any diverged data to the
+/// members, because this node cannot raise a notice yet.
+async fn compare_before_join(
+    folder: &DiskDir,
+    own: &Identity,
+    settings: &MembershipSettings,
+    found_diverged: &Notify,
+) {
+    let kept = set_aside::list_identities(folder);
+    if kept.is_empty() {
+        return;
+    }
+
+    let peers = kept.iter().flat_map(peer_addresses).collect();
+    for response in exchange(folder, own, settings, peers).await {
+        if let Some((node, old)) = set_aside::find_removed(folder, ClusterId(response.cluster))
+            && response.contradicts(&old)
+        {
+            keep_as_diverged(folder, node, found_diverged);
+        }
+    }
+}
+
+/// Requests the other members' histories until the comparison is conclusive: either no removed member's data
+/// is left to compare, or every history reaches the end of that data without contradicting it.
+///
+/// One consistent history is not enough. A member that lags may not have reached the fork yet, and one that
+/// has installed a snapshot may have a gap there.
+async fn compare_as_member(
+    folder: &DiskDir,
+    cluster: ClusterId,
+    own: &Identity,
+    settings: &MembershipSettings,
+    handle: &Handle,
+    found_diverged: &Notify,
+) {
+    // A member shows its diverged data in a notice of its own, so the request does not report it again.
+    let request = Request::FormerMember { cluster: Some(cluster.0), node: own.node.0, diverged: None };
+    let mut histories = BTreeMap::new();
+    let mut interval = INTERVAL;
+
+    while let Some((node, old)) = set_aside::find_removed(folder, cluster) {
+        let status = handle.status();
+        if status.phase == Phase::Removed {
+            // The node no longer learns the membership. It compares the data again when it rejoins.
+            return;
+        }
+
+        // Until the log lists this node, its membership is older than the one in the join response.
+        let is_listed = status.members.iter().any(|member| member.id == own.node);
+        let peers = if is_listed {
+            undecided_peers(&status, own.node, &histories, &old)
+        } else {
+            peer_addresses(own).collect()
+        };
+        let is_conclusive = is_listed && peers.is_empty();
+
+        for response in call_peers(folder, settings, &peers, &request).await {
+            if let Some(history) = response.decode_history() {
+                histories.insert(NodeId(response.node), history);
+            }
+        }
+        // This node's new log counts too. It may be the only evidence if the node must not dial the others.
+        if let Some(history) = set_aside::read_history(folder, cluster, own.node) {
+            histories.insert(own.node, history);
+        }
+
+        if histories.values().any(|history| history.contradicts(&old)) {
+            keep_as_diverged(folder, node, found_diverged);
+        } else if is_conclusive {
+            return;
+        }
+        sleep(interval).await;
+        interval = INTERVAL_MAX.min(2 * interval);
+    }
+}
+
+/// Returns the addresses of the other members whose history is unknown, or ends before `old` does. A history
+/// only grows at its end, so one that has reached the end of `old` without contradicting it never will.
+fn undecided_peers(
+    status: &Status,
+    own: NodeId,
+    histories: &BTreeMap<NodeId, CommitHistory>,
+    old: &CommitHistory,
+) -> BTreeSet<String> {
+    let is_undecided =
+        |id: NodeId| histories.get(&id).is_none_or(|history| history.last().index < old.last().index);
+    let undecided = status.members.iter().filter(|member| member.id != own && is_undecided(member.id));
+    undecided.map(|member| member.peer_address.clone()).collect()
+}
+
+/// Marks the data of the removed member `node` as diverged. After a failure, the next comparison tries again.
+fn keep_as_diverged(folder: &DiskDir, node: NodeId, found_diverged: &Notify) {
+    if let Err(error) = set_aside::keep_as_diverged(folder, node) {
+        tracing::error!(%error, %node, "cannot mark the data of a removed member as diverged");
+    }
+    // The directory may have been renamed even if a later step has failed.
+    found_diverged.notify_one();
 }
 
 /// Resolves if a member contradicts the data of this node, which was removed while it was running.
@@ -182,8 +294,7 @@ async fn exchange(
         let path = std::path::absolute(&path).unwrap_or(path);
         DivergedData { peer_address: &settings.peer_address, path: &path.to_string_lossy() }.to_string()
     });
-    let request =
-        encode(&Request::FormerMember { cluster: own.cluster.map(|id| id.0), node: own.node.0, diverged });
+    let request = Request::FormerMember { cluster: own.cluster.map(|id| id.0), node: own.node.0, diverged };
 
     peers.extend(peer_addresses(own));
     if let Some(url) = &settings.join
@@ -191,10 +302,27 @@ async fn exchange(
     {
         peers.extend(listed);
     }
-    let mut peers = &peers - &Addresses::former(folder);
     peers.extend(settings.initial_peers.values().cloned());
-    peers.remove(&settings.peer_address);
+    call_peers(folder, settings, &peers, &request).await
+}
 
+/// Sends `request` to `peers`, and returns the responses of those that are members. Skips this node's own
+/// address, and those from before a relocation that the settings do not name, because they may lead to the
+/// original of a copy.
+async fn call_peers(
+    folder: &DiskDir,
+    settings: &MembershipSettings,
+    peers: &BTreeSet<String>,
+    request: &Request,
+) -> Vec<Response> {
+    let mut excluded = Addresses::former(folder);
+    for configured in settings.initial_peers.values() {
+        excluded.remove(configured);
+    }
+    excluded.insert(settings.peer_address.clone());
+    let peers = peers - &excluded;
+
+    let request = encode(request);
     let calls = peers.iter().map(async |address| {
         let response = call_control(address, settings.tls.as_ref(), request.clone(), CONTROL_TIMEOUT).await;
         serde_json::from_slice(&response.ok()?).ok()

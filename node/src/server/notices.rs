@@ -9,8 +9,9 @@ use balsa_engine::evidence::NoticeKind;
 use balsa_log::DiskDir;
 use balsa_peer::Inbound;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The interval between checks.
@@ -34,28 +35,25 @@ impl Notices {
     }
 }
 
-/// Reports diverged data in the data directory, until the operator has deleted it.
-pub(super) async fn report_set_aside_data(folder: DiskDir, notices: Notices) {
+/// Reports diverged data in the data directory, until the operator has deleted it. While there is none, looks
+/// again only when `found_diverged` is notified.
+pub(super) async fn report_set_aside_data(folder: DiskDir, found_diverged: Arc<Notify>, notices: Notices) {
     loop {
         let folder = folder.clone();
-        if let Ok(Ok(found)) = tokio::task::spawn_blocking(move || set_aside::find_diverged(&folder)).await {
-            let Some(path) = found else { return notices.set(NoticeKind::SetAside, None).await };
-            let path = std::path::absolute(&path).unwrap_or(path);
-            notices.set(NoticeKind::SetAside, Some(path.display().to_string())).await;
+        match tokio::task::spawn_blocking(move || set_aside::find_diverged(&folder)).await {
+            Ok(Ok(Some(path))) => {
+                let path = std::path::absolute(&path).unwrap_or(path);
+                notices.set(NoticeKind::SetAside, Some(path.display().to_string())).await;
+                sleep(INTERVAL).await;
+            }
+            Ok(Ok(None)) => {
+                notices.set(NoticeKind::SetAside, None).await;
+                found_diverged.notified().await;
+            }
+            // A directory that cannot be listed proves nothing, so the notice stays as it is.
+            Ok(Err(_)) | Err(_) => sleep(INTERVAL).await,
         }
-        sleep(INTERVAL).await;
     }
-}
-
-/// Has the engine compare a removed member's old data with the cluster, and keeps that data if it has
-/// diverged. The member could not compare it itself, because its peers no longer talked to it.
-pub(super) async fn check_removed_data(folder: DiskDir, member: Member, handle: Handle, notices: Notices) {
-    let Some((node, history)) = set_aside::find_removed(&folder, member.cluster) else { return };
-    let _ = notices.0.send(Arrival::Event(Event::SetAsideHistory(history))).await;
-    while !handle.status().has_set_aside_a_fork || set_aside::keep_as_diverged(&folder, node).is_err() {
-        sleep(INTERVAL).await;
-    }
-    report_set_aside_data(folder, notices).await;
 }
 
 /// Reports the diverged data of one former member at a time, for as long as that node repeats its report.
