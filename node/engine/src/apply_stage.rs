@@ -30,22 +30,12 @@ pub const INSTALLATION_RECORDS: [&str; 2] = [PREVIOUS, INSTALLING];
 ///
 /// Under light load, the short interval reveals a divergence quickly. Under heavy load, nodes pass its
 /// multiples too fast for an observer to see them at the same index, which is why there are longer intervals
-/// too.
+/// too. Each is a power of two, so that [`Digests`] keeps its latest multiple.
 pub const DIGEST_INTERVALS: [u64; 4] = [1 << 8, 1 << 16, 1 << 20, 1 << 24];
-
-/// The digest of the store's state at a log index that is a multiple of one of [`DIGEST_INTERVALS`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Checkpoint {
-    /// The log index at which the digest was taken.
-    pub index: Index,
-    /// The digest of the store's state after applying the log entry at `index`.
-    pub digest: u128,
-}
 
 /// Owns the store, and applies entries and snapshots to it.
 pub struct ApplyStage {
     store: Store,
-    checkpoints: [Option<Checkpoint>; DIGEST_INTERVALS.len()],
     digests: Digests,
     folder: DiskDir,
     headroom_bytes: u64,
@@ -110,14 +100,7 @@ impl ApplyStage {
     /// and flushes need.
     pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
         let digests = current_digest(&store);
-        ApplyStage {
-            store,
-            checkpoints: Default::default(),
-            digests,
-            folder,
-            headroom_bytes,
-            deferred: Vec::new(),
-        }
+        ApplyStage { store, digests, folder, headroom_bytes, deferred: Vec::new() }
     }
 
     /// Returns whether the disk has enough free space to receive more snapshot data.
@@ -130,13 +113,8 @@ impl ApplyStage {
         self.folder.disk.free_bytes(&self.folder.path).unwrap_or(0)
     }
 
-    /// Returns the newest state digest for each of the [`DIGEST_INTERVALS`], or `None` for an interval that
-    /// has not been reached since startup.
-    pub fn checkpoints(&self) -> &[Option<Checkpoint>; DIGEST_INTERVALS.len()] {
-        &self.checkpoints
-    }
-
-    /// Returns the recent state digests that members compare.
+    /// Returns the recent state digests, which members compare and export as metrics. They begin with the
+    /// state that was loaded at startup, or with the last installed snapshot.
     pub fn digests(&self) -> &Digests {
         &self.digests
     }
@@ -186,7 +164,7 @@ impl ApplyStage {
             }
             if entry.kind != EntryKind::Command {
                 self.store.apply_empty(entry.index.0);
-                self.maybe_note_digest(entry.index);
+                self.note_digest(entry.index);
                 continue;
             }
             let result = match reach {
@@ -201,7 +179,7 @@ impl ApplyStage {
                 committed.push_front(Committed { entry, origin });
                 break;
             };
-            self.maybe_note_digest(entry.index);
+            self.note_digest(entry.index);
             match origin {
                 Some(Origin::Local(ticket)) => applied.responses.push((ticket, Ok(reply))),
                 Some(Origin::Retried(ticket)) => {
@@ -295,17 +273,8 @@ impl ApplyStage {
             .collect()
     }
 
-    fn maybe_note_digest(&mut self, index: Index) {
-        let digest = self.store.position().digest;
-        self.digests.add(index, digest);
-        for (interval, checkpoint) in DIGEST_INTERVALS.iter().zip(&mut self.checkpoints) {
-            if !index.0.is_multiple_of(*interval) {
-                // Longer digest intervals are multiples of this interval, so they cannot divide the log index
-                // either.
-                break;
-            }
-            *checkpoint = Some(Checkpoint { index, digest });
-        }
+    fn note_digest(&mut self, index: Index) {
+        self.digests.add(index, self.store.position().digest);
     }
 
     /// Durably replaces the store's state with a snapshot. Returns `false`, and drops the snapshot, if it is

@@ -244,7 +244,7 @@ impl Writer {
     fn publish_stats(&self) {
         let store = self.store.store();
         gauges::set_store(&self.metrics, &store.position(), &store.stats());
-        gauges::set_digests(&self.metrics, self.store.stage().checkpoints());
+        gauges::set_digests(&self.metrics, self.store.stage().digests());
         let is_damaged = store.damage().is_some();
         if !is_damaged && self.metrics.store_damaged.get() != 0 {
             self.metrics.store_repairs.inc();

@@ -1,7 +1,8 @@
 //! Copies the state of the engine, the store and the peer transport to the metrics.
 
 use crate::metrics::{Metrics, RoleLabel, raise};
-use balsa_engine::apply_stage::Checkpoint;
+use balsa_engine::apply_stage::DIGEST_INTERVALS;
+use balsa_engine::evidence::Digests;
 use balsa_engine::status::{MemberStatus, Role, Status};
 use balsa_peer::{InboundStats, LaneStats, PeerStats};
 use balsa_store::{Position, Stats};
@@ -47,16 +48,16 @@ pub(super) fn set_engine(metrics: &Metrics, status: &Status) {
     }));
 }
 
-/// Updates the state digest metrics from the latest checkpoints, which all nodes take at the same log
-/// indexes.
-pub(super) fn set_digests(metrics: &Metrics, checkpoints: &[Option<Checkpoint>]) {
-    for ((index, digest), checkpoint) in metrics.digest_indexes.iter().zip(&metrics.digests).zip(checkpoints)
-    {
-        let Some(checkpoint) = checkpoint else { continue };
-        index.set(gauge(checkpoint.index.0));
+/// Updates the state digest metrics, which all nodes take at the same log indexes.
+pub(super) fn set_digests(metrics: &Metrics, digests: &Digests) {
+    for (nth, interval) in DIGEST_INTERVALS.into_iter().enumerate() {
+        // A snapshot discards the earlier digests. The gauges then keep their values until the next multiple.
+        let Some((index, digest)) = digests.at_latest_multiple(interval) else { continue };
+        metrics.digest_indexes[nth].set(gauge(index.0));
+
         // Prometheus samples are floats, so export only 52 bits of the state digest. That is enough to detect
         // diverged states.
-        digest.set(gauge(checkpoint.digest as u64 & ((1 << 52) - 1)));
+        metrics.digests[nth].set(gauge(digest & ((1 << 52) - 1)));
     }
 }
 
@@ -130,6 +131,21 @@ mod tests {
             text.lines().filter(|line| line.starts_with("balsa_peer_lag_entries") && !line.ends_with(" 0"));
         let lags: Vec<&str> = lags.collect();
         (metrics.voters_responding.get(), metrics.members_silent.get(), lags.join(" "))
+    }
+
+    #[test]
+    fn a_digest_is_exported_from_its_first_multiple_and_outlasts_a_snapshot() {
+        let metrics = Metrics::new().unwrap();
+        let exported_after = |index| {
+            let mut digests = Digests::default();
+            digests.add(Index(index), u128::MAX);
+            set_digests(&metrics, &digests);
+            (metrics.digest_indexes[0].get(), metrics.digests[0].get())
+        };
+        assert_eq!(exported_after(255), (0, 0));
+        assert_eq!(exported_after(256), (256, (1 << 52) - 1));
+        assert_eq!(exported_after(1_000), (256, (1 << 52) - 1));
+        assert_eq!(metrics.digest_indexes[1].get(), 0);
     }
 
     #[test]

@@ -40,8 +40,45 @@ impl Digests {
         self.iter().find(|(at, _)| *at == index).map(|(_, digest)| digest)
     }
 
+    /// Returns the latest recorded multiple of `interval`, which must be a power of two, and its digest.
+    pub fn at_latest_multiple(&self, interval: u64) -> Option<(Index, u64)> {
+        self.iter().find(|(index, _)| index.0.is_multiple_of(interval))
+    }
+
     /// Returns the newest index that both members have kept.
     pub fn newest_shared(&self, other: &Digests) -> Option<Index> {
         self.iter().map(|(index, _)| index).find(|index| other.at(*index).is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the digests of a store whose digest is ten times its index.
+    fn digests(indexes: impl IntoIterator<Item = u64>) -> Digests {
+        let mut digests = Digests::default();
+        for index in indexes {
+            digests.add(Index(index), u128::from(10 * index));
+        }
+        digests
+    }
+
+    #[test]
+    fn the_latest_multiple_of_each_power_of_two_is_kept() {
+        for first in [1, 7, 16] {
+            for last in first..100 {
+                let digests = digests(first..=last);
+                for interval in [1, 4, 16, 64] {
+                    let latest = last / interval * interval;
+                    let expected = (latest >= first).then_some((Index(latest), 10 * latest));
+                    assert_eq!(
+                        digests.at_latest_multiple(interval),
+                        expected,
+                        "{first}..={last}, {interval}"
+                    );
+                }
+            }
+        }
     }
 }
