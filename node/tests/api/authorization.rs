@@ -38,25 +38,25 @@ impl<'a> Request<'a> {
     }
 }
 
-async fn send(closed: &SecureServer, caller: &str, line: &str) -> TestResponse {
+pub(crate) async fn send(closed: &SecureServer, caller: &str, line: &str) -> TestResponse {
     let Request { address, method, path, body } = Request::parse(closed, line);
     tokio::time::timeout(TIMEOUT, client::send(address, method, path, &[caller], body)).await.expect(line)
 }
 
-async fn send_as_admin(closed: &SecureServer, line: &str) -> Value {
+pub(crate) async fn send_as_admin(closed: &SecureServer, line: &str) -> Value {
     let response = send(closed, &closed.admin, line).await;
     assert_eq!(response.status, 200, "{line}: {response:?}");
     response.json()
 }
 
 /// Converts words of the form `PERMISSION=PREFIX` to the rules of a role.
-fn rules(grants: &str) -> Value {
+pub(crate) fn rules(grants: &str) -> Value {
     let grants = grants.split_whitespace().map(|grant| grant.split_once('=').unwrap());
     grants.map(|(can, prefix)| json!({ "prefix": prefix, "can": [can] })).collect()
 }
 
 /// Returns whether a response contains `text`, either literally or in base64.
-fn mentions(response: &str, text: &str) -> bool {
+pub(crate) fn mentions(response: &str, text: &str) -> bool {
     response.contains(text) || response.contains(&base64::encode(text.as_bytes()))
 }
 
@@ -161,7 +161,7 @@ async fn leases_and_locks_name_only_the_keys_that_the_caller_may_read() {
 }
 
 /// Gives a caller these permissions, and returns the header with which it sends requests.
-async fn sign_in(closed: &SecureServer, name: &str, grants: &str) -> String {
+pub(crate) async fn sign_in(closed: &SecureServer, name: &str, grants: &str) -> String {
     if name != "anonymous" {
         return closed.caller(name, rules(grants)).await;
     }

@@ -16,6 +16,7 @@ mod garbage;
 mod history;
 mod key_memory;
 mod keys;
+mod listings;
 mod locks;
 mod node_states;
 mod openapi;

@@ -15,7 +15,7 @@ use balsa_node::shell::{Arrival, Handle};
 use balsa_node::watch::{Hub, HubConfig};
 use balsa_node::{etcd, http};
 use balsa_raft::{Index, NodeId, Term};
-use balsa_store::command::{Command, Expire, Operation, Reply, stamp};
+use balsa_store::command::{Caller, Command, CommandResult, Expire, Operation, Reply, stamp};
 use balsa_store::{MemoryRows, Store, StoreConfig};
 use balsa_tls::ClientTls;
 use bytes::Bytes;
@@ -336,13 +336,24 @@ impl Server {
     /// Applies an operation while blocking the test's thread. The server runs on the same thread, so it
     /// cannot react in between.
     pub(crate) fn apply_meanwhile(&self, operation: Operation) {
+        self.write_blocking(Command::of(operation));
+    }
+
+    /// Applies an operation like [`Server::apply_meanwhile`], on behalf of a principal that must have the
+    /// permission for it.
+    pub(crate) fn apply_as(&self, name: &str, operation: Operation) {
+        let caller = Some(Caller { name: name.to_owned(), ..Caller::default() });
+        let reply = self.write_blocking(Command { caller, ..Command::of(operation) });
+        assert!(!matches!(reply.result, Some(CommandResult::Forbidden(_))), "{name}: {reply:?}");
+    }
+
+    fn write_blocking(&self, command: Command) -> Reply {
         let handle = self.handle.clone();
-        let command = Command::of(operation);
         let applying = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(handle.write(&command, Instant::now() + Duration::from_secs(5)))
         });
-        applying.join().unwrap().unwrap();
+        applying.join().unwrap().unwrap()
     }
 
     pub(crate) fn set_mode(&self, mode: EngineMode) {
