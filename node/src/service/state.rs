@@ -28,7 +28,7 @@ use balsa_engine::limit::Limit;
 use balsa_engine::status::BackupTimes;
 use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
-use balsa_wire::backup_status::BackupStatus;
+use balsa_wire::backup_status::{BackupStatus, NewestBackup};
 use balsa_wire::usage::{Load, NodeTraffic};
 use balsa_wire::verdict::Finding;
 use balsa_wire::verdict::Place;
@@ -78,15 +78,20 @@ impl BackupReport {
 
     /// Returns the health finding about backups, given what the other members know of them.
     pub(crate) fn finding(&self, peers: &[BackupTimes], now_ms: u64) -> Option<Finding> {
-        let mut merged = self.clone();
-        for peer in peers {
-            merged.configured_ms = merged.configured_ms.min(peer.configured_ms);
-            if let Some(time_ms) = peer.newest_ms {
-                let newest = merged.status.newest.get_or_insert_default();
-                newest.time_ms = newest.time_ms.max(time_ms);
-            }
-        }
-        merged.at(now_ms).finding()
+        let mut views = vec![self.at(now_ms)];
+        views.extend(peers.iter().map(|peer| self.with_times_of(peer).at(now_ms)));
+        BackupStatus::merge(views.iter())?.finding()
+    }
+
+    /// Returns this report with a peer's times, which are all that members share about backups.
+    fn with_times_of(&self, peer: &BackupTimes) -> BackupReport {
+        let mut status = self.status.clone();
+        status.newest = peer.newest_ms.map(|time_ms| {
+            let mut newest = NewestBackup::default();
+            newest.time_ms = time_ms;
+            newest
+        });
+        BackupReport { status, configured_ms: peer.configured_ms }
     }
 }
 
