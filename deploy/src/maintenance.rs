@@ -381,14 +381,14 @@ pub(crate) fn data_volume(claim: Option<&str>) -> Volume {
 mod tests {
     use super::*;
     use axum::extract::Request;
-    use http::{Method, StatusCode};
+    use http::{Method, StatusCode, Uri};
     use k8s_openapi::api::core::v1::{
         ContainerStateTerminated, ContainerStatus, EnvVar, EnvVarSource, PodStatus,
     };
     use kube::Config;
     use serde_json::json;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::{Arc, Mutex};
 
     #[test]
     fn pod_runs_the_node_binary_on_the_volume() {
@@ -551,5 +551,89 @@ mod tests {
         let output =
             MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], Duration::from_secs(10)).await;
         assert!(output.unwrap_err().to_string().contains("409"));
+    }
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// A fake API server with a StatefulSet that has S3 credentials, and at most one Pod, which finishes at
+    /// once.
+    #[derive(Default)]
+    struct FakeApi {
+        has_pod: bool,
+        /// Whether a request that creates the Pod takes effect, but gets an error response.
+        create_fails: bool,
+        /// The methods of the requests that changed something.
+        writes: Vec<Method>,
+        /// The body of the request that created the Pod.
+        created: String,
+    }
+
+    impl FakeApi {
+        async fn serve(self) -> (Context, Arc<Mutex<FakeApi>>) {
+            let api = Arc::new(Mutex::new(self));
+            let shared = Arc::clone(&api);
+            let routes = axum::Router::new().fallback(move |method: Method, uri: Uri, body: String| {
+                let response = shared.lock().unwrap().respond(method, &uri, body);
+                std::future::ready(response)
+            });
+
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = format!("http://{}", listener.local_addr().unwrap());
+            tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() });
+            let context = Context::new(Config::new(address.parse().unwrap()), "ns".into(), "kv".into(), 3000);
+            (context.unwrap(), api)
+        }
+
+        fn respond(&mut self, method: Method, uri: &Uri, body: String) -> (StatusCode, String) {
+            if uri.path().contains("statefulsets") {
+                let node = json!({"name": CONTAINER, "env": [{"name": "AWS_ACCESS_KEY_ID", "value": "id"}]});
+                let set = json!({"metadata": {"name": "kv"}, "spec": {"serviceName": "kv", "selector": {},
+                    "template": {"spec": {"containers": [node]}}}});
+                return (StatusCode::OK, set.to_string());
+            }
+            if method == Method::GET {
+                return if self.has_pod { done() } else { error_response(StatusCode::NOT_FOUND) };
+            }
+
+            let is_create = method == Method::POST;
+            self.writes.push(method);
+            self.has_pod = is_create;
+            if is_create {
+                self.created = body;
+            }
+            if is_create && self.create_fails {
+                error_response(StatusCode::INTERNAL_SERVER_ERROR)
+            } else {
+                done()
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn no_pod_keeps_the_volume_before_or_after_a_command() {
+        let (context, api) = FakeApi { has_pod: true, ..FakeApi::default() }.serve().await;
+        MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], TIMEOUT).await.unwrap();
+        assert_eq!(api.lock().unwrap().writes, [Method::DELETE, Method::POST, Method::DELETE]);
+    }
+
+    #[tokio::test]
+    async fn a_pod_is_deleted_if_its_creation_seemed_to_fail() {
+        let (context, api) = FakeApi { create_fails: true, ..FakeApi::default() }.serve().await;
+        MaintenancePod::new(&context, 1, "data-kv-1").run(&["recover"], TIMEOUT).await.unwrap_err();
+        assert_eq!(api.lock().unwrap().writes, [Method::POST, Method::DELETE]);
+    }
+
+    #[tokio::test]
+    async fn only_a_pod_that_reads_a_destination_gets_the_credentials() {
+        let file = tempfile::tempfile().unwrap();
+        let upload = Input::Upload { file: &file, name: "backup" };
+        for (input, has_access) in [(None, false), (Some(upload), false), (Some(Input::Destination), true)] {
+            let (context, api) = FakeApi::default().serve().await;
+            MaintenancePod::without_volume(&context).start(&["restore"], TIMEOUT, input).await.unwrap();
+
+            let created = api.lock().unwrap().created.clone();
+            assert_eq!(created.contains("AWS_ACCESS_KEY_ID"), has_access, "{created}");
+            assert!(!created.contains("persistentVolumeClaim"), "{created}");
+        }
     }
 }

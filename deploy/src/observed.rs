@@ -365,4 +365,39 @@ mod tests {
         assert_eq!(mark.with_given_up(&more, Some("b")), ["a", "c"]);
         assert!(mark.gave_up("b") && !mark.gave_up("c"));
     }
+
+    #[test]
+    fn a_node_that_names_no_leader_does_not_lead() {
+        let mut seen = installation(3, "0 1 2", None);
+        seen.pods[0].view.as_mut().unwrap().role = Role::Leader;
+        assert_eq!(seen.leader(), None);
+    }
+
+    #[test]
+    fn a_healthy_voter_is_reachable_and_known_to_be_caught_up() {
+        let healthy = installation(1, "0", Some(0)).members()[0].clone();
+        assert!(is_healthy_voter(&Member { lag: Some(LAG_MAX - 1), ..healthy.clone() }));
+        for member in [
+            Member { membership: MembershipKind::Learner, ..healthy.clone() },
+            Member { health: Health::Unreachable, ..healthy.clone() },
+            Member { lag: Some(LAG_MAX), ..healthy.clone() },
+            Member { lag: None, ..healthy },
+        ] {
+            assert!(!is_healthy_voter(&member), "{member:?}");
+        }
+    }
+
+    #[test]
+    fn a_healthy_slot_has_a_ready_pod_and_a_healthy_voter() {
+        let mut seen = installation(5, "0 1 2 3< 4", Some(0));
+        seen.pods[1].ready = false;
+        seen.pods[2].being_deleted = true;
+        seen.pods.pop();
+        assert_eq!(seen.unhealthy(5), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn a_cluster_with_a_surplus_member_is_not_healthy() {
+        assert!(!installation(3, "0 1 2 3", Some(0)).is_healthy(3));
+    }
 }

@@ -454,4 +454,55 @@ mod tests {
         few.pods.truncate(1);
         assert!(rejected(&few).contains("`scale 3`"));
     }
+
+    /// Returns whether a recovery may start in a cluster of three without a leader, after `edit`.
+    fn may_recover(members: &str, edit: impl FnOnce(&mut Observed)) -> bool {
+        let mut observed = crate::sample::installation(3, members, None);
+        edit(&mut observed);
+        plan(&observed, None, &[], Cause::QuorumLoss).is_ok()
+    }
+
+    #[test]
+    fn rolled_back_volumes_are_recovered_despite_a_quorum_but_never_deleted() {
+        let mut observed = crate::sample::installation(3, "0 1 2", Some(0));
+        assert!(plan(&observed, None, &[], Cause::Rollback).is_ok());
+
+        observed.set.as_mut().unwrap().deletes_volumes = true;
+        assert!(plan(&observed, None, &[], Cause::Rollback).is_err());
+    }
+
+    #[test]
+    fn a_node_that_runs_no_member_does_not_count_towards_a_quorum() {
+        assert!(!may_recover("0 1 2?", |_| {}));
+        assert!(may_recover("0 1 2?", |seen| seen.pods[1].view.as_mut().unwrap().phase = Phase::Joining));
+    }
+
+    #[test]
+    fn a_silent_node_may_lead_unless_its_pod_has_failed_or_is_terminating() {
+        assert!(!may_recover("0? 1? 2?", |_| {}));
+        assert!(may_recover("0? 1? 2?", |seen| {
+            seen.pods.iter_mut().for_each(|pod| pod.problem = Some("CrashLoopBackOff".into()));
+        }));
+        assert!(may_recover("0? 1? 2?", |seen| seen
+            .pods
+            .iter_mut()
+            .for_each(|pod| pod.being_deleted = true)));
+    }
+
+    #[test]
+    fn a_voter_beyond_the_replica_count_blocks_a_recovery_only_while_it_has_a_volume() {
+        fn scale(observed: &mut Observed, replicas: u32) {
+            observed.set.as_mut().unwrap().replicas = replicas;
+        }
+        assert!(!may_recover("0 1? 2?", |seen| scale(seen, 2)));
+        assert!(may_recover("0 1? 2?", |seen| {
+            scale(seen, 2);
+            seen.claims[2].bound = false;
+        }));
+        assert!(may_recover("0 1? 2?", |seen| {
+            scale(seen, 2);
+            seen.claims.truncate(2);
+        }));
+        assert!(may_recover("0 1? 2?", |seen| scale(seen, 0)), "the last Pods are still stopping");
+    }
 }

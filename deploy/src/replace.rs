@@ -226,4 +226,57 @@ mod tests {
         );
         assert_rejected(&observed, 2, "It diverged.");
     }
+
+    #[test]
+    fn no_volume_of_a_stateful_set_that_is_being_deleted_is_deleted() {
+        let mut observed = installation(3, "0 1 2?", Some(0));
+        observed.set.as_mut().unwrap().being_deleted = true;
+        assert_rejected(&observed, 2, "no such StatefulSet");
+    }
+
+    #[test]
+    fn a_member_counts_only_if_its_node_has_the_same_id_and_leader() {
+        let mut new_node = installation(3, "0 1 2?", Some(0));
+        new_node.pods[1].view.as_mut().unwrap().node = Some("other".into());
+        assert_rejected(&new_node, 2, "the cluster has 1");
+
+        let mut other_leader = installation(3, "0 1 2?", Some(0));
+        other_leader.pods[1].view.as_mut().unwrap().leader = Some("other".into());
+        assert_rejected(&other_leader, 2, "the cluster has 1");
+    }
+
+    #[test]
+    fn an_integrity_finding_blocks_the_deletion_if_it_is_bad_or_warns_about_this_slot_alone() {
+        for (code, tone, slots, is_blocked) in [
+            (INTEGRITY, "bad", vec![1], true),
+            (INTEGRITY, "warning", vec![2], true),
+            (INTEGRITY, "warning", vec![1], false),
+            (INTEGRITY, "warning", vec![1, 2], false),
+            (INTEGRITY, "good", vec![2], false),
+            ("BalsaOther", "bad", vec![2], false),
+        ] {
+            let mut observed = installation(3, "0 1 2?", Some(0));
+            observed.pods[1].findings =
+                typed(json!([{"code": code, "tone": tone, "slots": slots, "sentence": "", "steps": []}]));
+            assert_eq!(plan(&observed, 2, false).is_err(), is_blocked, "{code} {tone} {slots:?}");
+        }
+    }
+
+    #[test]
+    fn cordoned_hosts_block_only_a_healthy_member_without_any_other_host() {
+        let cordoned = |members: &str| {
+            let mut observed = installation(3, members, Some(0));
+            observed.pods.iter_mut().for_each(|pod| pod.host_obstacle = Some("it is cordoned".into()));
+            observed
+        };
+        assert_eq!(plan(&cordoned("0 1 2?"), 2, false), Ok(Step::ForceDelete));
+
+        let mut unused_host = cordoned("0 1 2");
+        unused_host.unused_domains.push(balsa_wire::verdict::topology::Domain::Host);
+        assert_eq!(plan(&unused_host, 2, true), Ok(Step::Delete));
+
+        let mut shared_host = cordoned("0 1 2");
+        shared_host.pods[0].host_obstacle = None;
+        assert_eq!(plan(&shared_host, 2, true), Ok(Step::Delete));
+    }
 }

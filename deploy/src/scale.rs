@@ -163,4 +163,27 @@ mod tests {
         let gone = Observed { set: None, ..installation(3, "0 1 2", Some(0)) };
         assert!(plan(&gone, 3).is_err());
     }
+
+    #[test]
+    fn a_stateful_set_that_is_being_deleted_is_not_scaled() {
+        let mut observed = installation(3, "0 1 2", Some(0));
+        observed.set.as_mut().unwrap().being_deleted = true;
+        assert!(plan(&observed, 5).unwrap_err().to_string().contains("being deleted"));
+    }
+
+    #[test]
+    fn only_a_stopped_unmanaged_cluster_must_start_a_majority_of_its_bound_volumes() {
+        let with_five_volumes = |replicas: u32, is_managed: bool| Observed {
+            set: Some(crate::observed::Set { replicas, is_managed, ..Default::default() }),
+            pods: Vec::new(),
+            ..installation(5, "", None)
+        };
+        assert!(plan(&with_five_volumes(0, false), 2).is_err());
+        assert!(plan(&with_five_volumes(0, true), 2).is_ok());
+        assert!(plan(&with_five_volumes(1, false), 2).is_ok());
+
+        let mut three_bound = with_five_volumes(0, false);
+        three_bound.claims[3..].iter_mut().for_each(|claim| claim.bound = false);
+        assert!(plan(&three_bound, 2).is_ok());
+    }
 }

@@ -459,4 +459,96 @@ mod tests {
         }
         assert_eq!(next(&installation(3, "0 1 2", Some(0)), "balsa"), Ok(Step::SetImage), "its latest tag");
     }
+
+    /// Returns three members, led by slot 0, whose StatefulSet has the image `balsa:2` but holds all Pods
+    /// back.
+    fn held_back(members: &str) -> Observed {
+        simulate(installation(3, members, Some(0)), &Step::SetImage, "balsa:2")
+    }
+
+    /// Returns the next step for [`held_back`] after `edit`.
+    fn step_after(members: &str, edit: impl FnOnce(&mut Observed)) -> Step {
+        let mut observed = held_back(members);
+        edit(&mut observed);
+        next(&observed, "balsa:2").unwrap()
+    }
+
+    fn wait_for(what: &str) -> Step {
+        Step::Wait(what.into())
+    }
+
+    #[test]
+    fn a_stateful_set_that_is_stopped_or_being_deleted_is_neither_upgraded_nor_repaired() {
+        let mut deleted = installation(3, "0 1 2?", Some(0));
+        deleted.set.as_mut().unwrap().being_deleted = true;
+        for observed in [deleted, installation(0, "", None)] {
+            assert!(next(&observed, "balsa:2").is_err());
+            assert_eq!(is_repair(&observed, "balsa:2", true), Ok(false));
+        }
+    }
+
+    #[test]
+    fn only_an_unready_pod_of_the_last_upgrade_is_exempt_from_the_first_health_check() {
+        for (members, may_start) in [("0 1 2?", true), ("0 1 2<", false), ("0 1? 2", false)] {
+            let mut observed = held_back(members);
+            observed.pods[2].revision = "new".into();
+            assert_eq!(next(&observed, "balsa:3") == Ok(Step::SetImage), may_start, "{members}");
+        }
+    }
+
+    #[test]
+    fn only_an_unready_pod_of_an_abandoned_upgrade_is_recreated_and_only_once() {
+        fn abandon(observed: &mut Observed) {
+            observed.pods[2].revision = "abandoned".into();
+        }
+        assert_eq!(step_after("0 1 2?", abandon), Step::Recreate { ordinal: 2 });
+        assert_eq!(step_after("0 1 2", abandon), Step::UpdatePod { ordinal: 2 });
+        assert_eq!(step_after("0 1 2?", |_| {}), wait_for("all members to be healthy again"));
+
+        let terminating = step_after("0 1 2?", |seen| {
+            abandon(seen);
+            seen.pods[2].being_deleted = true;
+        });
+        assert_eq!(terminating, wait_for("Kubernetes to replace Pod 2"));
+
+        let released = step_after("0 1 2?", |seen| {
+            abandon(seen);
+            seen.set.as_mut().unwrap().partition = 2;
+        });
+        assert_eq!(released, wait_for("Kubernetes to replace Pod 2"));
+    }
+
+    #[test]
+    fn a_released_pod_is_awaited() {
+        let step = step_after("0 1 2", |seen| seen.set.as_mut().unwrap().partition = 2);
+        assert_eq!(step, wait_for("Kubernetes to replace Pod 2"));
+    }
+
+    #[test]
+    fn no_pod_is_updated_while_an_outdated_one_could_not_return_to_its_host() {
+        let outdated = step_after("0 1 2", |seen| seen.pods[1].host_obstacle = Some("it is cordoned".into()));
+        assert!(matches!(&outdated, Step::Wait(what) if what.contains("host of Pod 1")), "{outdated:?}");
+
+        let updated = step_after("0 1 2", |seen| {
+            seen.pods[2].revision = "new".into();
+            seen.pods[2].host_obstacle = Some("it is cordoned".into());
+        });
+        assert_eq!(updated, Step::UpdatePod { ordinal: 1 });
+    }
+
+    #[test]
+    fn an_upgrade_ends_once_all_members_are_healthy_without_waiting_for_dns_caches() {
+        fn update_all(observed: &mut Observed) {
+            observed.pods.iter_mut().for_each(|pod| pod.revision = "new".into());
+            observed.set.as_mut().unwrap().available = 2;
+        }
+        assert_eq!(step_after("0 1< 2", update_all), wait_for("all members to be healthy again"));
+        assert_eq!(step_after("0 1 2", update_all), Step::ResetPartition);
+    }
+
+    #[test]
+    fn leadership_moves_to_slot_0_before_the_first_pod_is_updated() {
+        let observed = simulate(installation(3, "0 1 2", Some(1)), &Step::SetImage, "balsa:2");
+        assert!(matches!(next(&observed, "balsa:2"), Ok(Step::TransferLeadership { slot: 0, .. })));
+    }
 }

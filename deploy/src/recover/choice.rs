@@ -421,4 +421,39 @@ mod tests {
             assert!(back.abandoned.contains(&"b".to_owned()), "{back:?}");
         }
     }
+
+    #[test]
+    fn a_later_generation_comes_before_an_outdated_mark() {
+        let volumes = [member("a", 0, 0, (9, 9)), member("b", 1, 1, (1, 1))];
+        assert_eq!(choose(&volumes, &mark("a", &[]), Cause::QuorumLoss).unwrap().survivor, 1);
+    }
+
+    #[test]
+    fn a_cluster_that_was_abandoned_after_the_marked_one_can_be_recovered() {
+        let chosen = choose(&[member("b", 0, 1, (1, 1))], &mark("a", &["a", "b"]), Cause::QuorumLoss);
+        assert_eq!(chosen.unwrap().cluster, "b");
+    }
+
+    #[test]
+    fn only_more_than_half_of_the_voters_are_a_quorum() {
+        let needs_recovery = |slots: &[u32]| {
+            let volume = |slot: &u32| -> Inspection {
+                let voters = ["a0", "a1", "a2", "a3"].map(str::to_owned).into();
+                let found = RecoveryAnswer { voters, ..response("a", *slot, 0, (4, 8)) };
+                (*slot, Ok(RecoveryLook::Member(found)))
+            };
+            let volumes = Vec::from_iter(slots.iter().map(volume));
+            choose(&volumes, &mark("a", &[]), Cause::QuorumLoss).unwrap().needs_recovery
+        };
+        assert!(!needs_recovery(&[0, 1, 2]));
+        assert!(needs_recovery(&[0, 1]));
+        assert!(needs_recovery(&[0, 1, 7]), "slot 7 holds a removed member");
+    }
+
+    #[test]
+    fn only_an_interrupted_recovery_reuses_its_cluster_id() {
+        let found = RecoveryAnswer { new_cluster: Some("b".into()), ..response("a", 0, 0, (4, 8)) };
+        let chosen = choose(&[(0, Ok(RecoveryLook::Member(found)))], &mark("a", &[]), Cause::QuorumLoss);
+        assert_eq!(chosen.unwrap().successor, None);
+    }
 }

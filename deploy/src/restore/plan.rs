@@ -241,4 +241,18 @@ mod tests {
         assert!(without.to_string().contains("without its tokens"), "{without}");
         assert_eq!(without.command(&["-"]).last(), Some(&"--without-tokens"));
     }
+
+    #[test]
+    fn an_older_image_does_not_drop_authentication_that_only_the_user_requires() {
+        let required = with_auth(Authentication::Required);
+        let plan = plan(&installation(0, "", None), &backup(3), required).unwrap();
+        assert!(plan.for_older_image().is_err());
+    }
+
+    #[test]
+    fn at_least_one_pod_starts_after_a_restore() {
+        let mut observed = installation(0, "", None);
+        observed.set.as_mut().unwrap().initial_size = Some(0);
+        assert_eq!(plan(&observed, &backup(2), Options::default()).unwrap().replicas, 1);
+    }
 }

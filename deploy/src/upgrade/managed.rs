@@ -110,3 +110,66 @@ pub(super) async fn execute(context: &Context, set: &Set, image: &str, timeout: 
             .into(),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::installation;
+
+    /// Returns the ordinal of the Pod that is restarted next, if all Pods are outdated before `edit`.
+    fn restarted(members: &str, leader: Option<u32>, edit: impl FnOnce(&mut Observed)) -> Option<u32> {
+        let mut observed = installation(members.split(' ').count() as u32, members, leader);
+        observed.set.as_mut().unwrap().revision = "new".into();
+        edit(&mut observed);
+        match next_restart(&observed, observed.set.as_ref().unwrap(), None) {
+            Restart::Pod(pod) => Some(pod.ordinal),
+            Restart::Wait(_) | Restart::Done => None,
+        }
+    }
+
+    #[test]
+    fn only_outdated_pods_within_the_replica_count_are_restarted() {
+        assert_eq!(restarted("0 1 2", Some(0), |_| {}), Some(2));
+        assert_eq!(restarted("0 1 2", Some(0), |seen| seen.pods[2].revision = "new".into()), Some(1));
+
+        let scaled_in = installation(4, "0 1 2", Some(0)).pods.remove(3);
+        assert_eq!(restarted("0 1 2", Some(0), |seen| seen.pods.push(scaled_in)), Some(2));
+    }
+
+    #[test]
+    fn no_pod_is_restarted_while_the_stateful_sets_status_is_stale() {
+        assert_eq!(restarted("0 1 2?", Some(0), |seen| seen.set.as_mut().unwrap().is_current = false), None);
+    }
+
+    #[test]
+    fn no_healthy_member_is_restarted_beside_a_lagging_member_or_a_full_disk() {
+        assert_eq!(restarted("0 1< 2", Some(0), |_| {}), None);
+        assert_eq!(restarted("0 1! 2", Some(0), |_| {}), None);
+    }
+
+    #[test]
+    fn a_terminating_pod_is_not_deleted_again() {
+        assert_eq!(restarted("0 1? 2", Some(0), |seen| seen.pods[1].being_deleted = true), None);
+    }
+
+    #[test]
+    fn an_unready_pod_that_may_vote_is_restarted_only_if_all_others_are_up() {
+        assert_eq!(restarted("0 1? 2", Some(0), |_| {}), Some(1));
+        assert_eq!(restarted("0?", None, |_| {}), Some(0));
+
+        assert_eq!(restarted("0 1? 2<", Some(0), |_| {}), None);
+        assert_eq!(restarted("0 1? 2", Some(0), |seen| seen.pods[2].being_deleted = true), None);
+        assert_eq!(restarted("0 1? 2", Some(0), |seen| seen.pods[2].view = None), None);
+    }
+
+    #[test]
+    fn without_a_leader_only_a_pod_that_runs_no_member_is_restarted() {
+        let problem = || Some("CrashLoopBackOff".to_owned());
+        assert_eq!(restarted("0 1? 2?", None, |seen| seen.pods[2].problem = problem()), Some(2));
+        assert_eq!(restarted("0 1 2", None, |seen| seen.pods[1].problem = problem()), None, "it responds");
+
+        let joining =
+            restarted("0 1 2", None, |seen| seen.pods[1].view.as_mut().unwrap().phase = Phase::Joining);
+        assert_eq!(joining, Some(1));
+    }
+}

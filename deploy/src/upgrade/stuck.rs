@@ -41,3 +41,25 @@ fn has_failed(pod: &Pod, set: &Set) -> bool {
     let is_waiting = pod.revision != set.revision && !pod.ready && !pod.being_deleted;
     is_waiting && (pod.problem.is_some() || pod.restarts > 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_outdated_pod_that_cannot_start_has_failed() {
+        let set = Set { revision: "new".into(), ..Set::default() };
+        let failed =
+            || Pod { revision: "old".into(), problem: Some("CrashLoopBackOff".into()), ..Pod::default() };
+        for (pod, expected) in [
+            (failed(), true),
+            (Pod { problem: None, restarts: 1, ..failed() }, true),
+            (Pod { problem: None, ..failed() }, false),
+            (Pod { revision: "new".into(), ..failed() }, false),
+            (Pod { ready: true, ..failed() }, false),
+            (Pod { being_deleted: true, ..failed() }, false),
+        ] {
+            assert_eq!(has_failed(&pod, &set), expected, "{pod:?}");
+        }
+    }
+}

@@ -394,6 +394,47 @@ mod tests {
         assert_eq!(released(|_| (scaled_in(), None)).await, (StopReason::NodeGone, 10, 0));
     }
 
+    #[tokio::test]
+    async fn a_short_outage_late_in_a_scale_in_does_not_release_the_pod() {
+        let scaled_in = StatefulSet { first_ordinal: 1, replicas: 2, ..StatefulSet::default() };
+        let found = || StatefulSetLookup::Found(scaled_in.clone());
+        let running = || Some(told("running", Some("1"), &["healthy"; 3]));
+        let outcome = released(|now| match now {
+            20..25 => (StatefulSetLookup::NoResponse("timeout".into()), running()),
+            30..35 => (found(), None),
+            50.. => (found(), Some(told("removed", None, &[]))),
+            _ => (found(), running()),
+        });
+        assert_eq!(outcome.await, (StopReason::Removed, 50, 0));
+    }
+
+    #[tokio::test]
+    async fn a_short_grace_period_shortens_the_time_that_a_pod_serves_on() {
+        let set = StatefulSet { replicas: 3, grace_period: Duration::from_secs(6), ..StatefulSet::default() };
+        let polls = Cell::new(0);
+        let outcome = released(|_| {
+            polls.set(polls.get() + 1);
+            assert!(polls.get() < 100, "it polls without end");
+            (StatefulSetLookup::Found(set.clone()), Some(told("running", Some("1"), &["healthy"; 3])))
+        });
+        assert_eq!(outcome.await, (StopReason::HandedOver, 2, 2));
+    }
+
+    #[test]
+    fn the_hook_leaves_time_for_the_shutdown_but_gets_a_third_of_the_grace_period() {
+        let seconds = Duration::from_secs;
+        assert_eq!(waiting_time(seconds(60), seconds(10)), seconds(50));
+        assert_eq!(waiting_time(seconds(12), seconds(10)), seconds(4));
+    }
+
+    #[test]
+    fn only_a_running_member_delays_its_restart_for_the_others() {
+        let times = PreStopTimes { waited: Duration::ZERO, silent: Duration::ZERO, limit: MINUTE };
+        for node in [None, Some(Phase::Joining), Some(Phase::Removed)] {
+            assert_eq!(step(&Ok(true), node, true, times), PreStopAction::HandOver, "{node:?}");
+        }
+    }
+
     #[test]
     fn a_node_is_needed_if_the_others_have_no_quorum() {
         let told = |leader: Option<&str>, health: &[&str]| told("running", leader, health);

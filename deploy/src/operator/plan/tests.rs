@@ -1,4 +1,6 @@
+mod guards;
 mod model;
+mod rollout;
 
 use super::*;
 use crate::observed::Observed;

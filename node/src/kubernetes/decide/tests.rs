@@ -129,6 +129,21 @@ fn ordinals_may_begin_above_zero() {
     assert_eq!(decide(&seen, ENDPOINT_REMOVAL_DELAY, &status("1 2 3 4", 2)), remove(1));
 }
 
+#[test]
+fn a_voter_that_is_not_known_to_respond_does_not_take_over() {
+    let mut status = status("0 1 2", 2);
+    status.members[0].active = None;
+    let decision = decide(&StatefulSetLookup::Found(set(1)), ENDPOINT_REMOVAL_DELAY, &status);
+    assert_eq!(decision, Decision::NoChange(NoChangeReason::NobodyTakesOver));
+}
+
+#[test]
+fn a_learner_leaves_before_an_unresponsive_voter() {
+    let decision =
+        decide(&StatefulSetLookup::Found(set(3)), ENDPOINT_REMOVAL_DELAY, &status("0 1 2 3l 4?", 0));
+    assert_eq!(decision, remove(3));
+}
+
 proptest! {
     #[test]
     fn only_unwanted_members_leave_and_only_wanted_ones_take_over(
