@@ -43,10 +43,15 @@ pub(super) async fn apply(
     authorize(call).await?;
     let context = &call.context;
     let _only_change = context.service.role_change.lock().await;
+
+    // The lock orders only this node's changes. If another node gets ahead, the compare-and-swap fails, and
+    // the change is planned again.
     loop {
         let view = administrator_view(call).await?;
-        let (before, if_access) = (view.access(), Some(view.position().access));
+        let before = view.access();
+        let if_access = Some(view.position().access);
         let done = Done { header: call.header(view.revision()) };
+
         let (operation, description) = match plan(before)? {
             Change::Nothing => return Ok(done),
             Change::Role(name, role) => {
@@ -64,6 +69,7 @@ pub(super) async fn apply(
                 (Operation::PutUser(PutUser { name, user, if_access }), description)
             }
         };
+
         match call.apply(operation.clone()).await? {
             CommandResult::PreconditionFailed(_) => continue,
             CommandResult::AccessChanged(_) => context.audit_change(description),

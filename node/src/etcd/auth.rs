@@ -31,9 +31,10 @@ pub(super) async fn enable(call: Arc<Call>, _: Empty) -> Result<Done, EtcdError>
 /// exists.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
     let view = call.context.view();
-    let is_open = view.access().anonymous().check(Permission::Write, Scope::Any).is_ok();
+    let allows_anonymous_writes = view.access().anonymous().check(Permission::Write, Scope::Any).is_ok();
     let awaits_root = call.context.caller.rights().is_admin() && !view.access().users().contains_key(ROOT);
-    let enabled = !is_open && !awaits_root;
+    let enabled = !allows_anonymous_writes && !awaits_root;
+
     // As in etcd, the auth revision starts at 1 and rises with every change of roles or tokens.
     Ok(AuthStatusResponse {
         header: call.header(view.revision()),
@@ -63,6 +64,8 @@ pub(super) async fn authenticate(
         }
         Err(error) => Some(EtcdError::from(error)),
     };
+
+    // Choose the message that etcd would give.
     let failed = if !call.context.service.is_authentication_enabled() {
         EtcdError::precondition("authentication is not enabled")
     } else if view.access().users().get(&password.user).is_some_and(|user| user.hash.is_empty()) {
@@ -73,6 +76,7 @@ pub(super) async fn authenticate(
     } else {
         EtcdError::invalid("authentication failed, invalid user ID or password")
     };
+
     Err(match cause {
         // After any other error, etcd's Go client gives up its watches.
         Some(cause) if cause.code == Code::ResourceExhausted => {
@@ -95,6 +99,7 @@ async fn token_for(context: &RequestContext, password: &Password) -> Result<Opti
     if as_token.is_ok() && attempt.caller.name() != ANONYMOUS {
         return Ok(Some(token));
     }
+
     if context.view().access().users().contains_key(&password.user) {
         // A remembered password may have been replaced through another node.
         context.confirm_read().await?;

@@ -48,9 +48,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
             let Some(rewriter) = &mut this.rewriter else {
                 return Pin::new(&mut this.stream).poll_read(cx, buffer);
             };
+
             if rewriter.advance(&mut this.output)? == Verdict::Unchanged {
                 this.rewriter = None;
             } else if this.output.is_empty() {
+                // The rewriter needs more input.
                 let mut bytes = [0; 4096];
                 let mut received = ReadBuf::new(&mut bytes);
                 ready!(Pin::new(&mut this.stream).poll_read(cx, &mut received))?;
@@ -60,6 +62,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
                 rewriter.input.extend_from_slice(received.filled());
             }
         }
+
         buffer.put_slice(&this.output.split_to(this.output.len().min(buffer.remaining())));
         Poll::Ready(Ok(()))
     }
@@ -131,15 +134,14 @@ impl Rewriter {
     fn process(&mut self, output: &mut BytesMut) -> io::Result<Verdict> {
         if !self.has_preface {
             if !self.input.starts_with(PREFACE) {
-                return Ok(if PREFACE.starts_with(&self.input) {
-                    Verdict::Continue
-                } else {
-                    Verdict::Unchanged
-                });
+                // Either the preface is still incomplete, or the connection does not use HTTP/2.
+                let may_be_http2 = PREFACE.starts_with(&self.input);
+                return Ok(if may_be_http2 { Verdict::Continue } else { Verdict::Unchanged });
             }
             self.has_preface = true;
             output.extend_from_slice(&self.input.split_to(PREFACE.len()));
         }
+
         while output.is_empty()
             && let Some(frame) = self.next_frame()?
         {
@@ -147,6 +149,8 @@ impl Rewriter {
                 output.extend_from_slice(&frame);
                 continue;
             }
+
+            // Decode the header block. The first block's original bytes are kept, in case it needs no change.
             if !self.is_rewriting {
                 self.first_block.extend_from_slice(&frame);
             }
@@ -158,8 +162,12 @@ impl Rewriter {
                 Some(Ok(Frame::Headers(headers))) if !headers.is_over_size() => headers,
                 _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid HTTP/2 headers")),
             };
+
+            // Remove an invalid authority. Once one block has been encoded again, all later ones must be too.
             let authority = &mut headers.pseudo_mut().authority;
-            if authority.take_if(|authority| authority.parse::<Authority>().is_err()).is_some() {
+            let was_invalid =
+                authority.take_if(|authority| authority.parse::<Authority>().is_err()).is_some();
+            if was_invalid {
                 self.is_rewriting = true;
                 self.first_block = BytesMut::new();
             } else if !self.is_rewriting {
@@ -192,12 +200,14 @@ fn new_codec() -> Codec<Join<Received, Vec<u8>>, Bytes> {
 /// Encodes a decoded header block. The frame is built again, because h2 cannot encode the padding and
 /// priority flags.
 fn encode(codec: &mut Codec<Join<Received, Vec<u8>>, Bytes>, decoded: Headers) -> io::Result<Vec<u8>> {
-    let (stream, is_end_stream) = (decoded.stream_id(), decoded.is_end_stream());
+    let stream = decoded.stream_id();
+    let is_end_stream = decoded.is_end_stream();
     let (pseudo, fields) = decoded.into_parts();
     let mut headers = Headers::new(stream, pseudo, fields);
     if is_end_stream {
         headers.set_end_stream();
     }
+
     codec.buffer(headers.into()).map_err(io::Error::other)?;
     match codec.flush(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(flushed) => flushed.map(|()| std::mem::take(codec.get_mut().writer_mut())),

@@ -23,6 +23,8 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 /// `Authorization`.
 pub(super) fn credentials<'a>(headers: &'a HeaderMap, certificate_name: Option<&'a str>) -> Credentials<'a> {
     let mut credentials = Credentials { certificate_name, ..Credentials::from_headers(headers) };
+
+    // A value with a space starts with a scheme, as in `Bearer TOKEN`, and is no bare token.
     let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
     if let Some(token) = value.and_then(|value| value.to_str().ok()).filter(|value| !value.contains(' ')) {
         credentials.authorization = Some(Authorization::Secret(token.into()));
@@ -110,38 +112,45 @@ impl Call {
         Ok(())
     }
 
-    /// Returns a view of the store for a linearizable read, if the caller passes the permission check `may`.
+    /// Returns a view of the store for a linearizable read, if the caller passes the permission check
+    /// `authorize`.
     pub(super) async fn linearizable_view(
         &self,
-        may: impl Fn(&Caller) -> Result<(), AccessError>,
+        authorize: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<View, EtcdError> {
-        self.read_view(Consistency::Linearizable, may).await
+        self.read_view(Consistency::Linearizable, authorize).await
     }
 
-    /// Returns a view of the store for a read, if the caller passes the permission check `may`.
+    /// Returns a view of the store for a read, if the caller passes the permission check `authorize`.
     pub(super) async fn read_view(
         &self,
         consistency: Consistency,
-        may: impl Fn(&Caller) -> Result<(), AccessError>,
+        authorize: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<View, EtcdError> {
         self.ensure_revision().await?;
+
         if consistency == Consistency::Stale {
             // An etcd member applies a write before it responds. A lagging follower keeps that promise only
             // within a connection.
             let context = &self.context;
             context.wait_for_write(self.last_write.load(Ordering::Relaxed), context.deadline()).await?;
+
+            // Writes on other connections get a short wait, after which the read proceeds without them.
             let acknowledged = context.service.acknowledged_revision.load(Ordering::Relaxed);
             let _ = context.wait_for_write(acknowledged, context.trace.started + OTHER_WRITES_WAIT).await;
         }
-        self.context.prepare_read_if(consistency, &may).await?;
-        Ok(self.context.view_if(may)?)
+
+        self.context.prepare_read_if(consistency, &authorize).await?;
+        Ok(self.context.view_if(authorize)?)
     }
 
     /// Executes a write, and remembers its revision for the connection's later reads.
     pub(super) async fn apply(&self, operation: Operation) -> Result<CommandResult, EtcdError> {
         self.ensure_revision().await?;
+        // Set before the write starts, because a write whose outcome is unknown may still be applied.
         self.has_written.store(true, Ordering::Relaxed);
         let (result, _) = self.context.write(operation, WriteOptions::default()).await?;
+
         match &result {
             CommandResult::NoLease(missing) => {
                 Box::pin(self.context.check_lease_owner(missing.lease)).await?

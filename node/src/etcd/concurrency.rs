@@ -22,9 +22,11 @@ use tonic::Code;
 
 /// Handles etcd's `Lock`, which waits until the caller holds a lock.
 pub(super) async fn lock(call: Arc<Call>, request: LockRequest) -> Result<LockResponse, EtcdError> {
-    let (queue, lease) = (Queue::new(&request.name), request.lease);
+    let queue = Queue::new(&request.name);
+    let lease = request.lease;
     // The request's bytes would keep its whole body in memory during the wait.
     drop(request);
+
     let acquired = queue.acquire(&call, lease, None).await.map_err(service_error)?;
     Ok(LockResponse { header: call.header(acquired.revision), key: acquired.key })
 }
@@ -41,9 +43,11 @@ pub(super) async fn campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, EtcdError> {
     // The request's bytes would keep its whole body in memory during the wait.
-    let (name, value) = (Bytes::copy_from_slice(&request.name), Bytes::copy_from_slice(&request.value));
+    let name = Bytes::copy_from_slice(&request.name);
+    let value = Bytes::copy_from_slice(&request.value);
     let lease = request.lease;
     drop(request);
+
     let acquired = Queue::new(&name).acquire(&call, lease, Some(value)).await.map_err(service_error)?;
     let rev = acquired.create_revision.cast_signed();
     let leader = LeaderKey { name, key: acquired.key, rev, lease: acquired.lease };
@@ -56,6 +60,7 @@ pub(super) async fn proclaim(call: Arc<Call>, request: ProclaimRequest) -> Resul
     let leader = request.leader.ok_or_else(missing_leader)?;
     let lease = lease_of_id(lease_or_new(&call, leader.lease).await.map_err(service_error)?);
     let put = EtcdPut { key: leader.key.clone(), value: request.value, lease, ..EtcdPut::default() };
+
     match write_as_leader(&call, &leader, EtcdOpKind::Put(put), size).await.map_err(service_error)? {
         (done, true) => Ok(done),
         (_, false) => Err(EtcdError::plain(Code::Unknown, "election: not leader")),
@@ -80,8 +85,9 @@ async fn write_as_leader(
     size: usize,
 ) -> Result<(Done, bool), EtcdError> {
     let key = kv::span(&leader.key, &Bytes::new())?;
-    let step = queue::branch(key, Relation::Equal, CompareTarget::Created(leader.rev), Some(write), None);
-    match kv::write(call, EtcdTxn::of([step]), size).await? {
+    let operation =
+        queue::branch(key, Relation::Equal, CompareTarget::Created(leader.rev), Some(write), None);
+    match kv::write(call, EtcdTxn::of([operation]), size).await? {
         (revision, EtcdOpResultKind::Choose(done)) => Ok((Done { header: call.header(revision) }, done.held)),
         _ => Err(EtcdError::unexpected_reply()),
     }
@@ -152,6 +158,7 @@ impl Observer {
         let first = self.queue.first(&self.call.next_request(), &view).await?;
         self.watch.skip_to(view.revision());
         self.must_read = false;
+
         let leader = first.as_ref().map(|(key, value)| (key.clone(), value.revision));
         let is_new = leader != self.leader;
         self.leader = leader;
@@ -161,10 +168,13 @@ impl Observer {
 
     /// Applies a change to one of the election's keys, and returns the response that it causes.
     fn follow(&mut self, event: &Event) -> Option<LeaderResponse> {
-        if self.leader.as_ref().is_some_and(|(key, _)| *key != event.key) {
+        let is_other_contender = self.leader.as_ref().is_some_and(|(key, _)| *key != event.key);
+        if is_other_contender {
             return None;
         }
+
         let EventKind::Put(value) = &event.what else {
+            // A delete does not say which key is first afterwards.
             self.must_read = true;
             return None;
         };

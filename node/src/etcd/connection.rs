@@ -72,6 +72,7 @@ pub async fn serve(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
+
     let api = EtcdApi {
         service: Arc::clone(&service),
         router: Arc::new(router(Arc::clone(&service), port_offset)),
@@ -139,7 +140,9 @@ impl ConnectionHandler for EtcdApi {
             }
         };
 
-        let (is_used, is_http2) = (&AtomicBool::new(false), &Notify::new());
+        // Route each request. The first one shows which HTTP version the connection uses.
+        let is_used = &AtomicBool::new(false);
+        let is_http2 = &Notify::new();
         let service = service_fn(move |request: hyper::Request<_>| {
             let version = request.version();
             if !is_used.swap(true, Ordering::Relaxed) && version == Version::HTTP_2 {
@@ -153,6 +156,7 @@ impl ConnectionHandler for EtcdApi {
                 response
             })
         });
+
         let stays_unused = async {
             sleep(limits.idle_timeout).await;
             !is_used.load(Ordering::Relaxed)
@@ -164,6 +168,9 @@ impl ConnectionHandler for EtcdApi {
             is_http2.notified().await;
             let _ = leaving.wait_for(|state| *state >= ListenerState::Leaving).await;
         };
+
+        // Serve until the connection ends or has to close. Without a valid certificate it closes at once, and
+        // otherwise its calls may finish.
         let stream = TokioIo::new(JoinedFrames::new(DelayedAcks::new(AuthorityFilter::new(stream))));
         let mut http = pin!(self.builder.serve_connection(stream, service));
         tokio::select! {
@@ -178,8 +185,9 @@ impl ConnectionHandler for EtcdApi {
     }
 
     async fn reject(&self, stream: ClientStream, read_timeout: Duration) {
-        let (has_request, is_served, client) =
-            (&Notify::new(), &AtomicBool::new(false), self.client(&stream));
+        let has_request = &Notify::new();
+        let is_served = &AtomicBool::new(false);
+        let client = self.client(&stream);
         let service = service_fn(move |request: hyper::Request<_>| {
             has_request.notify_one();
             if self.router.has_priority(request.uri()) {
@@ -189,6 +197,8 @@ impl ConnectionHandler for EtcdApi {
             let router = Arc::clone(&self.router);
             async move { router.reject(request).await }.boxed()
         });
+
+        // Begin to close the connection as soon as its first request has arrived.
         let mut http =
             pin!(self.builder.serve_connection(TokioIo::new(AuthorityFilter::new(stream)), service));
         tokio::select! {
@@ -197,6 +207,8 @@ impl ConnectionHandler for EtcdApi {
             () = sleep(read_timeout) => {}
         }
         http.as_mut().graceful_shutdown();
+
+        // Only a priority request may keep the connection open beyond the timeout.
         if timeout(CLOSE_TIMEOUT, http.as_mut()).await.is_err() && is_served.load(Ordering::Relaxed) {
             let _ = http.await;
         }

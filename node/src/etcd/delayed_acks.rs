@@ -65,12 +65,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for DelayedAcks<S> {
     /// acknowledgement.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let unsent = self.stream.buffer();
-        if unsent.len() == ACK_BYTES
-            && unsent.starts_with(&ACK_HEAD)
+        let is_lone_ack = unsent.len() == ACK_BYTES && unsent.starts_with(&ACK_HEAD);
+        if is_lone_ack
             && self.due.get_or_insert_with(|| Box::pin(sleep(ACK_WAIT))).as_mut().poll(cx).is_pending()
         {
             return Poll::Ready(Ok(()));
         }
+
         self.due = None;
         Pin::new(&mut self.stream).poll_flush(cx)
     }

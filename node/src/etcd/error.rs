@@ -57,8 +57,8 @@ impl EtcdError {
     /// another node. But any message other than "server stopped" ends the watches for good, so "no leader" is
     /// only sent to a client that `needs_leader`.
     pub(super) fn for_watches(self, needs_leader: bool) -> EtcdError {
-        let keep = !self.is_transient() || (needs_leader && self == EtcdError::no_leader());
-        if keep { self } else { EtcdError { report: self.report, ..EtcdError::stopped() } }
+        let keeps_message = !self.is_transient() || (needs_leader && self == EtcdError::no_leader());
+        if keeps_message { self } else { EtcdError { report: self.report, ..EtcdError::stopped() } }
     }
 
     /// Records that the request has reached `limit`, and names it in the message unless that is etcd's own.
@@ -160,6 +160,8 @@ impl From<Error> for EtcdError {
                 (Code::Unavailable, "server stopped")
             }
         };
+
+        // An empty message means that etcd has none for this error.
         let (code, message) = match &error {
             Error::Read(ReadError::Unavailable(why))
             | Error::Write(WriteError::Unavailable(why))

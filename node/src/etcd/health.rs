@@ -45,7 +45,8 @@ pub(super) async fn health(
     State(service): State<Arc<Service>>,
     RawQuery(query): RawQuery,
 ) -> impl IntoResponse {
-    let (context, query) = (probe_context(service), query.as_deref());
+    let context = probe_context(service);
+    let query = query.as_deref();
     let checks = async {
         context.service.check_alive()?;
         if !has_parameter(query, "exclude=NOSPACE") && context.status().storage_full.is_some() {
@@ -56,6 +57,7 @@ pub(super) async fn health(
         }
         Ok(())
     };
+
     match checks.await {
         Ok(()) => (StatusCode::OK, Json(Health { health: "true", reason: String::new() })),
         Err(error) => {

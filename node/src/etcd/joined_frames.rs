@@ -13,6 +13,7 @@ const FULL_FRAME_START: [u8; 5] = [0, 0x40, 0, 0, 0];
 const FULL_FRAME_BYTES: usize = 9 + (16 << 10);
 const BUFFER_BYTES: usize = 7 * FULL_FRAME_BYTES;
 
+/// A stream that holds back full DATA frames, and writes several of them at once.
 pub(super) struct JoinedFrames<S> {
     stream: S,
     /// The frames that are held back. The buffer is allocated only during a large response.
@@ -26,6 +27,7 @@ impl<S: AsyncWrite + Unpin> JoinedFrames<S> {
         JoinedFrames { stream, unsent: BytesMut::new(), has_grown: false }
     }
 
+    /// Writes all frames that are held back.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.has_grown = false;
         while !self.unsent.is_empty() {
@@ -62,16 +64,21 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for JoinedFrames<S> {
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         let is_full_frame = bytes == FULL_FRAME_BYTES && slices[0].starts_with(&FULL_FRAME_START);
+
+        // The held frames go out before any other bytes, and when the buffer is full.
         if !is_full_frame || self.unsent.len() + bytes > self.unsent.capacity() {
             ready!(self.poll_send(cx))?;
         }
         if !is_full_frame {
             return Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         }
+
         if self.unsent.is_empty() {
             self.unsent.reserve(BUFFER_BYTES);
         }
-        slices.iter().for_each(|slice| self.unsent.extend_from_slice(slice));
+        for slice in slices {
+            self.unsent.extend_from_slice(slice);
+        }
         self.has_grown = true;
         Poll::Ready(Ok(bytes))
     }

@@ -43,11 +43,12 @@ pub(super) fn read_many<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>, serd
     values.map(|value| serde_json::from_value(in_snake_case(value?))).collect()
 }
 
+/// Normalizes a message for serde: field names become snake case, and fields that are `null` are omitted.
 fn in_snake_case(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let renamed = fields.into_iter().filter(|(_, value)| !value.is_null());
-            Value::Object(renamed.map(|(name, value)| (snake(&name), in_snake_case(value))).collect())
+            let present = fields.into_iter().filter(|(_, value)| !value.is_null());
+            Value::Object(present.map(|(name, value)| (snake_case(&name), in_snake_case(value))).collect())
         }
         Value::Array(items) => Value::Array(items.into_iter().map(in_snake_case).collect()),
         // All numbers in etcd's messages are integers, which may be written as `30.0` or `3e1`.
@@ -61,10 +62,11 @@ fn integer(float: f64) -> Option<i64> {
     (float.fract() == 0.0 && float.abs() < FLOAT_MAX).then_some(float as i64)
 }
 
-fn snake(name: &str) -> String {
+fn snake_case(name: &str) -> String {
     if CAPITALISED.contains(&name) {
         return name.to_owned();
     }
+
     let mut snake = String::with_capacity(name.len() + 4);
     for letter in name.chars() {
         if letter.is_ascii_uppercase() {

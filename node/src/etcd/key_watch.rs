@@ -44,17 +44,19 @@ impl KeyWatch {
     }
 
     /// Waits for the next change. Fails if the node stops, is removed or damaged, or the caller no longer
-    /// passes the permission check `may`.
+    /// passes the permission check `authorize`.
     pub(super) async fn next(
         &mut self,
         call: &Call,
-        may: impl Fn(&Caller) -> Result<(), AccessError>,
+        authorize: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<Wakeup, EtcdError> {
         loop {
-            let update = self.0.next(&may).await;
+            let update = self.0.next(&authorize).await;
+            // A caller whose token is no longer valid has become anonymous.
             if self.0.watcher().caller().name() != call.context.caller.name() {
                 return Err(EtcdError::invalid_token());
             }
+
             return match update {
                 Update::Progress(_) => continue,
                 Update::Events(revision) => Ok(Wakeup::Events(revision.events)),
@@ -69,16 +71,16 @@ impl KeyWatch {
 }
 
 /// Returns this node's latest state, if the caller's credentials are still valid and it passes the permission
-/// check `may`.
+/// check `authorize`.
 pub(super) fn authorized_view(
     call: &Call,
-    may: impl Fn(&Caller) -> Result<(), AccessError>,
+    authorize: impl Fn(&Caller) -> Result<(), AccessError>,
 ) -> Result<View, EtcdError> {
     let view = call.context.view();
     let caller = call.context.caller.reauthorized(&view);
     if caller.name() != call.context.caller.name() {
         return Err(EtcdError::invalid_token());
     }
-    may(&caller).map_err(Error::from)?;
+    authorize(&caller).map_err(Error::from)?;
     Ok(view)
 }

@@ -8,13 +8,13 @@ use super::messages::{
 };
 use super::txn_size;
 use crate::metrics::Metrics;
-use crate::service::{Consistency, Error, LARGE_MULTIPLEXED_BYTES, TXN_BYTES_MAX, keys_of_etcd_txn};
+use crate::service::{Consistency, Error, LARGE_MULTIPLEXED_BYTES, Limits, TXN_BYTES_MAX, keys_of_etcd_txn};
 use balsa_engine::limit::Limit;
 use balsa_store::access::ALL;
 use balsa_store::command::{
-    CommandResult, Compact, CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdOpKind,
-    EtcdOpResult, EtcdOpResultKind, EtcdPut, EtcdTxn, EtcdTxnDone, Operation, Permission, RejectReason,
-    Relation, Select, SortBy, SortOrder, Span, TxnItem, Value, lease_id, lease_of_id,
+    CommandResult, Compact, CompareTarget, Comparison, Conditional, ConditionalDone, EtcdDelete, EtcdOp,
+    EtcdOpKind, EtcdOpResult, EtcdOpResultKind, EtcdPut, EtcdTxn, EtcdTxnDone, Operation, Permission,
+    RejectReason, Relation, Select, SortBy, SortOrder, Span, TxnItem, Value, lease_id, lease_of_id,
 };
 use balsa_store::{EtcdTxnError, View};
 use bytes::Bytes;
@@ -29,20 +29,20 @@ const BUFFERED_DIVISOR: usize = 4;
 pub(super) const INLINE_BYTES_MAX: usize = 2 << 20;
 
 /// Authorizes a read-only KV operation, and returns the view that it must read.
-pub(super) async fn view_for(call: &Call, steps: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
-    call.context.trace.uses(keys_of_etcd_txn(steps));
+pub(super) async fn view_for(call: &Call, txn: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
+    call.context.trace.uses(keys_of_etcd_txn(txn));
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    call.read_view(consistency, |caller| caller.check_steps(steps)).await
+    call.read_view(consistency, |caller| caller.check_steps(txn)).await
 }
 
 /// Runs a read-only KV operation whose result must fit into memory.
 pub(super) async fn read(
     call: &Call,
     view: View,
-    steps: EtcdTxn,
+    txn: EtcdTxn,
 ) -> Result<(u64, EtcdOpResultKind), EtcdError> {
     let bytes_max = call.context.limits().response_bytes / BUFFERED_DIVISOR;
-    read_within(call, view, steps, bytes_max).await?.ok_or_else(|| {
+    read_within(call, view, txn, bytes_max).await?.ok_or_else(|| {
         let why = format!(
             "a read that is part of a transaction, or is not sorted by key, is limited to {bytes_max} bytes: set a \
              lower limit, or use a Range call that is sorted by key"
@@ -55,26 +55,33 @@ pub(super) async fn read(
 pub(super) async fn read_within(
     call: &Call,
     view: View,
-    steps: EtcdTxn,
+    txn: EtcdTxn,
     bytes_max: usize,
 ) -> Result<Option<(u64, EtcdOpResultKind)>, EtcdError> {
-    let (context, steps) = (&call.context, Arc::new(steps));
+    let context = &call.context;
+    let txn = Arc::new(txn);
     let read = |bytes_max| {
-        let (view, steps) = (view.clone(), Arc::clone(&steps));
-        move || match view.run(&steps, bytes_max) {
+        let view = view.clone();
+        let txn = Arc::clone(&txn);
+        move || match view.run(&txn, bytes_max) {
             Err(EtcdTxnError::RejectReason(RejectReason::TooLarge)) => Ok(None),
             done => done.map(|done| Some((done.encoded_len(), done))),
         }
     };
+
     loop {
+        // A few small values are cheap enough to read on this thread. Anything else goes to the blocking
+        // pool.
         let mut found = None;
-        if steps.few_keys().is_some() {
+        if txn.few_keys().is_some() {
             found = context.read_small(read(bytes_max.min(INLINE_BYTES_MAX))).await??;
         }
         if found.is_none() {
             found = context.read_large(read(bytes_max)).await??;
         }
         let Some((bytes, done)) = found else { return Ok(None) };
+
+        // If the response has to wait for memory, the result is dropped meanwhile, and read again afterwards.
         let reserved = if bytes < LARGE_MULTIPLEXED_BYTES {
             Some(done)
         } else {
@@ -93,15 +100,16 @@ fn single_result(call: &Call, done: EtcdTxnDone) -> Result<(u64, EtcdOpResultKin
     Ok((done.revision, result.ok_or_else(EtcdError::unexpected_reply)?))
 }
 
+/// Counts the operations that a transaction has run, including nested ones, in the metrics.
 fn count_operations(metrics: &Metrics, results: &[EtcdOpResult]) {
     for kind in results.iter().filter_map(|result| result.kind.as_ref()) {
         match kind {
             EtcdOpResultKind::Read(_) => metrics.etcd_ranges.inc(),
             EtcdOpResultKind::Put(_) => metrics.etcd_puts.inc(),
             EtcdOpResultKind::Delete(_) => metrics.etcd_deletes.inc(),
-            EtcdOpResultKind::Choose(chosen) => {
+            EtcdOpResultKind::Choose(done) => {
                 metrics.etcd_txns.inc();
-                count_operations(metrics, &chosen.results);
+                count_operations(metrics, &done.results);
             }
         }
     }
@@ -109,15 +117,18 @@ fn count_operations(metrics: &Metrics, results: &[EtcdOpResult]) {
 
 /// Handles etcd's `Put`, which sets a key's value.
 pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutResponse, EtcdError> {
-    let (size, lease) = (request.encoded_len(), lease_of_id(request.lease));
-    let put = write(&call, EtcdTxn::of([EtcdOpKind::Put(step_put(request)?)]), size).await;
+    let size = request.encoded_len();
+    let lease = lease_of_id(request.lease);
+    let written = write(&call, EtcdTxn::of([EtcdOpKind::Put(to_put(request)?)]), size).await;
+
     // When a put outside a transaction refers to both a missing lease and a missing key, etcd reports the
     // lease.
     let lacks_lease = |error: &EtcdError| {
         *error == RejectReason::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
     };
     let (revision, result) =
-        put.map_err(|error| if lacks_lease(&error) { EtcdError::no_lease() } else { error })?;
+        written.map_err(|error| if lacks_lease(&error) { EtcdError::no_lease() } else { error })?;
+
     match result {
         EtcdOpResultKind::Put(done) => {
             Ok(PutResponse { header: call.header(revision), prev_kv: done.previous.map(key_value) })
@@ -132,8 +143,9 @@ pub(super) async fn delete(
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, EtcdError> {
     let size = request.encoded_len();
-    let steps = EtcdTxn::of([EtcdOpKind::Delete(step_delete(request)?)]);
-    let (revision, result) = write(&call, steps, size).await?;
+    let txn = EtcdTxn::of([EtcdOpKind::Delete(to_delete(request)?)]);
+    let (revision, result) = write(&call, txn, size).await?;
+
     match result {
         EtcdOpResultKind::Delete(done) => Ok(DeleteRangeResponse {
             header: call.header(revision),
@@ -149,19 +161,22 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
     let size = request.encoded_len();
     txn_size::check(&request, call.context.limits())?;
     let is_stale = reads_only_stale(&request);
-    let choice = choice(request)?;
-    for branch in [&choice.then, &choice.otherwise] {
+    let conditional = to_conditional(request)?;
+    for branch in [&conditional.then, &conditional.otherwise] {
         check_duplicates(branch)?;
     }
-    let steps = EtcdTxn::of([EtcdOpKind::Choose(choice)]);
-    let (revision, result) = if steps.changes() {
-        write(&call, steps, size).await?
+
+    // A transaction that cannot write in any branch is served as a read, without a log entry.
+    let txn = EtcdTxn::of([EtcdOpKind::Choose(conditional)]);
+    let (revision, result) = if txn.changes() {
+        write(&call, txn, size).await?
     } else {
-        read(&call, view_for(&call, &steps, is_stale).await?, steps).await?
+        read(&call, view_for(&call, &txn, is_stale).await?, txn).await?
     };
+
     match result {
-        EtcdOpResultKind::Choose(chosen) => {
-            Ok(TxnResponse { header: call.header(revision), ..txn_response(chosen) })
+        EtcdOpResultKind::Choose(done) => {
+            Ok(TxnResponse { header: call.header(revision), ..txn_response(done) })
         }
         _ => Err(EtcdError::unexpected_reply()),
     }
@@ -171,13 +186,15 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
 pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, EtcdError> {
     let view = call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?;
     call.context.audit();
-    let (wanted, newest) = (request.revision, view.revision());
-    if wanted > newest.cast_signed() {
+
+    let newest = view.revision();
+    if request.revision > newest.cast_signed() {
         return Err(RejectReason::Future.into());
     }
     // etcd keeps the compaction revision readable and watchable, so the store must discard one revision less.
-    let kept = wanted.checked_sub(1).and_then(|kept| u64::try_from(kept).ok());
-    let revision = kept.ok_or(EtcdError::from(RejectReason::Compacted))?;
+    let discarded = request.revision.checked_sub(1).and_then(|revision| u64::try_from(revision).ok());
+    let revision = discarded.ok_or(EtcdError::from(RejectReason::Compacted))?;
+
     // Propose the compaction even if its revision is already compacted: the command postpones automatic
     // compaction, which would otherwise also overtake the client's next compaction request.
     let is_late = view.compacted_revision() >= revision.max(1);
@@ -196,45 +213,57 @@ pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Resu
 /// Runs an operation that may change keys. `size` is the size of the request in bytes.
 pub(super) async fn write(
     call: &Call,
-    steps: EtcdTxn,
+    txn: EtcdTxn,
     size: usize,
 ) -> Result<(u64, EtcdOpResultKind), EtcdError> {
-    if size > call.context.limits().etcd_request_bytes {
-        return Err(EtcdError::too_large(Limit::EtcdRequestBytes));
-    }
-    // A log entry can be larger than its request.
-    if steps.encoded_len() > TXN_BYTES_MAX {
-        return Err(EtcdError::too_large(Limit::EntryBytes));
-    }
-    if largest_put(&steps, |put| put.value.len()) > call.context.limits().untyped_value_bytes() {
-        return Err(EtcdError::too_large(Limit::ValueBytes));
-    }
-    let longest = largest_put(&steps, |put| put.key.len());
-    let limit_bytes = call.context.limits().key_bytes;
-    if longest > limit_bytes {
-        return Err(Error::KeyTooLong { bytes: longest, limit_bytes }.into());
-    }
-    if returns_values(&steps) {
+    check_sizes(&txn, size, call.context.limits())?;
+
+    // The response to a completed write cannot be rejected, so its memory is checked first.
+    if returns_values(&txn) {
         call.context.service.check_response_budget(call.context.trace.holder())?;
     }
-    steps.each(&mut |step| match &step.kind {
-        Some(EtcdOpKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
-            call.context.audit()
+
+    // A delete of a range without an upper bound goes to the audit log.
+    txn.each(&mut |op| {
+        if let Some(EtcdOpKind::Delete(delete)) = &op.kind
+            && delete.span.end.as_ref().is_some_and(Bytes::is_empty)
+        {
+            call.context.audit();
         }
-        _ => {}
     });
-    match call.apply(Operation::EtcdTxn(steps)).await? {
+
+    match call.apply(Operation::EtcdTxn(txn)).await? {
         CommandResult::EtcdTxn(done) => single_result(call, done),
         other => Err(EtcdError::from_reply(other)),
     }
 }
 
+/// Rejects a write if its request, its log entry, or one of its values or keys is too large.
+fn check_sizes(txn: &EtcdTxn, request_bytes: usize, limits: &Limits) -> Result<(), EtcdError> {
+    if request_bytes > limits.etcd_request_bytes {
+        return Err(EtcdError::too_large(Limit::EtcdRequestBytes));
+    }
+    // A log entry can be larger than its request.
+    if txn.encoded_len() > TXN_BYTES_MAX {
+        return Err(EtcdError::too_large(Limit::EntryBytes));
+    }
+
+    if largest_put(txn, |put| put.value.len()) > limits.untyped_value_bytes() {
+        return Err(EtcdError::too_large(Limit::ValueBytes));
+    }
+    let longest_key = largest_put(txn, |put| put.key.len());
+    if longest_key > limits.key_bytes {
+        return Err(Error::KeyTooLong { bytes: longest_key, limit_bytes: limits.key_bytes }.into());
+    }
+    Ok(())
+}
+
 /// Returns whether the response to a transaction may contain values.
-fn returns_values(steps: &EtcdTxn) -> bool {
+fn returns_values(txn: &EtcdTxn) -> bool {
     let mut returns = false;
-    steps.each(&mut |step| {
+    txn.each(&mut |op| {
         returns |= matches!(
-            step.kind,
+            op.kind,
             Some(
                 EtcdOpKind::Read(_)
                     | EtcdOpKind::Put(EtcdPut { want_previous: true, .. })
@@ -247,10 +276,10 @@ fn returns_values(steps: &EtcdTxn) -> bool {
 
 /// Applies `size` to every put in all branches of a transaction, and returns the largest result, or 0 if
 /// there is no put.
-fn largest_put(steps: &EtcdTxn, size: impl Fn(&EtcdPut) -> usize) -> usize {
+fn largest_put(txn: &EtcdTxn, size: impl Fn(&EtcdPut) -> usize) -> usize {
     let mut largest = 0;
-    steps.each(&mut |step| {
-        if let Some(EtcdOpKind::Put(put)) = &step.kind {
+    txn.each(&mut |op| {
+        if let Some(EtcdOpKind::Put(put)) = &op.kind {
             largest = largest.max(size(put));
         }
     });
@@ -262,6 +291,9 @@ pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, EtcdError> {
     if key.is_empty() {
         return Err(EtcdError::invalid("key is not provided"));
     }
+
+    // In etcd, an empty `range_end` selects only `key`, and a single zero byte selects all keys from `key`
+    // on.
     let end = match &range_end[..] {
         [] => None,
         [0] => Some(Bytes::new()),
@@ -270,6 +302,7 @@ pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Result<Span, EtcdError> {
     Ok(Span { start: key.clone(), end })
 }
 
+/// Converts a `Range` request to the store's read operation. A negative revision or limit counts as none.
 pub(super) fn select(request: &RangeRequest) -> Result<Select, EtcdError> {
     let span = span(&request.key, &request.range_end)?;
     let invalid = |_| EtcdError::invalid("invalid sort option");
@@ -288,7 +321,7 @@ pub(super) fn select(request: &RangeRequest) -> Result<Select, EtcdError> {
     })
 }
 
-fn step_put(request: PutRequest) -> Result<EtcdPut, EtcdError> {
+fn to_put(request: PutRequest) -> Result<EtcdPut, EtcdError> {
     if request.key.is_empty() {
         return Err(EtcdError::invalid("key is not provided"));
     }
@@ -298,6 +331,7 @@ fn step_put(request: PutRequest) -> Result<EtcdPut, EtcdError> {
     if request.ignore_lease && request.lease != 0 {
         return Err(EtcdError::invalid("lease is provided"));
     }
+
     Ok(EtcdPut {
         key: request.key,
         value: request.value,
@@ -308,7 +342,7 @@ fn step_put(request: PutRequest) -> Result<EtcdPut, EtcdError> {
     })
 }
 
-fn step_delete(request: DeleteRangeRequest) -> Result<EtcdDelete, EtcdError> {
+fn to_delete(request: DeleteRangeRequest) -> Result<EtcdDelete, EtcdError> {
     Ok(EtcdDelete { span: span(&request.key, &request.range_end)?, want_previous: request.prev_kv })
 }
 
@@ -318,30 +352,32 @@ fn reads_only_stale(txn: &TxnRequest) -> bool {
     ops.peek().is_some() && ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
 }
 
-fn choice(txn: TxnRequest) -> Result<Conditional, EtcdError> {
+/// Converts etcd's transaction to the store's.
+fn to_conditional(txn: TxnRequest) -> Result<Conditional, EtcdError> {
     let branch = |ops: Vec<RequestOp>| {
-        ops.into_iter().map(|op| Ok(step(op)?.into())).collect::<Result<Vec<_>, EtcdError>>()
+        ops.into_iter().map(|op| Ok(to_operation(op)?.into())).collect::<Result<Vec<_>, EtcdError>>()
     };
     Ok(Conditional {
-        comparisons: txn.compare.into_iter().map(comparison).collect::<Result<_, _>>()?,
+        comparisons: txn.compare.into_iter().map(to_comparison).collect::<Result<_, _>>()?,
         then: branch(txn.success)?,
         otherwise: branch(txn.failure)?,
     })
 }
 
-fn step(op: RequestOp) -> Result<EtcdOpKind, EtcdError> {
+fn to_operation(op: RequestOp) -> Result<EtcdOpKind, EtcdError> {
     Ok(match op {
-        RequestOp { request_txn: Some(txn), .. } => EtcdOpKind::Choose(choice(txn)?),
-        RequestOp { request_delete_range: Some(delete), .. } => EtcdOpKind::Delete(step_delete(delete)?),
-        RequestOp { request_put: Some(put), .. } => EtcdOpKind::Put(step_put(put)?),
+        RequestOp { request_txn: Some(txn), .. } => EtcdOpKind::Choose(to_conditional(txn)?),
+        RequestOp { request_delete_range: Some(delete), .. } => EtcdOpKind::Delete(to_delete(delete)?),
+        RequestOp { request_put: Some(put), .. } => EtcdOpKind::Put(to_put(put)?),
         RequestOp { request_range: Some(range), .. } => EtcdOpKind::Read(select(&range)?),
         // An empty operation gets the same error as in etcd: "key not found".
         _ => return Err(EtcdError::invalid("key not found")),
     })
 }
 
-fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
+fn to_comparison(compare: Compare) -> Result<Comparison, EtcdError> {
     let span = span(&compare.key, &compare.range_end)?;
+    // The numbers are those of etcd's `CompareTarget` enum.
     let given = match compare.target {
         0 => CompareTarget::Version(compare.version.unwrap_or_default()),
         1 => CompareTarget::Created(compare.create_revision.unwrap_or_default()),
@@ -357,43 +393,51 @@ fn comparison(compare: Compare) -> Result<Comparison, EtcdError> {
 
 /// Returns the keys that a transaction branch may put and the ranges that it may delete. Fails if any path
 /// through the branch writes a key twice, unless both writes are deletes.
-fn check_duplicates(
-    steps: &[balsa_store::command::EtcdOp],
-) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
+fn check_duplicates(ops: &[EtcdOp]) -> Result<(BTreeSet<&Bytes>, Vec<&Span>), EtcdError> {
     let twice = || EtcdError::from(RejectReason::Twice);
-    let kinds = || steps.iter().filter_map(|step| step.kind.as_ref());
-    let (mut puts, mut deletes) = (BTreeSet::<&Bytes>::new(), Vec::new());
-    deletes.extend(kinds().filter_map(|kind| match kind {
-        EtcdOpKind::Delete(delete) => Some(&delete.span),
-        _ => None,
-    }));
+    let kinds = || ops.iter().filter_map(|op| op.kind.as_ref());
+
+    let mut puts = BTreeSet::<&Bytes>::new();
+    let mut deletes = Vec::new();
     for kind in kinds() {
-        let EtcdOpKind::Choose(choice) = kind else { continue };
-        let (then, otherwise) = (check_duplicates(&choice.then)?, check_duplicates(&choice.otherwise)?);
-        let later_deletes: Vec<&Span> = then.1.into_iter().chain(otherwise.1).collect();
-        let here: BTreeSet<&Bytes> = then.0.into_iter().chain(otherwise.0).collect();
-        if here.iter().any(|key| puts.contains(key))
-            || deletes_any(&deletes, &here)
-            || deletes_any(&later_deletes, &puts)
+        if let EtcdOpKind::Delete(delete) = kind {
+            deletes.push(&delete.span);
+        }
+    }
+
+    // Only one branch of a nested transaction runs, so its branches may overlap each other, but nothing else.
+    for kind in kinds() {
+        let EtcdOpKind::Choose(nested) = kind else { continue };
+        let (then_puts, then_deletes) = check_duplicates(&nested.then)?;
+        let (otherwise_puts, otherwise_deletes) = check_duplicates(&nested.otherwise)?;
+        let nested_deletes: Vec<&Span> = then_deletes.into_iter().chain(otherwise_deletes).collect();
+        let nested_puts: BTreeSet<&Bytes> = then_puts.into_iter().chain(otherwise_puts).collect();
+
+        if nested_puts.iter().any(|key| puts.contains(key))
+            || deletes_any(&deletes, &nested_puts)
+            || deletes_any(&nested_deletes, &puts)
         {
             return Err(twice());
         }
-        puts.extend(here);
-        deletes.extend(later_deletes);
+        puts.extend(nested_puts);
+        deletes.extend(nested_deletes);
     }
-    let mut own = BTreeSet::new();
+
+    // The branch's own puts come last, when all other writes are known.
+    let mut own_puts = BTreeSet::new();
     for kind in kinds() {
-        if let EtcdOpKind::Put(put) = kind
-            && !(puts.insert(&put.key) && own.insert(&put.key))
-        {
+        let EtcdOpKind::Put(put) = kind else { continue };
+        if !puts.insert(&put.key) {
             return Err(twice());
         }
+        own_puts.insert(&put.key);
     }
-    if deletes_any(&deletes, &own) { Err(twice()) } else { Ok((puts, deletes)) }
+    if deletes_any(&deletes, &own_puts) { Err(twice()) } else { Ok((puts, deletes)) }
 }
 
 /// Returns whether any of the ranges in `deletes` contains one of `keys`.
 fn deletes_any(deletes: &[&Span], keys: &BTreeSet<&Bytes>) -> bool {
+    // If a range contains any of the keys, it contains the first one at or after its start.
     let first_from = |start: &Bytes| keys.range::<Bytes, _>(start..).next();
     !keys.is_empty()
         && deletes.iter().any(|span| first_from(&span.start).is_some_and(|key| span.contains(key)))
@@ -417,9 +461,9 @@ pub(super) fn key_and_value(key: Bytes, value: &Value) -> KeyValue {
     }
 }
 
-fn txn_response(chosen: ConditionalDone) -> TxnResponse {
-    let responses = chosen.results.into_iter().map(response_op).collect();
-    TxnResponse { header: Some(ResponseHeader::default()), succeeded: chosen.held, responses }
+fn txn_response(done: ConditionalDone) -> TxnResponse {
+    let responses = done.results.into_iter().map(response_op).collect();
+    TxnResponse { header: Some(ResponseHeader::default()), succeeded: done.held, responses }
 }
 
 /// Converts the result of one operation in a transaction to etcd's response, whose header has only the
@@ -427,6 +471,7 @@ fn txn_response(chosen: ConditionalDone) -> TxnResponse {
 fn response_op(result: EtcdOpResult) -> ResponseOp {
     let header =
         Some(ResponseHeader { revision: result.revision.cast_signed(), ..ResponseHeader::default() });
+
     match result.kind {
         Some(EtcdOpResultKind::Read(selected)) => ResponseOp {
             response_range: Some(RangeResponse {
@@ -449,8 +494,8 @@ fn response_op(result: EtcdOpResult) -> ResponseOp {
             }),
             ..ResponseOp::default()
         },
-        Some(EtcdOpResultKind::Choose(chosen)) => {
-            ResponseOp { response_txn: Some(txn_response(chosen)), ..ResponseOp::default() }
+        Some(EtcdOpResultKind::Choose(done)) => {
+            ResponseOp { response_txn: Some(txn_response(done)), ..ResponseOp::default() }
         }
         None => ResponseOp::default(),
     }

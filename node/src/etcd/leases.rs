@@ -43,6 +43,7 @@ pub(super) async fn grant(
         return Err(EtcdError::new(Code::OutOfRange, "too large lease TTL"));
     }
     let seconds = request.TTL.max(TTL_SECONDS_MIN);
+
     let number = match request.ID {
         0 => random_number()?,
         id => lease_of_id(id),
@@ -51,11 +52,12 @@ pub(super) async fn grant(
         // The requested lease ID is in the range that is reserved for IDs that the store assigns.
         return Err(EtcdError::new(Code::FailedPrecondition, "lease already exists"));
     }
+
     let grant = GrantLease { ttl_ms: seconds.unsigned_abs() * 1_000, number };
     match call.apply(Operation::GrantLease(grant)).await? {
-        CommandResult::LeaseActive(lasts) => Ok(LeaseGrantResponse {
+        CommandResult::LeaseActive(active) => Ok(LeaseGrantResponse {
             header: call.header(call.newest_revision()),
-            ID: lease_id(lasts.lease),
+            ID: lease_id(active.lease),
             TTL: seconds,
             error: String::new(),
         }),
@@ -66,14 +68,14 @@ pub(super) async fn grant(
 /// Returns a random lease ID that JavaScript represents exactly: an even number just above 2^53.
 fn random_number() -> Result<u64, EtcdError> {
     let drawn = getrandom::u64().map_err(|error| EtcdError::plain(Code::Internal, error))?;
-    Ok(1 << 53 | drawn >> 16 << 1)
+    Ok((1 << 53) | ((drawn >> 16) << 1))
 }
 
 /// Handles etcd's `LeaseRevoke`, which deletes a lease and all its keys.
 pub(super) async fn revoke(call: Arc<Call>, request: LeaseRequest) -> Result<Done, EtcdError> {
     let revoke = RevokeLease { lease: lease_of_id(request.ID), keys_max: REVOKE_KEYS_MAX };
     match call.apply(Operation::RevokeLease(revoke)).await? {
-        CommandResult::LeaseRevoked(ended) => Ok(Done { header: call.header(ended.revision) }),
+        CommandResult::LeaseRevoked(revoked) => Ok(Done { header: call.header(revoked.revision) }),
         other => Err(EtcdError::from_reply(other)),
     }
 }
@@ -86,7 +88,7 @@ pub(super) fn keep_alive(
 ) -> Messages<LeaseKeepAliveResponse> {
     let mut stops = Box::pin(call.context.service.stopping().fuse());
     let mut responses = requests
-        .map_ok(move |request| Box::pin(keep(Arc::clone(&call), request)))
+        .map_ok(move |request| Box::pin(handle_keep_alive(Arc::clone(&call), request)))
         .try_buffered(KEEP_ALIVES_IN_FLIGHT);
     // Clients never close the keep-alive stream, so a stopping node has to end it.
     Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
@@ -95,14 +97,18 @@ pub(super) fn keep_alive(
     }))
 }
 
-async fn keep(stream: Arc<Call>, request: LeaseRequest) -> Result<LeaseKeepAliveResponse, EtcdError> {
+/// Handles one request of a keep-alive stream, and records it in the metrics and logs.
+async fn handle_keep_alive(
+    stream: Arc<Call>,
+    request: LeaseRequest,
+) -> Result<LeaseKeepAliveResponse, EtcdError> {
     let call = stream.next_request();
-    let result = keep_one(&stream, &call, request).await;
+    let result = keep_lease_alive(&stream, &call, request).await;
     call.finish("/etcdserverpb.Lease/LeaseKeepAlive", result.as_ref().err());
     result
 }
 
-async fn keep_one(
+async fn keep_lease_alive(
     stream: &Call,
     call: &Call,
     request: LeaseRequest,
@@ -112,15 +118,18 @@ async fn keep_one(
         // caller would tell the client that its lease is gone.
         return Err(EtcdError::invalid_token());
     }
+
     call.ensure_revision().await?;
     let ttl_ms = match renew(call, lease_of_id(request.ID)).await? {
-        CommandResult::LeaseActive(lasts) => lasts.ttl_ms,
+        CommandResult::LeaseActive(active) => active.ttl_ms,
         CommandResult::NoLease(missing) => {
             Box::pin(call.context.check_lease_owner(missing.lease)).await?;
+            // A time to live of 0 tells the client that its lease has expired.
             0
         }
         other => return Err(EtcdError::from_reply(other)),
     };
+
     let header = call.header(call.newest_revision());
     Ok(LeaseKeepAliveResponse { header, ID: request.ID, TTL: ttl_ms.div_ceil(1_000).cast_signed() })
 }
@@ -159,6 +168,7 @@ pub(super) async fn time_to_live(
     let number = lease_of_id(request.ID);
     let caller = call.context.caller.reauthorized(&view);
     let Some(lease) = view.lease(number) else {
+        // etcd reports a missing lease with a time to live of -1, and not as an error.
         return Ok(LeaseTimeToLiveResponse {
             header,
             ID: request.ID,
@@ -166,7 +176,8 @@ pub(super) async fn time_to_live(
             ..LeaseTimeToLiveResponse::default()
         });
     };
-    let left_ms = call.context.remaining_ms(&lease);
+
+    let remaining_ms = call.context.remaining_ms(&lease);
     let keys = if request.keys {
         call.context.read_large(move || view.keys_of_lease(number, usize::MAX)).await?
     } else {
@@ -174,10 +185,11 @@ pub(super) async fn time_to_live(
     };
     let keys =
         keys.into_iter().filter(|key| caller.check(Permission::Read, Scope::One(key)).is_ok()).collect();
+
     Ok(LeaseTimeToLiveResponse {
         header,
         ID: request.ID,
-        TTL: seconds(left_ms),
+        TTL: seconds(remaining_ms),
         grantedTTL: seconds(lease.ttl_ms),
         keys,
     })

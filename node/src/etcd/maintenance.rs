@@ -39,9 +39,11 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
     call.ensure_revision().await?;
     let status = call.context.status();
     let size = call.context.service.store_size();
+
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let corrupt = corrupt_alarms(&status).map(|alarm| format!("memberID:{} alarm:CORRUPT ", alarm.memberID));
     let full = no_space_alarm(&status).map(|alarm| format!("memberID:{} alarm:NOSPACE ", alarm.memberID));
+
     Ok(StatusResponse {
         header: call.header(call.newest_revision()),
         version: VERSION.to_owned(),
@@ -63,6 +65,7 @@ pub(super) async fn status(call: Arc<Call>, _: Empty) -> Result<StatusResponse, 
 pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<AlarmResponse, EtcdError> {
     call.ensure_revision().await?;
     let status = call.context.status();
+
     let alarms = match (request.action, request.alarm, &status.storage_full) {
         (GET, kind, _) => no_space_alarm(&status)
             .into_iter()
@@ -90,6 +93,7 @@ pub(super) async fn alarm(call: Arc<Call>, request: AlarmRequest) -> Result<Alar
         }
         _ => return Err(EtcdError::invalid("invalid alarm action")),
     };
+
     Ok(AlarmResponse { header: call.header(call.newest_revision()), alarms })
 }
 
@@ -138,6 +142,7 @@ pub(super) async fn hash_kv(call: Arc<Call>, request: HashKVRequest) -> Result<H
     let newest = view.revision();
     let revision = if request.revision > 0 { request.revision.unsigned_abs() } else { newest };
     view.check_revision(revision)?;
+
     let oldest = view.first_revision().min(newest);
     Ok(HashKVResponse {
         header: call.header(newest),
@@ -157,6 +162,7 @@ pub(super) async fn move_leader(call: Arc<Call>, request: MoveLeaderRequest) -> 
     if !status.members.iter().any(|member| member.id == to && member.voter) {
         return Err(EtcdError::new(Code::FailedPrecondition, "bad leader transferee"));
     }
+
     call.context.audit();
     call.context.admin(AdminRequest::TransferLeadership { to: Some(to) }).await?;
     Ok(Done { header: call.header(call.newest_revision()) })

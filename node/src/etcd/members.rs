@@ -18,11 +18,13 @@ pub(super) async fn list(
     if request.linearizable {
         call.context.confirm_read().await?;
     }
+
     let status = call.context.status();
     let scheme = |is_encrypted| if is_encrypted { "https" } else { "http" };
     // The etcd port serves both schemes, so the client can keep the one that it uses.
     let client_scheme = scheme(call.context.trace.connection.is_encrypted);
     let peer_scheme = scheme(call.context.service.has_cluster_key());
+
     let members = status.members.iter().map(|member| {
         let address = etcd_address(member, &status.members, call.port_offset);
         Member {
@@ -47,6 +49,7 @@ fn etcd_address(member: &MemberStatus, members: &[MemberStatus], port_offset: i3
         EtcdAddress::At(address) => inferred(member).as_ref() == Some(address),
         EtcdAddress::Disabled | EtcdAddress::Unknown => true,
     };
+
     match &member.etcd_address {
         EtcdAddress::At(address) => Some(address.clone()),
         EtcdAddress::Disabled => None,

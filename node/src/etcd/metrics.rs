@@ -67,9 +67,11 @@ impl CountedCall {
             self.code = Code::Ok;
             return response;
         };
+
         self.stream_end = Some(end);
         let mut meter = StreamMeter::new(service, trace);
         let sent_bytes = service.metrics.etcd_sent_bytes.clone();
+
         // The closure owns `self`, so the call is counted when the body is dropped.
         response.map(|body| {
             Body::new(StreamBody::new(BodyStream::new(body).inspect(move |frame| match frame {
@@ -125,7 +127,8 @@ impl StreamEnd {
     where
         S: Stream<Item = Result<A, EtcdError>> + Unpin,
     {
-        let (end, caller) = (Arc::clone(&self.0), call.context.caller.reauthorized(&call.context.view()));
+        let end = Arc::clone(&self.0);
+        let caller = call.context.caller.reauthorized(&call.context.view());
         stream::poll_fn(move |context| {
             let response = ready!(responses.poll_next_unpin(context));
             let code = match &response {

@@ -41,10 +41,14 @@ pub(super) fn keys_of(key: &[u8], range_end: &[u8]) -> Result<Rule, &'static str
     if matches!(key, [] | [0]) && range_end == UNBOUNDED {
         return Ok(Rule::default());
     }
+
+    // A range that ends at its key followed by a zero byte contains only that key.
     let exact = range_end.is_empty() || range_end.strip_suffix(&[0]) == Some(key);
-    if key.is_empty() || (!exact && end_of_prefix(key).as_deref() != Some(range_end)) {
+    let is_prefix = || end_of_prefix(key).as_deref() == Some(range_end);
+    if key.is_empty() || !(exact || is_prefix()) {
         return Err("Balsa grants permissions on a key or a prefix, and not on other ranges");
     }
+
     let prefix = String::from_utf8(key.to_vec())
         .map_err(|_| "Balsa grants permissions only on keys that are UTF-8")?;
     Ok(Rule { prefix, can: Vec::new(), exact })
@@ -66,7 +70,9 @@ pub(crate) fn rule_of(kind: i32, key: &[u8], range_end: &[u8]) -> Result<Rule, &
 /// Returns a rule as etcd's permission, or `None` if it concerns only the locks of the HTTP API.
 pub(super) fn permission_of(rule: &Rule) -> Option<KeyPermission> {
     let allows = |wanted: &Permission| rule.can().any(|can| can == *wanted || can == Permission::Admin);
+    // The last type allows the most, so the search starts there.
     let kind = TYPES.iter().rposition(|can| can.iter().all(allows))?;
+
     let (key, range_end) = match Bytes::from(rule.prefix.clone()) {
         key if rule.exact => (key, Bytes::new()),
         prefix => match end_of_prefix(&prefix) {

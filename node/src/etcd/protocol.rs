@@ -79,6 +79,7 @@ pub(super) enum Protocol {
 impl Protocol {
     /// Returns whether a request path belongs to gRPC or to the JSON gateway.
     pub(super) fn of(path: &str) -> Protocol {
+        // A gRPC path starts with a qualified service name, as in `/etcdserverpb.KV/Put`.
         let is_service = path.split('/').nth(1).is_some_and(|first| first.contains('.'));
         if is_service { Protocol::Grpc } else { Protocol::Gateway }
     }
@@ -109,6 +110,8 @@ impl Protocol {
             txn_size::check_json(&bytes, call.context.limits())?;
             return Ok((json::read(&bytes).map_err(unreadable)?, None));
         }
+
+        // The first byte of the prefix says whether the message is compressed.
         let (message, permit) = match bytes.split_first_chunk::<PREFIX_BYTES>() {
             Some(([0, length @ ..], rest)) if u32::from_be_bytes(*length) as usize == rest.len() => {
                 (bytes.slice(PREFIX_BYTES..), None)
@@ -119,6 +122,8 @@ impl Protocol {
             }
             _ => return Err(unreadable("the request is not a single gRPC message")),
         };
+
+        // A decoded transaction can be far larger than its encoding, so its size is checked first.
         if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() {
             txn_size::check_encoded(&message, call.context.limits())?;
         }
@@ -139,7 +144,7 @@ impl Protocol {
                     frame
                 });
                 let requests = Streaming::new_request(
-                    ProstCodec::<Q, Q>::raw_decoder(buffer()),
+                    ProstCodec::<Q, Q>::raw_decoder(buffer_settings()),
                     body,
                     Some(CompressionEncoding::Gzip),
                     Some(SMALL_BYTES_MAX),
@@ -156,6 +161,8 @@ impl Protocol {
 
     /// Encodes the response of a unary call.
     pub(super) fn unary_response(self, call: &Call, message: &impl Message) -> Result<Response, EtcdError> {
+        // A response that has reserved its memory, or that reports a write, is never rejected for lack of
+        // memory.
         let counted = |bytes: Vec<u8>| {
             call.context.trace.sent(bytes.len() as u64);
             let service = &call.context.service;
@@ -167,13 +174,15 @@ impl Protocol {
             );
             tracked.inspect(|bytes| service.metrics.etcd_sent_bytes.inc_by(bytes.len() as u64))
         };
+
         if self == Protocol::Gateway {
             let text = serde_json::to_vec(message).map_err(|_| EtcdError::unexpected_reply())?;
             return Ok(self.response(counted(text)?.into()));
         }
+
         let length = message.encoded_len();
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-        bytes.put_u8(0);
+        bytes.put_u8(0); // The message is not compressed.
         bytes.put_u32(u32::try_from(length).map_err(|_| EtcdError::unexpected_reply())?);
         message.encode_raw(&mut bytes);
         let frames = [Frame::data(counted(bytes)?), success_trailers()];
@@ -238,7 +247,8 @@ fn counted(
     call: &Call,
     frames: impl Stream<Item = Result<Frame<Bytes>, axum::Error>> + Send + 'static,
 ) -> Body {
-    let (service, holder) = (Arc::clone(&call.context.service), call.context.trace.holder());
+    let service = Arc::clone(&call.context.service);
+    let holder = call.context.trace.holder();
     Body::new(StreamBody::new(frames.map(move |frame| {
         match frame?.into_data() {
             Ok(bytes) => service
@@ -251,7 +261,7 @@ fn counted(
 }
 
 /// Returns the buffer settings for a gRPC stream. The buffer starts small, because most messages are.
-fn buffer() -> BufferSettings {
+fn buffer_settings() -> BufferSettings {
     BufferSettings::new(256, 32 << 10)
 }
 
@@ -282,12 +292,17 @@ impl<'a> RequestBuffer<'a> {
 
     /// Appends `more`, or fails if the request becomes too large or the node is overloaded.
     fn append(&mut self, more: &[u8]) -> Result<(), EtcdError> {
-        match (self.bytes.len() + more.len(), &mut self.permit) {
-            (size, _) if size > self.bytes_max => return Err(EtcdError::too_large(Limit::EtcdRequestBytes)),
-            (..=UNCOUNTED_BYTES, _) => {}
-            (size, None) => self.permit = Some(self.call.context.admit(size)?),
-            (size, Some(permit)) => permit.grow(size).map_err(Error::Limit)?,
+        let size = self.bytes.len() + more.len();
+        if size > self.bytes_max {
+            return Err(EtcdError::too_large(Limit::EtcdRequestBytes));
         }
+        if size > UNCOUNTED_BYTES {
+            match &mut self.permit {
+                None => self.permit = Some(self.call.context.admit(size)?),
+                Some(permit) => permit.grow(size).map_err(Error::Limit)?,
+            }
+        }
+
         self.bytes.extend_from_slice(more);
         Ok(())
     }
@@ -302,6 +317,7 @@ async fn decompress<'a>(
     // The compressed bytes stay in memory until the message is decompressed.
     let _permit =
         (compressed.len() > UNCOUNTED_BYTES).then(|| call.context.admit(compressed.len())).transpose()?;
+
     let invalid = |error| unreadable(format!("cannot decompress the request as gzip: {error}"));
     let mut decoder = MultiGzDecoder::new(Vec::new());
     let mut buffer = RequestBuffer::new(call, bytes_max);
@@ -336,6 +352,7 @@ async fn read_body(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<
         }
         Ok(buffer.bytes.freeze())
     };
+
     let read = tokio::time::timeout_at(call.context.deadline().into(), reading).await;
     read.unwrap_or_else(|_| Err(EtcdError::new(Code::Unavailable, "request timed out").at(Limit::BodyTime)))
 }

@@ -84,15 +84,18 @@ impl Queue {
     ) -> Result<Acquired, EtcdError> {
         call.context.authorize_if(|caller| self.check_read(caller)).await?;
         let lease = lease_or_new(call, lease).await?;
+
         // The put runs in its own task, so that its outcome is known even if the call is cancelled. The
         // runtime then drops the task's result, which withdraws the key.
         let joining = tokio::spawn(Waiter::join(Arc::clone(call), self.clone(), lease, value));
         let mut waiter = joining.await.map_err(|error| EtcdError::plain(Code::Internal, error))??;
+
         let result = tokio::select! {
             biased;
             result = call.context.wait_intentionally(waiter.wait_until_first()) => result,
             () = call.context.service.stopping() => Err(EtcdError::stopped()),
         };
+
         match result {
             Ok(revision) => {
                 waiter.is_settled = true;
@@ -100,6 +103,7 @@ impl Queue {
                 Ok(Acquired { key: waiter.key.clone(), lease, create_revision, put_revision, revision })
             }
             Err(error) => {
+                // The withdrawal has its own task, and continues after the timeout.
                 let _ = tokio::time::timeout(WITHDRAW_WAIT, waiter.withdraw()).await;
                 Err(error)
             }
@@ -114,8 +118,13 @@ impl Queue {
 
     /// Selects the oldest or the newest key.
     fn by_age(&self, order: SortOrder) -> Select {
-        let (sort_by, order) = (SortBy::Created as i32, order as i32);
-        Select { span: self.span.clone(), limit: 1, sort_by, order, ..Select::default() }
+        Select {
+            span: self.span.clone(),
+            limit: 1,
+            sort_by: SortBy::Created as i32,
+            order: order as i32,
+            ..Select::default()
+        }
     }
 }
 
@@ -159,15 +168,15 @@ struct Waiter {
     runtime: Handle,
 }
 
-/// The place of a waiter's key in its queue.
-enum Place {
+/// The position of a waiter's key in its queue.
+enum Position {
     First,
     /// The key waits for this key, which is the newest of the older ones.
     Behind(Bytes),
 }
 
 impl Waiter {
-    /// Writes the key. An existing key keeps its create revision, and thus its place.
+    /// Writes the key. An existing key keeps its create revision, and thus its position.
     async fn join(
         call: Arc<Call>,
         queue: Queue,
@@ -178,6 +187,8 @@ impl Waiter {
         let keep_value = value.is_none();
         let value = value.unwrap_or_default();
         let size = key.len() + value.len();
+
+        // A put that keeps the value fails for a missing key, so that case needs its own branch.
         let put = EtcdPut { key: key.clone(), value, lease: lease_of_id(lease), ..EtcdPut::default() };
         let put = if keep_value {
             let rewrite = EtcdOpKind::Put(EtcdPut { keep_value, ..put.clone() });
@@ -186,18 +197,22 @@ impl Waiter {
         } else {
             EtcdOpKind::Put(put)
         };
+
+        // The same transaction reads the key back, to learn its create revision.
         let read_back = Select { span: Span::one(key.clone()), keys_only: true, ..Select::default() };
         let then = vec![put.into(), EtcdOpKind::Read(read_back).into()];
-        let steps = EtcdTxn::of([EtcdOpKind::Choose(Conditional { then, ..Conditional::default() })]);
-        let (put_revision, EtcdOpResultKind::Choose(mut done)) = kv::write(&call, steps, size).await? else {
+        let txn = EtcdTxn::of([EtcdOpKind::Choose(Conditional { then, ..Conditional::default() })]);
+        let (put_revision, EtcdOpResultKind::Choose(mut done)) = kv::write(&call, txn, size).await? else {
             return Err(EtcdError::unexpected_reply());
         };
+
         let written = done.results.pop().and_then(|result| first_item(result.kind?));
-        let create_revision = written.ok_or_else(EtcdError::unexpected_reply)?.1.create_revision;
+        let (_, Value { create_revision, .. }) = written.ok_or_else(EtcdError::unexpected_reply)?;
         let runtime = Handle::current();
         Ok(Waiter { call, queue, key, create_revision, put_revision, is_settled: false, runtime })
     }
 
+    /// Checks that the caller may still read the queue and write its key.
     fn check(&self, caller: &Caller) -> Result<(), AccessError> {
         self.queue.check_read(caller)?;
         caller.check(Permission::Write, Scope::One(&self.key))
@@ -205,28 +220,32 @@ impl Waiter {
 
     /// Waits until the key is first, and returns a revision at which it was.
     async fn wait_until_first(&self) -> Result<u64, EtcdError> {
-        let may = |caller: &Caller| self.check(caller);
+        let authorize = |caller: &Caller| self.check(caller);
         loop {
-            let (predecessor, revision) = match self.place().await {
-                Ok((Place::First, revision)) => return Ok(revision),
-                Ok((Place::Behind(predecessor), revision)) => (predecessor, revision),
+            let (predecessor, revision) = match self.position().await {
+                Ok((Position::First, revision)) => return Ok(revision),
+                Ok((Position::Behind(predecessor), revision)) => (predecessor, revision),
                 Err(error) if error.is_transient() && error != EtcdError::stopped() => {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
+
+            // The predecessor may leave without ever having been first, so the position is read again
+            // afterwards.
             let filter = Filter { keys: Keys::One(predecessor), puts: false, deletes: true, prev: false };
-            KeyWatch::new(&self.call, filter, revision)?.next(&self.call, may).await?;
+            KeyWatch::new(&self.call, filter, revision)?.next(&self.call, authorize).await?;
         }
     }
 
-    /// Returns the key's place and the revision of that result. The read is linearizable, because a lagging
-    /// node would otherwise grant the lock to a key that is already deleted.
-    async fn place(&self) -> Result<(Place, u64), EtcdError> {
+    /// Returns the key's position and the revision of that result. The read is linearizable, because a
+    /// lagging node would otherwise grant the lock to a key that is already deleted.
+    async fn position(&self) -> Result<(Position, u64), EtcdError> {
         authorized_view(&self.call, |caller| self.check(caller))?;
         let call = self.call.next_request();
         let view = call.linearizable_view(|caller| self.check(caller)).await?;
+
         let own = Select { span: Span::one(self.key.clone()), keys_only: true, ..Select::default() };
         // The keys of an expired lease are deleted gradually, so the key alone does not show that its lease
         // is alive.
@@ -236,11 +255,12 @@ impl Waiter {
         if !is_alive {
             return Err(EtcdError::plain(Code::Unknown, "mutex: session is expired"));
         }
+
         let created_to = self.create_revision.cast_signed() - 1;
         let older = Select { created_to, keys_only: true, ..self.queue.by_age(SortOrder::Descending) };
         // A bound of 0 would select all keys.
         let predecessor = if created_to > 0 { read_one(&call, &view, older).await? } else { None };
-        Ok((predecessor.map_or(Place::First, |(key, _)| Place::Behind(key)), view.revision()))
+        Ok((predecessor.map_or(Position::First, |(key, _)| Position::Behind(key)), view.revision()))
     }
 
     /// Starts to delete the key, unless another call has written it since.
@@ -253,10 +273,11 @@ impl Waiter {
             let none_older = CompareTarget::Created(self.create_revision.cast_signed() - 1);
             withdraw = branch(self.queue.span.clone(), Relation::Greater, none_older, None, Some(withdraw));
         }
+
         let unchanged = CompareTarget::Revision(self.put_revision.cast_signed());
-        let steps = [branch(Span::one(self.key.clone()), Relation::Equal, unchanged, Some(withdraw), None)];
+        let txn = [branch(Span::one(self.key.clone()), Relation::Equal, unchanged, Some(withdraw), None)];
         let service = Arc::clone(&self.call.context.service);
-        self.runtime.spawn(release_as_node(service, Operation::EtcdTxn(EtcdTxn::of(steps))))
+        self.runtime.spawn(release_as_node(service, Operation::EtcdTxn(EtcdTxn::of(txn))))
     }
 }
 
@@ -270,12 +291,14 @@ impl Drop for Waiter {
 
 /// Returns the first key that `select` finds in `view`, and its value.
 async fn read_one(call: &Call, view: &View, select: Select) -> Result<Option<(Bytes, Value)>, EtcdError> {
-    let is_quick = select.span.end.is_none();
-    let (view, steps) = (view.clone(), EtcdTxn::of([EtcdOpKind::Read(select)]));
+    let is_single_key = select.span.end.is_none();
+    let view = view.clone();
+    let txn = EtcdTxn::of([EtcdOpKind::Read(select)]);
     let bytes_max = call.context.limits().response_bytes;
-    let read = move || view.run(&steps, bytes_max);
+    let read = move || view.run(&txn, bytes_max);
+
     let done: Result<_, Error> =
-        if is_quick { call.context.read_small(read).await } else { call.context.read_large(read).await };
+        if is_single_key { call.context.read_small(read).await } else { call.context.read_large(read).await };
     Ok(done??.results.pop().and_then(|result| first_item(result.kind?)))
 }
 

@@ -55,17 +55,22 @@ async fn start(
     request: &RangeRequest,
     bytes_max: usize,
 ) -> Result<(RangeResponse, Option<RangeCursor>), EtcdError> {
-    let steps = EtcdTxn::of([EtcdOpKind::Read(select(request)?)]);
-    let view = view_for(call, &steps, request.serializable).await?;
+    let txn = EtcdTxn::of([EtcdOpKind::Read(select(request)?)]);
+    let view = view_for(call, &txn, request.serializable).await?;
+
+    // A single key, or a range that no cursor can read in key order, has to fit into memory.
     let cursor = if request.range_end.is_empty() { None } else { RangeCursor::new(&view, select(request)?) };
     let Some(cursor) = cursor else {
-        return Ok((range_response(call, read(call, view, steps).await?)?, None));
+        return Ok((range_response(call, read(call, view, txn).await?)?, None));
     };
+
+    // The estimate may be too low, in which case the read gives up at `bytes_max`.
     if cursor.estimated_bytes() <= bytes_max as u64
-        && let Some(result) = read_within(call, view.clone(), steps, bytes_max).await?
+        && let Some(result) = read_within(call, view.clone(), txn, bytes_max).await?
     {
         return Ok((range_response(call, result)?, None));
     }
+
     let count = EtcdTxn::of([EtcdOpKind::Read(Select { count_only: true, ..select(request)? })]);
     Ok((range_response(call, read(call, view, count).await?)?, Some(cursor)))
 }
@@ -112,6 +117,7 @@ impl UnaryResponse for RangeStream {
         let Some((read, pages)) = self.pages else {
             return protocol.unary_response(call, &RangeStreamResponse { range_response: Some(self.last) });
         };
+
         let encode = |response| {
             let message = RangeStreamResponse { range_response: Some(response) };
             grpc_start(&message, message.encoded_len() as u32)
@@ -131,14 +137,19 @@ fn stream_messages(
     last: RangeResponse,
 ) -> impl Iterator<Item = Result<Option<RangeResponse>, Error>> {
     let keys = usize::try_from(last.count).unwrap_or_default();
-    let (total, mut sent, mut last) = (pages.0.items_among(keys), 0, Some(last));
+    let total = pages.0.items_among(keys);
+    let mut sent = 0;
+    let mut last = Some(last);
+
     std::iter::from_fn(move || {
+        // The stream ends once the summary has been sent, or after an error.
         let summary = last.take()?;
         let kvs = match pages.next() {
             Some(Ok(kvs)) => kvs,
             Some(Err(error)) => return Some(Err(error)),
             None => return Some(Ok(Some(RangeResponse { more: pages.0.has_more(), ..summary }))),
         };
+
         sent += kvs.len();
         if total == Some(sent) {
             return Some(Ok(Some(RangeResponse { kvs, more: sent < keys, ..summary })));
@@ -173,7 +184,9 @@ impl LargeRange {
                 EtcdError::plain(Code::ResourceExhausted, why).at(Limit::EtcdResultSize)
             })
         };
-        let (mut pages, mut length) = (Pages(cursor.lengths()), 0);
+
+        let mut pages = Pages(cursor.lengths());
+        let mut length = 0;
         summary.more = loop {
             let (page, rest) = read.next(pages).await?;
             let Some(kvs) = page else { break rest.0.has_more() };
@@ -234,6 +247,8 @@ fn json_chunks(
     let mut head = serde_json::to_vec(summary).map_err(|_| Error::UnexpectedReply)?;
     head.pop(); // Removing the closing brace reopens the object, which always has a header.
     head.extend_from_slice(br#","kvs":["#);
+
+    // Every item but the first is preceded by a comma.
     let mut separator = None;
     let pages = pages.map(move |kvs| {
         let mut text = Vec::new();

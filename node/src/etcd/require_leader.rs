@@ -78,7 +78,9 @@ pub(super) fn end_when_lost<M: 'static>(
     if !call.needs_leader {
         return responses;
     }
-    let (mut lost, mut has_failed) = (lost(call), false);
+
+    let mut lost = lost(call);
+    let mut has_failed = false;
     Box::pin(stream::poll_fn(move |context| {
         if has_failed {
             return Poll::Ready(None);

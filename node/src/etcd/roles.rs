@@ -29,6 +29,7 @@ pub(super) fn names<'a>(roles: impl Iterator<Item = &'a String>) -> Vec<String> 
     names
 }
 
+/// Handles etcd's `RoleAdd`, which creates a role without permissions.
 pub(super) async fn add(call: Arc<Call>, request: NamedRequest) -> Result<Done, EtcdError> {
     let name = request.name;
     apply(&call, |access| match &name[..] {
@@ -48,6 +49,8 @@ pub(super) async fn add(call: Arc<Call>, request: NamedRequest) -> Result<Done, 
     .await
 }
 
+/// Handles etcd's `RoleDelete`. As in etcd, the role `root` cannot be deleted while administration needs
+/// authentication.
 pub(super) async fn delete(call: Arc<Call>, request: RoleRequest) -> Result<Done, EtcdError> {
     apply(&call, |access| {
         if request.role == ROOT && !access.anonymous().is_admin() {
@@ -58,6 +61,7 @@ pub(super) async fn delete(call: Arc<Call>, request: RoleRequest) -> Result<Done
     .await
 }
 
+/// Handles etcd's `RoleList`.
 pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<RolesResponse, EtcdError> {
     let view = administrator_view(&call).await?;
     Ok(RolesResponse { header: call.header(view.revision()), roles: names(view.access().roles().keys()) })
@@ -65,16 +69,14 @@ pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<RolesResponse, Etc
 
 /// Returns a role's permissions to its members and to administrators.
 pub(super) async fn get(call: Arc<Call>, request: RoleRequest) -> Result<PermissionsResponse, EtcdError> {
-    let is_asked = |role: &String| shown_name(role) == request.role;
+    let is_requested = |role: &String| shown_name(role) == request.role;
     let view = call
         .linearizable_view(|caller| {
-            if caller.rights().roles().iter().any(is_asked) {
-                Ok(())
-            } else {
-                caller.check(Permission::Admin, ALL)
-            }
+            let is_member = caller.rights().roles().iter().any(is_requested);
+            if is_member { Ok(()) } else { caller.check(Permission::Admin, ALL) }
         })
         .await?;
+
     let (_, role) = find(view.access(), &request.role)?;
     let mut perm: Vec<KeyPermission> = role.allow.iter().filter_map(permission_of).collect();
     perm.sort_by(|one, other| one.key.cmp(&other.key));
@@ -90,13 +92,17 @@ pub(super) async fn grant(call: Arc<Call>, request: GrantPermissionRequest) -> R
     apply(&call, |access| {
         let KeyPermission { permType: kind, key, range_end } =
             request.perm.as_ref().ok_or_else(|| EtcdError::invalid("permission not given"))?;
-        if key.is_empty() || (!matches!(range_end[..], [] | [0]) && range_end <= key) {
+        let has_upper_bound = !matches!(range_end[..], [] | [0]);
+        if key.is_empty() || (has_upper_bound && range_end <= key) {
             return Err(EtcdError::invalid_management());
         }
+
         let (name, mut role) = find(access, &request.name)?;
         if name == ADMIN {
+            // This role already has all permissions.
             return Ok(Change::Nothing);
         }
+
         let rule =
             rule_of(*kind, key, range_end).map_err(|why| EtcdError::plain(Code::InvalidArgument, why))?;
         remove_permission(&mut role, &rule);
@@ -106,6 +112,7 @@ pub(super) async fn grant(call: Arc<Call>, request: GrantPermissionRequest) -> R
     .await
 }
 
+/// Handles etcd's `RoleRevokePermission`.
 pub(super) async fn revoke(call: Arc<Call>, request: RevokePermissionRequest) -> Result<Done, EtcdError> {
     apply(&call, |access| {
         let (name, mut role) = find(access, &request.role)?;

@@ -114,7 +114,9 @@ impl Router {
         if health::is_liveness_probe(request.uri()) {
             return self.others.clone().oneshot(request).await;
         }
-        let (path, error) = (request.uri().path(), EtcdError::from(Error::TooManyConnections));
+
+        let path = request.uri().path();
+        let error = EtcdError::from(Error::TooManyConnections);
         if let Some(route) = self.calls.get(path) {
             CountedCall::start(&route.series).fail(&error);
         }
@@ -174,6 +176,7 @@ pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
         .unary(Other, "/etcdserverpb.Auth/AuthStatus /v3/auth/status", auth::auth_status)
         .unary(Other, "/grpc.health.v1.Health/Check /v3/health", health::check)
         .routes;
+
     let others = axum::Router::new()
         .route("/version", get(move || ready(Json(version))))
         .route("/livez", get(health::live))
@@ -191,17 +194,19 @@ async fn unknown(uri: Uri, body: axum::body::Body) -> Response {
     if Protocol::of(path) == Protocol::Gateway {
         discard(body).await;
     }
-    let error =
-        match UNIMPLEMENTED.iter().find(|(starts, ..)| starts.iter().any(|start| path.starts_with(start))) {
-            Some((_, what, command)) => EtcdError::unimplemented(what, command),
-            None if Protocol::of(path) == Protocol::Grpc => {
-                EtcdError::unimplemented(&format!("{path:?}"), "balsa help")
-            }
-            None => EtcdError::plain(
-                Code::NotFound,
-                format!("etcd's v3 API has no {path:?}; Balsa's own API is on the client port"),
-            ),
-        };
+
+    let unimplemented =
+        UNIMPLEMENTED.iter().find(|(prefixes, ..)| prefixes.iter().any(|prefix| path.starts_with(prefix)));
+    let error = match unimplemented {
+        Some((_, feature, command)) => EtcdError::unimplemented(feature, command),
+        None if Protocol::of(path) == Protocol::Grpc => {
+            EtcdError::unimplemented(&format!("{path:?}"), "balsa help")
+        }
+        None => EtcdError::plain(
+            Code::NotFound,
+            format!("etcd's v3 API has no {path:?}; Balsa's own API is on the client port"),
+        ),
+    };
     Protocol::of(path).error_response(error)
 }
 
@@ -244,6 +249,7 @@ impl RouterBuilder {
     where
         F: Future<Output = Result<A, EtcdError>> + Send + 'static,
     {
+        // Anyone can call a public method, so its request must be small.
         let bytes_max =
             if self.needs_permission { body_bytes_max(&self.service.limits) } else { SMALL_BYTES_MAX };
         self.route(
@@ -257,6 +263,8 @@ impl RouterBuilder {
                     if call.context.trace.reserved_bytes() <= kv::INLINE_BYTES_MAX {
                         return result.respond(protocol, &call);
                     }
+
+                    // A large response is encoded on the blocking pool.
                     let owned = Arc::clone(&call);
                     // Boxed so that this rare path does not enlarge every request's future.
                     Box::pin(call.context.read_large(move || result.respond(protocol, &owned))).await?
@@ -319,24 +327,26 @@ impl RouterBuilder {
     ) -> RouterBuilder {
         let grpc_path = paths.split(' ').next().unwrap_or_default();
         let series = Arc::new(self.service.metrics.register_etcd_method(grpc_type, grpc_path));
+        let has_priority =
+            grpc_path.rsplit_once('/').is_some_and(|(_, method)| PRIORITY_METHODS.contains(&method));
+
         for path in paths.split(' ') {
-            let older = path.strip_prefix("/v3/").map(|rest| format!("/v3beta/{rest}"));
-            let (service, needs_permission, handler) =
-                (Arc::clone(&self.service), self.needs_permission, Arc::clone(&handler));
             let route = Arc::new(Route {
-                service,
+                service: Arc::clone(&self.service),
                 port_offset: self.port_offset,
                 path,
                 protocol: Protocol::of(path),
                 kind,
-                has_priority: grpc_path
-                    .rsplit_once('/')
-                    .is_some_and(|(_, method)| PRIORITY_METHODS.contains(&method)),
+                has_priority,
                 series: Arc::clone(&series),
-                needs_permission,
-                handler,
+                needs_permission: self.needs_permission,
+                handler: Arc::clone(&handler),
             });
-            self.routes.extend(older.into_iter().chain([path.to_owned()]).map(|path| (path, route.clone())));
+            // Older clients of the JSON gateway use the prefix `/v3beta`.
+            if let Some(rest) = path.strip_prefix("/v3/") {
+                self.routes.insert(format!("/v3beta/{rest}"), Arc::clone(&route));
+            }
+            self.routes.insert(path.to_owned(), route);
         }
         self
     }
@@ -373,6 +383,7 @@ impl Route {
         let summary = call::summary(self.path, result.as_ref().err());
         self.service.metrics.observe_etcd(self.kind, summary.status, trace.started.elapsed());
         let timing = self.service.finish_request(&trace, &summary);
+
         let mut response = match result {
             Ok(response) => counted.respond(&self.service, &trace, response),
             Err(error) => {
@@ -382,6 +393,7 @@ impl Route {
                 self.protocol.error_response(error)
             }
         };
+
         if response.status() == StatusCode::UNAUTHORIZED {
             let challenge = self.service.basic_challenge(&headers, client.connection);
             response.headers_mut().extend(challenge.map(|challenge| (WWW_AUTHENTICATE, challenge)));
@@ -405,6 +417,7 @@ impl Route {
         if let Err(error) = admitted {
             return Box::pin(self.reject(&call, body, error)).await;
         }
+
         let response = (self.handler)(self.protocol, Arc::clone(&call), body);
         // Other calls can have effects that `Call::has_written` does not report, such as a leadership
         // transfer.
@@ -434,13 +447,16 @@ impl Route {
             // Boxed so that the flag does not enlarge the future of every call.
             Box::pin(require_leader::check(&self.service, self.path)).await?;
         }
+
         let mut credentials = call::credentials(headers, client.certificate_name.as_deref());
         if !self.needs_permission {
             // A client still sends its expired token when it requests a new one. Rejecting that request would
             // make the client retry forever.
-            (credentials.authorization, credentials.password) = (None, None);
+            credentials.authorization = None;
+            credentials.password = None;
         }
         context.authenticate(&credentials).await?;
+
         if self.needs_permission {
             context.count_if_anonymous();
             if !self.path.ends_with("/LeaseKeepAlive") {
@@ -456,6 +472,7 @@ impl Route {
         if self.protocol == Protocol::Gateway {
             discard(body).await;
         } else if self.kind == Watch && error.report.denied.is_some() && !error.is_transient() {
+            // A denied watch stream has to open, so that its client logs in again.
             call.next_request().finish(self.path, Some(&error));
             let requests = self.protocol.read_stream(call, body).await?;
             return Ok(self.protocol.stream_response(call, watch::reject(call, requests, &error)).await);

@@ -52,6 +52,7 @@ impl Transfer {
             let Some(part) = part else { return Ok(None) };
             self.unsent = part;
         }
+
         let blob = self.unsent.split_to(self.unsent.len().min(BLOB_BYTES_MAX));
         // A backup's length is not known in advance, so this is a lower bound. It is 0 only in the last
         // message, because some clients stop reading at 0.

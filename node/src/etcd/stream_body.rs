@@ -70,8 +70,12 @@ pub(super) fn put_prefix(out: &mut Vec<u8>, length: usize) -> Result<(), Error> 
 pub(super) fn grpc<A: StreamResponse>(
     mut responses: impl Stream<Item = Result<A, EtcdError>> + Unpin,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Error>> {
-    let (mut current, mut status, mut has_ended) = (None::<A>, None, false);
+    let mut current: Option<A> = None;
+    let mut status = None;
+    let mut has_ended = false;
+
     stream::poll_fn(move |context| {
+        // Fill a batch with the responses that are ready. A large one continues in the next batch.
         let mut out = Vec::new();
         while !has_ended && out.len() < A::BATCH_BYTES {
             if let Some(response) = &mut current {
@@ -89,6 +93,8 @@ pub(super) fn grpc<A: StreamResponse>(
             }
             has_ended = status.is_some();
         }
+
+        // The trailers follow the last batch, and the stream ends after them.
         Poll::Ready(if out.is_empty() {
             status.take().map(|status| trailers(&status))
         } else {
@@ -107,6 +113,7 @@ pub(super) fn lines<A: StreamResponse>(
         if current.is_none() {
             current = ready!(responses.poll_next_unpin(context));
         }
+
         let mut out = Vec::new();
         let encoded = match &mut current {
             Some(Ok(response)) => response.encode_line(&mut out)?,

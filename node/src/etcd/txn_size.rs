@@ -63,20 +63,31 @@ fn within(count: Option<usize>, limit: usize) -> Result<(), EtcdError> {
 /// comparisons or operations in a branch, or is nested deeper than `depth`.
 fn parts(txn: &TxnRequest, width: usize, depth: usize) -> Option<usize> {
     let widths = [txn.compare.len(), txn.success.len(), txn.failure.len()];
-    let (width, depth) = (width.checked_sub(*widths.iter().max()?)?, depth.checked_sub(1)?);
-    let inner = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request_txn.as_ref());
-    inner.map(|txn| parts(txn, width, depth)).chain(widths.map(Some)).sum()
+    let remaining_width = width.checked_sub(*widths.iter().max()?)?;
+    let remaining_depth = depth.checked_sub(1)?;
+
+    let mut count: usize = widths.iter().sum();
+    for nested in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request_txn.as_ref()) {
+        count += parts(nested, remaining_width, remaining_depth)?;
+    }
+    Some(count)
 }
 
 /// Counts the comparisons and operations in an encoded transaction. Returns `None` if its nesting exceeds
 /// `depth`.
 fn encoded_parts(txn: &[u8], depth: usize) -> Option<usize> {
-    let depth = depth.checked_sub(1)?;
-    let of_part = |(tag, part)| {
-        let inner = fields(part).filter(|(kind, _)| tag != COMPARE_TAG && *kind == TXN_TAG);
-        inner.map(|(_, txn)| encoded_parts(txn, depth)).chain([Some(1)]).sum::<Option<usize>>()
-    };
-    fields(txn).map(of_part).sum()
+    let remaining_depth = depth.checked_sub(1)?;
+    let mut count = 0;
+    for (tag, part) in fields(txn) {
+        count += 1;
+        if tag == COMPARE_TAG {
+            continue;
+        }
+        for (_, nested) in fields(part).filter(|(kind, _)| *kind == TXN_TAG) {
+            count += encoded_parts(nested, remaining_depth)?;
+        }
+    }
+    Some(count)
 }
 
 /// Iterates over the length-delimited fields of a Protocol Buffers message, with their field numbers. Stops

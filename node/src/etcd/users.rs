@@ -42,6 +42,7 @@ fn roles_of<'a>(access: &'a Access, user: &str) -> Vec<&'a String> {
 async fn with_password(call: &Call, password: String, encoded_hash: &str) -> Result<User, EtcdError> {
     // Hashing is expensive, so the caller is checked first.
     authorize(call).await?;
+
     let hash = if !encoded_hash.is_empty() {
         let hash = base64::decode(encoded_hash).and_then(|hash| String::from_utf8(hash).ok());
         hash.filter(|hash| is_supported_hash(hash)).ok_or_else(|| {
@@ -58,12 +59,14 @@ async fn with_password(call: &Call, password: String, encoded_hash: &str) -> Res
     Ok(User { hash, ..User::default() })
 }
 
+/// Handles etcd's `UserAdd`.
 pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done, EtcdError> {
     let UserAddRequest { name, password, options, hashedPassword: hash } = request;
     let user = match options {
         Some(options) if options.no_password => User::default(),
         _ => with_password(&call, password, &hash).await?,
     };
+
     apply(&call, |access| {
         if name.is_empty() {
             return Err(EtcdError::invalid("user name is empty"));
@@ -83,21 +86,26 @@ pub(super) async fn add(call: Arc<Call>, request: UserAddRequest) -> Result<Done
 /// A role may list a user before it is added. That is presumed unless a certificate could have the name, or
 /// the role is an administrator's that the settings do not declare.
 fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdError> {
+    if name == ROOT {
+        return Ok(());
+    }
+
     let service = &call.context.service;
     let certificates = service.client_certificates.as_ref();
-    let is_anothers = |role: &&String| {
-        certificates.is_some_and(|certificates| certificates.principal.is_none())
-            || access.rights_of(name).is_admin() && service.check_role_is_editable(role).is_ok()
+    let lists_other_principal = |role: &&String| {
+        let certificate_may_have_name =
+            certificates.is_some_and(|certificates| certificates.principal.is_none());
+        certificate_may_have_name
+            || (access.rights_of(name).is_admin() && service.check_role_is_editable(role).is_ok())
     };
-    let why = if name == ROOT {
-        return Ok(());
-    } else if access.tokens().values().any(|token| token.name == name) {
+
+    let why = if access.tokens().values().any(|token| token.name == name) {
         format!(
             "a token has it; choose another name, or remove it from its roles and run `balsa token delete --name {name}`"
         )
     } else if certificates.is_some_and(|certificates| certificates.principal.as_deref() == Some(name)) {
         "all client certificates have it; choose another name".to_owned()
-    } else if let Some(role) = roles_of(access, name).into_iter().find(is_anothers) {
+    } else if let Some(role) = roles_of(access, name).into_iter().find(lists_other_principal) {
         format!(
             "the role `{role}` lists it, perhaps for a certificate or a former token; choose another name, or remove it from that role \
              until the user exists"
@@ -122,9 +130,10 @@ pub(super) async fn change_password(
     let ChangePasswordRequest { name, password, hashedPassword: hash } = request;
     authorize(&call).await?;
     let view = administrator_view(&call).await?;
-    let (revision, current) =
-        (view.revision(), view.access().users().get(&name).cloned().unwrap_or_default());
+    let revision = view.revision();
+    let current = view.access().users().get(&name).cloned().unwrap_or_default();
     drop(view);
+
     let user = if password.is_empty() && hash.is_empty() {
         User::default()
     } else if hash.is_empty()
@@ -136,6 +145,7 @@ pub(super) async fn change_password(
     } else {
         with_password(&call, password, &hash).await?
     };
+
     apply(&call, |access| {
         check_exists(access, &name)?;
         let is_same = access.users().get(&name).is_some_and(|old| old.hash == user.hash);
@@ -144,6 +154,8 @@ pub(super) async fn change_password(
     .await
 }
 
+/// Handles etcd's `UserDelete`. As in etcd, the user `root` cannot be deleted while administration needs
+/// authentication.
 pub(super) async fn delete(call: Arc<Call>, request: NamedRequest) -> Result<Done, EtcdError> {
     let name = request.name;
     apply(&call, |access| {
@@ -160,6 +172,7 @@ pub(super) async fn delete(call: Arc<Call>, request: NamedRequest) -> Result<Don
     .await
 }
 
+/// Handles etcd's `UserList`.
 pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<UsersResponse, EtcdError> {
     let view = administrator_view(&call).await?;
     Ok(UsersResponse {
@@ -183,6 +196,7 @@ pub(super) async fn get(call: Arc<Call>, request: NamedRequest) -> Result<RolesR
     })
 }
 
+/// Handles etcd's `UserGrantRole`, which adds the user to the role's members.
 pub(super) async fn grant_role(call: Arc<Call>, request: GrantRoleRequest) -> Result<Done, EtcdError> {
     apply(&call, |access| {
         check_exists(access, &request.user)?;
@@ -196,12 +210,14 @@ pub(super) async fn grant_role(call: Arc<Call>, request: GrantRoleRequest) -> Re
     .await
 }
 
+/// Handles etcd's `UserRevokeRole`. The user `root` always keeps the role `root`.
 pub(super) async fn revoke_role(call: Arc<Call>, request: RevokeRoleRequest) -> Result<Done, EtcdError> {
     apply(&call, |access| {
         if request.name == ROOT && request.role == ROOT {
             return Err(EtcdError::invalid_management());
         }
         check_exists(access, &request.name)?;
+
         let granted =
             roles::find(access, &request.role).ok().filter(|(_, role)| role.members.contains(&request.name));
         let (name, mut role) =

@@ -50,6 +50,10 @@ const REQUESTS_BYTES: usize = 32 << 10;
 /// The watch ID in responses that apply to no watch, or to all watches of the stream.
 const NO_WATCH: i64 = -1;
 
+// The filters of a watch request.
+const NO_PUT: i32 = 0;
+const NO_DELETE: i32 = 1;
+
 /// Serves a watch stream until the client disconnects, or an error makes the client move to another node.
 pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messages<WatchReply> {
     let watcher = Watcher::new(&call.context);
@@ -64,7 +68,7 @@ pub(super) fn serve(call: Arc<Call>, requests: Messages<WatchRequest>) -> Messag
         multiplex: Multiplex::default(),
         watches: BTreeMap::new(),
         next_id: 0,
-        news: ChangedWatches::default(),
+        changed: ChangedWatches::default(),
         head,
         seen,
         refreshed: Instant::now(),
@@ -86,7 +90,8 @@ struct Session {
     multiplex: Multiplex,
     watches: BTreeMap<i64, WatchSettings>,
     next_id: i64,
-    news: ChangedWatches,
+    /// Reports the watches that may have new events.
+    changed: ChangedWatches,
     head: Receiver<Head>,
     /// The state of the watch hub (which distributes changes to watches) when it last woke all watches of
     /// this stream.
@@ -142,14 +147,16 @@ impl Session {
     /// Begins a round (one pass over the stream's watches that have something to send), and handles the
     /// client's requests, if any. Waits for new work if the round has none.
     async fn begin_round(&mut self) -> Result<(), EtcdError> {
-        while let Some(Some(ids)) = self.news.next().now_or_never() {
+        while let Some(Some(ids)) = self.changed.next().now_or_never() {
             ids.for_each(|id| self.multiplex.wake(id));
         }
         let followed = self.watcher.followed();
         let has_work = self.multiplex.begin_round(self.head.borrow().newest);
         self.reauthorize()?;
-        let (has_work, owes_progress) =
-            (has_work || !self.responses.is_empty(), self.multiplex.owes_progress());
+
+        // Reauthorizing may have queued cancellations, which must not wait either.
+        let has_work = has_work || !self.responses.is_empty();
+        let owes_progress = self.multiplex.owes_progress();
         tokio::select! {
             biased;
             _ = self.head.changed() => self.follow_hub(),
@@ -162,8 +169,9 @@ impl Session {
                     Box::pin(self.handle(requests)).await?;
                 }
             }
+            // With work to do, the round starts at once, unless this task has to yield to others.
             () = tokio::task::coop::consume_budget(), if has_work => {}
-            Some(()) = async { self.news.next().await.map(|ids| ids.for_each(|id| self.multiplex.wake(id))) } => {}
+            Some(()) = async { self.changed.next().await.map(|ids| ids.for_each(|id| self.multiplex.wake(id))) } => {}
             () = followed, if owes_progress => {}
         }
         Ok(())
@@ -182,10 +190,13 @@ impl Session {
             self.ending = Some(StreamEnd { error, has_last_round_begun: false });
             return;
         }
+
         self.multiplex.wake_all();
         if head.proofs > before.proofs {
-            let asking = self.watches.iter().filter(|(_, watch)| watch.with_progress);
-            asking.for_each(|(id, _)| self.multiplex.request_progress(*id));
+            // A quorum has confirmed this node's revision, so the periodic progress notifications are due.
+            for (id, _) in self.watches.iter().filter(|(_, watch)| watch.with_progress) {
+                self.multiplex.request_progress(*id);
+            }
         }
         self.refresh_before_compaction(head.newest.revision);
     }
@@ -208,7 +219,10 @@ impl Session {
         if let Some(ending) = self.ending.take_if(|ending| ending.has_last_round_begun) {
             return Err(ending.error);
         }
-        self.ending.iter_mut().for_each(|ending| ending.has_last_round_begun = true);
+        if let Some(ending) = &mut self.ending {
+            ending.has_last_round_begun = true;
+        }
+
         let head = self.head.borrow().newest;
         self.multiplex.request_progress_if_behind(head.revision);
         self.multiplex.begin_round(head);
@@ -218,7 +232,8 @@ impl Session {
     /// Returns `first`, followed by the requests that have already arrived.
     fn with_ready_requests(&mut self, first: WatchRequest) -> Result<Vec<WatchRequest>, EtcdError> {
         let memory = |request: &WatchRequest| size_of::<WatchRequest>() + request.encoded_len();
-        let (mut bytes, mut requests) = (memory(&first), vec![first]);
+        let mut bytes = memory(&first);
+        let mut requests = vec![first];
         while bytes < REQUESTS_BYTES
             && let Some(request) = self.requests.next().now_or_never().flatten().transpose()?
         {
@@ -255,9 +270,10 @@ impl Session {
             return Ok(self.canceled(NO_WATCH, "mvcc: duplicate watch ID provided on the WatchStream"));
         }
         let (span, filter) = match parse_create(&create) {
-            Ok(parse_create) => parse_create,
+            Ok(parsed) => parsed,
             Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
+
         let registration = match self.watcher.register(filter) {
             Ok(registration) => registration,
             Err(RegisterError::Closed) => return Err(EtcdError::stopped()),
@@ -267,6 +283,7 @@ impl Session {
                 return Ok(self.canceled(NO_WATCH, &full.message));
             }
         };
+
         let call = self.call.next_request();
         let newest = current_revision(&call, &span, start).await;
         call.finish("/etcdserverpb.Watch/Watch", newest.as_ref().err());
@@ -275,6 +292,8 @@ impl Session {
             Err(error) if error.is_transient() => return Err(error.for_watches(call.needs_leader)),
             Err(error) => return Ok(self.canceled(NO_WATCH, &error.message)),
         };
+
+        // A watch ID of 0 lets the server choose one, and a start revision of 0 means "now".
         let id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
         let after = create.start_revision.unsigned_abs().checked_sub(1).unwrap_or(newest);
         self.multiplex.add(id, registration.cursor(after));
@@ -284,11 +303,12 @@ impl Session {
             with_progress: create.progress_notify,
             with_fragments: create.fragment,
         };
-        self.news.add(id, registration);
+        self.changed.add(id, registration);
         self.watches.insert(id, watch);
         Ok(self.response(id, newest))
     }
 
+    /// Allocates the next watch ID that the client has not chosen itself.
     fn free_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -306,11 +326,13 @@ impl Session {
             Permissions::Expired => return Err(EtcdError::stopped()),
             Permissions::Changed => {}
         }
+
         let is_rejected = |watch: &WatchSettings| {
             self.watcher.caller().check(Permission::Read, (&watch.span).into()).is_err()
         };
         let rejected: Vec<i64> =
             self.watches.iter().filter(|(_, watch)| is_rejected(watch)).map(|(id, _)| *id).collect();
+
         // A canceled watch ends for good, but a client that reconnects logs in again and resumes its watches.
         if !rejected.is_empty() && self.watcher.caller().revocation().is_some() {
             return Err(EtcdError::stopped());
@@ -361,7 +383,7 @@ impl Session {
         if self.watches.remove(&id).is_none() {
             return;
         }
-        self.news.remove(id);
+        self.changed.remove(id);
         self.multiplex.remove(id);
         self.responses.push_back(
             WatchResponse { compact_revision: first.cast_signed(), ..self.canceled(id, why) }.into(),
@@ -374,7 +396,10 @@ impl Session {
         self.watcher.count_sent(&events);
         let head = self.response(id, last.revision);
         let unread = self.watcher.track_events(&events);
-        let (mut start, mut bytes) = (0, 0);
+
+        // Queue all fragments but the last. A fragment has at least one event, however large that is.
+        let mut start = 0;
+        let mut bytes = 0;
         for (at, event) in events.iter().enumerate().filter(|_| watch.with_fragments) {
             let more = reply::encoded_len(event, watch.with_prev);
             if bytes > 0 && bytes + more > FRAGMENT_BYTES {
@@ -385,10 +410,13 @@ impl Session {
                     watch.with_prev,
                     None,
                 ));
-                (start, bytes) = (at, 0);
+                start = at;
+                bytes = 0;
             }
             bytes += more;
         }
+
+        // The last response holds `unread`, so that the timeout for sending the events covers all fragments.
         events.drain(..start);
         self.responses.push_back(WatchReply::new(head, events, watch.with_prev, unread));
     }
@@ -422,6 +450,7 @@ async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64,
             && context.view().revision() > 0
             && !context.service.is_damaged()
     };
+
     if start == Start::AfterReadIndex && !(context.service.is_leader_lost() && may_be_stale()) {
         match call.linearizable_view(may_read).await {
             Err(error) if error.code == Code::Unavailable && may_be_stale() => {}
@@ -440,6 +469,7 @@ fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError
     if create.start_revision < 0 {
         return Err(RejectReason::Compacted.into());
     }
+
     let keys = match span.end.clone() {
         None => Keys::One(key),
         Some(end) if end.is_empty() => Keys::Range(key, None),
@@ -449,6 +479,8 @@ fn parse_create(create: &WatchCreateRequest) -> Result<(Span, Filter), EtcdError
         end if end == end_of_prefix(&key) => Keys::Prefix(key),
         end => Keys::Range(key, end),
     };
-    let leaves_out = |what: i32| create.filters.contains(&what);
-    Ok((span, Filter { keys, puts: !leaves_out(0), deletes: !leaves_out(1), prev: create.prev_kv }))
+
+    let puts = !create.filters.contains(&NO_PUT);
+    let deletes = !create.filters.contains(&NO_DELETE);
+    Ok((span, Filter { keys, puts, deletes, prev: create.prev_kv }))
 }

@@ -25,10 +25,13 @@ pub(in crate::etcd) fn reject(
         cancel_reason: format!("rpc error: code = {:?} desc = {}", why.code, why.message),
         ..WatchResponse::default()
     };
+
     let deadline = Box::pin(tokio::time::sleep_until(call.context.deadline().into()));
     let responses =
         requests.try_filter_map(move |request| future::ok(request.create_request.map(|_| response.clone())));
     let responses = responses.take_until(deadline);
+
+    // `take_result` tells the deadline apart from the end of the requests, which is no error.
     Box::pin(stream::unfold(Some(responses), async |responses| {
         let mut responses = responses?;
         match responses.next().await {

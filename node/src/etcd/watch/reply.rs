@@ -57,6 +57,7 @@ impl StreamResponse for WatchReply {
             put_prefix(out, length)?;
             head.encode_raw(out);
         }
+
         let Some(event) = self.events.next() else { return Ok(Encoded::Completely) };
         message::encode(EVENTS_FIELD, &to_etcd_event(&event, self.with_prev), out);
         Ok(Encoded::Partly)
@@ -70,6 +71,7 @@ impl StreamResponse for WatchReply {
             if self.events.as_slice().is_empty() {
                 return Ok(Encoded::Completely);
             }
+
             // Reopen the result, which always has a header.
             out.truncate(out.len() - LINE_END.len());
             out.extend_from_slice(br#","events":["#);
@@ -77,6 +79,7 @@ impl StreamResponse for WatchReply {
                 piece_bytes = usize::MAX;
             }
         }
+
         while let Some(event) = self.events.next() {
             serde_json::to_writer(&mut *out, &to_etcd_event(&event, self.with_prev)).map_err(Error::new)?;
             if !self.events.as_slice().is_empty() {
@@ -86,6 +89,7 @@ impl StreamResponse for WatchReply {
                 }
             }
         }
+
         out.push(b']');
         out.extend_from_slice(LINE_END);
         Ok(Encoded::Completely)
